@@ -258,7 +258,7 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.OUTPUT_ACK: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
     MessageType.TASK_CALL: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.CALL_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
-    MessageType.STEP: Spec((Channel.MESH,), 2 * MIB + 128 * KIB, _LINK, work=True),
+    MessageType.STEP: Spec((Channel.MESH,), 2 * MIB + 208 * KIB, _LINK, work=True),
     MessageType.STEP_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK, work=True),

@@ -136,6 +136,8 @@ class Code(StrEnum):
     # why something is waiting or has stopped
     WAITS_FOR_TASK = auto()
     WAITS_FOR_REVIEW = auto()
+    WAITS_FOR_ANSWER = auto()
+    SUSPENDED = auto()
     NOT_ACCEPTED = auto()
     FETCHING_FILES = auto()
     BAD_KEY = auto()

@@ -25,7 +25,7 @@ Subject = Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY",
 Choice = Literal["APPROVE", "REJECT", "ABSTAIN"]
 AgentState = Literal["starting", "free", "leased", "busy", "booked"]
 ReportAnswer = Literal["ok", "asking", "refused", "unreachable", "unsupported"]
-RunState = Literal["running", "done", "failed", "lost", "stopped", "moved"]
+RunState = Literal["running", "done", "failed", "lost", "stopped", "moved", "suspended"]
 CopyState = Literal["linked", "copying", "unreachable", "too_old", "expired"]
 JoinState = Literal["asking", "pending", "rejected"]
 LogState = Literal["LIVE", "CLOSED", "FORKED"]
@@ -235,6 +235,50 @@ class TaskEvent(TypedDict):
     """In `asked`: the name of the project that was asked."""
     commit: NotRequired[str]
     """In `asked`: the commit that the answer refers to, or an empty string."""
+    schema: NotRequired[dict[str, Any]]
+    """In a task's `question`, if it comes from `task.ask`: the JSON Schema of the answer."""
+    optional: NotRequired[list[str]]
+    """With `schema`: the names of the fields that may be left empty."""
+    expires_ms: NotRequired[int | None]
+    """With `schema`: when the question times out; null if it has no timeout."""
+
+
+class OpenQuestion(TypedDict):
+    """A question that a worker has asked with `task.ask`, and that is waiting for an answer."""
+
+    id: str
+    """The question ID."""
+    task: str
+    """The ID of the task that asked it."""
+    type: str
+    """That task's agent type."""
+    swarm: str
+    """The swarm whose agent last ran that task."""
+    summary: str
+    """The beginning of that task's input."""
+    text: str
+    """The question to show to the user."""
+    fields: list[QuestionField]
+    """The parts of the answer, for a front end that shows a form."""
+    optional: list[str]
+    """The names of the fields that may be left empty."""
+    schema: dict[str, Any]
+    """The JSON Schema of the answer."""
+    asked_ms: int
+    """When the question was first asked."""
+    expires_ms: int | None
+    """When the question times out; null if it has no timeout."""
+
+
+class QuestionList(TypedDict):
+    """One page of open questions."""
+
+    questions: list[OpenQuestion]
+    """The questions, oldest first."""
+    total: int
+    """The number of questions on all pages."""
+    next: int | None
+    """The cursor to pass as `after` for the next page; null on the last page."""
 
 
 class Words(TypedDict):
@@ -625,25 +669,25 @@ class ConversationInfo(TypedDict):
     """The git branch of the last turn, or an empty string for a detached HEAD. Added by the client."""
 
 
-WaitingKind = Literal["not_applied", "failed", "decided_alone", "plan", "request"]
+WaitingKind = Literal["not_applied", "failed", "decided_alone", "plan", "request", "question"]
 
 
 class Waiting(TypedDict):
     """An item in a conversation that needs the user's attention."""
 
     conversation: str
-    """The conversation ID."""
+    """The conversation ID. For a worker's question, the task ID."""
     title: str
     """The beginning of the conversation's first prompt."""
     repository: str | None
     """The name of the directory that was sent; null if there was none."""
     kind: WaitingKind
-    """What needs attention: unapplied changes, a failure, unanswered questions, a plan to approve, or the outcome
-    of a change request."""
+    """What needs attention: unapplied changes, a failure, unanswered questions, a plan to approve, the outcome
+    of a change request, or a worker's open question."""
     text: str
     """A human-readable description."""
     since_ms: int
-    """When the turn ended."""
+    """When the turn ended, or the question was asked."""
     command: str
     """The shell command that handles the item."""
 
@@ -2730,6 +2774,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/wait": (TaskInfo,),
     "task/say": (TaskInfo,),
     "task/check": (TaskInfo,),
+    "question/list": (QuestionList,),
     "task/answer": (TaskInfo,),
     "task/cancel": (TaskInfo,),
     "task/cancel-batch": (CancelledBatch,),

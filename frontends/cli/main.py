@@ -94,6 +94,7 @@ COMMANDS = _Commands(
         "task logs": "work.tasks.logs",
         "task say": "work.task_talk.say",
         "task answer": "work.task_talk.answer",
+        "task questions": "work.task_talk.questions",
         "task cancel": "work.tasks.cancel",
         "task check": "work.tasks.check",
         "task diff": "work.task_changes.diff",

@@ -174,7 +174,8 @@ class Tools:
             _wait(found, min(MAX_WAIT_S, seconds), attached)
         if attached and (question := found.info.get("question")):
             self._node.call("task/events", {"task": found.id, "attached": True, "attached_s": ANSWER_S})
-            return f"Task {found.id} is waiting up to {ANSWER_S // 60} minutes for answer_task.\n{quoted(question)}"
+            limit = "" if "schema" in question else f" up to {ANSWER_S // 60} minutes"
+            return f"Task {found.id} is waiting{limit} for answer_task.\n{quoted(question)}"
         info = found.info
         head = f"Task {found.id} is {info['state']}."
         compared = _only(info, "comparison", "warnings") if info.get("comparison") else {}

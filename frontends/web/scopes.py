@@ -55,6 +55,7 @@ SCOPES: Mapping[str, Scope] = {
     "conversation/list": Scope.READ,
     "conversation/show": Scope.READ,
     "conversation/waiting": Scope.READ,
+    "question/list": Scope.READ,
     "request/sent": Scope.READ,
     "plan/list": Scope.READ,
     "plan/show": Scope.READ,

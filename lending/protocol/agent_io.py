@@ -41,6 +41,7 @@ _SHELLS = ("sh", "bash", "dash", "zsh")
 MAX_CHECK_OUTPUT = 8000  # characters kept from the end of a check's output
 MAX_CHECK_ROUNDS = 20
 MAX_RECORDED = 500  # maximum number of commands, and of changed files, that the lender records per run
+MAX_ANSWER_SCHEMA = 32 * 1024  # bytes
 MAX_STEP_VALUE = 1024 * 1024  # bytes of JSON in the result of one step
 MAX_CALL_OPTIONS = 4096  # bytes
 
@@ -659,6 +660,15 @@ class SubtaskRequest(msgspec.Struct, frozen=True, array_like=True):
     input: Annotated[bytes, Meta(max_length=MAX_STEP_VALUE)] = b""  # JSON text
 
 
+class StepQuestion(msgspec.Struct, frozen=True, array_like=True):
+    """A question whose answer becomes the result of a step."""
+
+    text: Annotated[str, Meta(min_length=1, max_length=10_000)]
+    schema: Annotated[bytes, Meta(max_length=MAX_ANSWER_SCHEMA)] = b"{}"  # the JSON Schema of the answer
+    timeout_ms: Annotated[int, Meta(ge=0, le=366 * 24 * 3600 * 1000)] = 0  # from when it was first asked; 0: none
+    arguments: StepArguments = ""  # for `StepResult.arguments`
+
+
 class AnswerStep(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `StepAsked`. See `lending.protocol.step_messages.StepAnswer`."""
 
@@ -858,6 +868,7 @@ class StepAsked(msgspec.Struct, frozen=True, kw_only=True):
     once: bool = False
     result: StepResult | None = None
     subtask: SubtaskRequest | None = None
+    question: StepQuestion | None = None
 
 
 class EffectDone(msgspec.Struct, frozen=True, kw_only=True):
@@ -875,6 +886,13 @@ class EffectReleased(msgspec.Struct, frozen=True, kw_only=True):
 
     run: str
     key: str
+
+
+class Awaited(msgspec.Struct, frozen=True, array_like=True):
+    """What a suspended run was waiting for. The task resumes when any of these is answered or ends."""
+
+    questions: Annotated[tuple[Annotated[str, Meta(max_length=256)], ...], Meta(max_length=32)] = ()  # names
+    subtasks: Annotated[tuple[Annotated[str, Meta(max_length=32)], ...], Meta(max_length=1000)] = ()  # IDs
 
 
 class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
@@ -912,3 +930,4 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     commit: str = ""  # commit of the `knows` project when the run started
     interrupted: bool = False  # with `lost`: other tasks of its shared process are the cause, so it uses no retry
     written: Written | None = None  # its whole stream
+    suspended: Awaited | None = None  # with `lost`: the agent gave up its slot to wait

@@ -353,8 +353,9 @@ class TaskSay(ServiceOperation):
 @operation("task/answer")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskAnswer(ServiceOperation):
-    """Answer a conversation's open question, or approve or reject its plan.
+    """Answer a task's open question, or approve or reject its plan.
 
+    An answer to a question from `task.ask` is refused unless it has the type that the question asks for.
     If the last turn ended with a plan, the decision starts a new turn, which is returned.
     """
 
@@ -371,6 +372,8 @@ class TaskAnswer(ServiceOperation):
     """Whether to approve the plan. Only true approves it."""
     key: Key | None = None
     """An idempotency key. Repeating it does not start a second turn."""
+    value: bytes = b""
+    """For a question from `task.ask`: the answer as JSON, instead of `answers`, `text` or `approve`."""
 
 
 @operation("task/show")

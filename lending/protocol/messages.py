@@ -36,6 +36,7 @@ from lending.protocol.agent_io import (
     MAX_DIFF,
     Ability,
     After,
+    Awaited,
     Chat,
     Check,
     Command,
@@ -593,6 +594,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     release: Release = ""
     error_type: Annotated[str, Meta(max_length=MAX_ERROR_TYPE)] = ""  # such as the name of an exception class
     written: Written | None = None  # the run's whole stream at this lender
+    suspended: Awaited | None = None  # with `lost` and `trouble`: the agent gave up its slot to wait
 
     EARLIER_FIELDS = 16
 

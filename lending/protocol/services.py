@@ -30,6 +30,7 @@ from lending.protocol.borrower.negotiation.waiting import WaitingTasks
 from lending.protocol.borrower.notifications import Notifications
 from lending.protocol.borrower.offers import ReceivedOffers
 from lending.protocol.borrower.operations import TaskOperations
+from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.borrower.reports import Reports
 from lending.protocol.borrower.requests import (
     LeaseRequests,
@@ -174,6 +175,8 @@ def borrower_services(
     operations = TaskOperations(context, store, tasks, answers, sent.cancel)
     reports = Reports(context, direct, files, ledger, store, tasks)
     steps = Steps(context, direct, store)
+    questions = DurableQuestions(context, store, tasks, answers, steps)
+    steering.answer_durable = questions.answer
     deadlocks = Deadlocks(context, offers, tasks)
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
@@ -220,6 +223,7 @@ def borrower_services(
         schemas,
         calls,
         steps,
+        questions,
         asking,
         requesting,
         sent,

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from lending.protocol.agent_io import StepResult, SubtaskRequest
+from lending.protocol.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.messages import EffectKey, Run, Sentence
 from mesh.protocol.messages import Natural
 
@@ -28,6 +28,7 @@ class StepRequest(Struct, frozen=True, array_like=True):
     once: bool = False  # the step is the once-only effect `name`, and storing its result completes the effect
     result: StepResult | None = None
     subtask: SubtaskRequest | None = None  # a subtask computes the result
+    question: StepQuestion | None = None  # in a lookup: if the step has no result, the borrower asks its user
 
 
 class StepAnswer(Struct, frozen=True, array_like=True):

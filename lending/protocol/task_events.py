@@ -19,7 +19,7 @@ import msgspec
 from msgspec import Meta
 
 from zenmesh.codes import plain
-from zenmesh.common.consent import CONSENT
+from zenmesh.common.consent import CONSENT, DURABLE
 
 MAX_EVENT = 8192  # characters of a line, or of JSON
 MAX_TODOS = 50
@@ -276,7 +276,7 @@ def checked(kind: str, text: str) -> Pair | None:
     if kind in LINES:
         return kind, escaped(text)[:MAX_EVENT]
     event = decode(kind, text)
-    if event is None or (isinstance(event, Talk) and event.id.startswith(CONSENT)):
+    if event is None or (isinstance(event, Talk) and event.id.startswith((CONSENT, DURABLE))):
         return None
     return encode(event)
 

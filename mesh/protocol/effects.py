@@ -71,6 +71,7 @@ class RecordKind(IntEnum):
     SENT_REQUEST = 80
     RECEIVED_REQUEST = 81
     # 82 is reserved: a journal may contain obsolete records of that kind, which are skipped.
+    QUESTION = 95
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -205,6 +205,13 @@ class RanPlan(results.PlanInfo):
     """With --dry-run: the highest possible cost in US dollars; null if only the lenders' quotas limit it."""
 
 
+class OpenQuestions(TypedDict):
+    """The questions that workers are waiting for."""
+
+    questions: list[results.OpenQuestion]
+    """The oldest open questions, up to --limit."""
+
+
 class Drafted(TypedDict):
     """The plan file that an agent wrote."""
 
@@ -217,6 +224,7 @@ class Drafted(TypedDict):
 COMMANDS: dict[str, tuple[type, ...]] = {
     "task submit": (Delivered, Preview),
     "chat": (Delivered,),
+    "task questions": (OpenQuestions,),
     **dict.fromkeys(("task wait", "task say", "task answer"), (Delivered,)),
     **dict.fromkeys(("task show", "task check", "project check"), (results.TaskInfo,)),
     "task cancel": (results.TaskInfo, results.CancelledBatch),

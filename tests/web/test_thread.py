@@ -278,3 +278,37 @@ def test_hidden_tab_stops_polling_and_a_reader_cannot_send_messages(scene: Scene
         scene.say("now ask")
         expect(guest.get_by_role("region", name="Question")).to_contain_text("Which colour?")
         expect(guest.locator(".thread form")).to_have_count(0)
+
+
+ASKING_WORKER = """
+import dataclasses, sys, typing
+from zenmesh.agent import agent
+
+@dataclasses.dataclass
+class Decision:
+    approve: bool
+    cents: int
+    reason: typing.Literal["damaged", "late"]
+    note: str = ""
+
+agent()(lambda task: task.ask(task.input, answer_type=Decision, timeout=86400)).run()
+"""
+
+
+def test_answer_a_workers_typed_question_from_the_inbox(scene: Scene) -> None:
+    page = scene.page
+    typed(scene.bob, "lend", "billing", "--open", "--mode", "lines", "--", sys.executable, "-c", ASKING_WORKER)
+    task = scene.node.submit("billing", "Refund <b>order 1042</b>?")
+    page.goto(f"{scene.url}/#/")
+    page.get_by_role("link").filter(has_text="billing at bob").filter(has_text="question").click()
+    expect(page.get_by_role("region", name="Question")).to_contain_text("Refund <b>order 1042</b>?")
+    page.get_by_label("Yes").check()
+    page.get_by_label("late").check()
+    cents = page.get_by_role("group", name="Cents").get_by_role("textbox")
+    cents.fill("many")
+    cents.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("cents: expected an integer")
+    cents.fill("1250")
+    cents.press("Enter")
+    assert task.result(60) == {"approve": True, "cents": 1250, "reason": "late", "note": ""}
+    expect(page.get_by_role("region", name="Question")).to_have_count(0)

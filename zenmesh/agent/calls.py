@@ -55,7 +55,7 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     arguments = hash_arguments((call.type, call.input), with_paths=True)
     # Identical calls are interchangeable, so it does not matter which of them gets which number.
     names = (f"{call.type[:64]}:{arguments[:16]}:{number}" for number in itertools.count(1))
-    with task._steps.claim(call.name or names) as name:
+    with task._steps.claim(call.name or names) as name, task._suspension.working(name):
         stored = await _perform(task, name, {"arguments": arguments}, {"value": value, "options": call.options}, wait)
     check_same(name, stored, "call", arguments)
     if stored["failed"]:
@@ -84,12 +84,20 @@ async def _perform(task: StepTask, name: str, identity: Answer, details: Answer,
 
 
 async def _await_subtask(task: StepTask, name: str, subtask: str, identity: Answer, wait: Wait) -> Answer:
-    """Wait until the subtask has an outcome, or until the borrower no longer has it, as after a takeover."""
-    while True:
-        answer = await task._steps.request("wait_call", name, wait, **identity)
-        if answer["found"] or answer["subtask"] != subtask:
-            return answer
-        await wait(lambda: task._interrupted or task._ended, _PAUSE_S)
+    """Wait until the subtask has an outcome, or until the borrower no longer has it, as after a takeover.
+
+    The borrower replies earlier only if the subtask is waiting for an answer. This task is then suspended too.
+    """
+    with task._suspension.waiting("subtasks", subtask):
+        has_paused = False
+        while True:
+            answer = await task._steps.request("wait_call", name, wait, **identity)
+            if answer["found"] or answer["subtask"] != subtask:
+                return answer
+            if has_paused:
+                await task._suspension.suspend_if_idle(wait)
+            await wait(lambda: task._interrupted or task._ended, _PAUSE_S)
+            has_paused = True
 
 
 def _failure(type_: str, failure: Answer) -> TaskFailed:

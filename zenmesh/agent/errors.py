@@ -32,6 +32,10 @@ class Interrupted(BaseException):
     """
 
 
+class AnswerTimeout(Failed, TimeoutError):
+    """Nobody answered a question from `task.ask` within its timeout."""
+
+
 def exit_as_failure(error: BaseException) -> BaseException:
     """Convert `SystemExit` to `Failed`, and return any other exception unchanged.
 

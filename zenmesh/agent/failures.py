@@ -105,7 +105,9 @@ def reporting_errors(node: Connection, task: Task) -> Iterator[None]:
             raise
         first = (leaves := unwrap_group(error))[0]
         if task._interrupted and any(isinstance(one, (Interrupted, SystemExit)) for one in leaves):
-            if not node.draining:
+            if task.suspended and not node.draining:
+                node.send("suspend", task=task.id, value=task._suspension.awaited)
+            elif not node.draining:
                 node.confirm_cancellation(task)
             return
         if not isinstance(first, Failed):

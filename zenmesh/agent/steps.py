@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Protocol
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
 from zenmesh.agent.introspection import read_signature
 from zenmesh.agent.step_signatures import hash_arguments, result_type_of
+from zenmesh.agent.suspension import Suspension
 from zenmesh.agent.values import InvalidValue, from_json, to_json
 from zenmesh.agent.waiting import Changes, running_trio
 
@@ -61,6 +62,7 @@ class StepTask(Protocol):
     _node: TaskConnection
     _changes: Changes
     _steps: Steps
+    _suspension: Suspension
     _interrupted: bool
     _ended: bool
 
@@ -80,7 +82,6 @@ class Steps:
     """Runs the steps of one attempt at a task."""
 
     def __init__(self, task: StepTask, *, is_supported: bool) -> None:
-        self.running = 0  # the steps that have been called and have not returned
         self._task = task
         self._is_supported = is_supported
         self._ids = itertools.count(1)
@@ -97,7 +98,8 @@ class Steps:
         if step.happened is not None and not step.once:
             raise ValueError("`happened` requires once=True")
         result_type, arguments = result_type_of(step.function, step.result_type), hash_arguments(step.args)
-        with self.claim(step.name), self._counted():
+        self._check()
+        with self.claim(step.name), self._task._suspension.working(step.name):
             run = self._run_once if step.once else self._run_repeatable
             stored = await run(step, runner, partial(_describe, step.name, result_type, arguments))
         check_same(step.name, stored, "step", arguments)
@@ -155,7 +157,7 @@ class Steps:
         return answer if answer["found"] else sent[0][1]
 
     @contextmanager
-    def claim(self, names: str | Iterator[str]) -> Iterator[str]:
+    def claim(self, names: str | Iterator[str], message: str = "") -> Iterator[str]:
         """Reserve a name, or the first free one of `names`, for the rest of the attempt.
 
         If the block raises, the name can be used again.
@@ -164,8 +166,9 @@ class Steps:
             name = names if isinstance(names, str) else next(one for one in names if one not in self._names)
             if name in self._names:
                 raise ValueError(
-                    f"the step name {name!r} is already used in this task: give each step its own name, for example"
-                    " by appending the loop index"
+                    message
+                    or f"the step name {name!r} is already used in this task: give each step its own name, for"
+                    " example by appending the loop index"
                 )
             self._names.add(name)
         try:
@@ -174,17 +177,6 @@ class Steps:
             with self._task._changes:
                 self._names.remove(name)
             raise
-
-    @contextmanager
-    def _counted(self) -> Iterator[None]:
-        with self._task._changes:
-            self._check()
-            self.running += 1
-        try:
-            yield
-        finally:
-            with self._task._changes:
-                self.running -= 1
 
     # requests to the borrower
 

@@ -14,9 +14,11 @@ from typing import Any, TypeVar, cast, overload
 
 from zenmesh.agent.calls import Call, run_call
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, exit_as_failure
+from zenmesh.agent.questions import ask
 from zenmesh.agent.step_signatures import INFER
 from zenmesh.agent.steps import Runner, Step, Steps, TaskConnection, Wait
 from zenmesh.agent.stream import exceeded_limit
+from zenmesh.agent.suspension import Suspension
 from zenmesh.agent.values import to_json
 from zenmesh.agent.waiting import resolve_awaitable
 
@@ -67,6 +69,7 @@ class Task:
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
         self._granted: set[str] = set()  # the keys of the actions that only this task may run now
         self._steps = Steps(self, is_supported=message.get("steps", False))
+        self._suspension = Suspension(self)
 
     @property
     def after(self) -> list[dict[str, Any]]:
@@ -361,6 +364,44 @@ class Task:
         if call.name is not None:
             validate_key(call.name, "the name of a call")
         return await run_call(self, call, wait)
+
+    def ask(self, text: str, *, answer_type: Any = str, name: str | None = None, timeout: float | None = None) -> Any:
+        """Ask the borrower's user or program a question, and return the answer.
+
+        The answer is stored like the result of a step, so no later attempt asks again. If it does not arrive within
+        about a second and no other step is in progress, the task is suspended: this call raises `Interrupted`, and
+        the slot becomes free. Once there is an answer, the function runs again from the top, on any lender. Put the
+        work that precedes a question in steps, so that it is not repeated.
+
+        Args:
+            text: The question, up to 8,000 characters. It must be the same in every attempt.
+            answer_type: The type of the answer, such as `bool`, a `Literal` or a pydantic model. The borrower
+                refuses an answer that does not match it.
+            name: Identifies the question within the task. It is needed only to ask the same text more than once.
+            timeout: How many seconds to wait, from when the question was first asked. By default there is no limit.
+
+        Raises:
+            AnswerTimeout: There was no answer within `timeout`. Later attempts raise it too.
+            Failed: A limit was exceeded, a node is too old, or the answer `name` was given to a different text.
+            ValueError: An argument is invalid, or this attempt has already asked the question.
+        """
+        return run_blocking(ask(self, text, answer_type, name, timeout, self._wait_blocking))
+
+    async def ask_async(
+        self,
+        text: str,
+        *,
+        answer_type: Any = str,
+        name: str | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109  the borrower enforces it, also while the task is suspended
+    ) -> Any:
+        """Like `ask`, but without blocking the event loop. A suspension cancels the function's current `await`."""
+        return await ask(self, text, answer_type, name, timeout, self._changes.wait_async)
+
+    @property
+    def suspended(self) -> bool:
+        """Whether the function is being interrupted in order to wait for an answer. Use it in a `finally` block."""
+        return self._suspension.awaited is not None
 
     async def _step(self, step: Step, runner: Runner) -> Any:
         validate_key(step.name, "the name of a step")

@@ -48,13 +48,15 @@ def from_json(data: object, annotation: Any = Any) -> Any:
     return data if _is_any(annotation) else _converter(annotation).load(json.dumps(data))
 
 
-def json_schema(annotation: Any) -> dict[str, Any]:
+def json_schema(annotation: Any, *, mark_decimals: bool = False) -> dict[str, Any]:
     """Return the JSON Schema of the data that `from_json` accepts for `annotation`.
+
+    `mark_decimals` adds the format "decimal" to each `Decimal`, which may otherwise appear to accept any string.
 
     Raises:
         TypeError: `annotation` is not supported.
     """
-    return {} if _is_any(annotation) else _converter(annotation).schema()
+    return {} if _is_any(annotation) else _converter(annotation).schema(mark_decimals)
 
 
 def check_annotation(annotation: Any) -> None:
@@ -154,8 +156,14 @@ class _Pydantic:
             _sort_sets(data, self._adapter.dump_python(value, by_alias=True, round_trip=True, warnings=False))
         return data
 
-    def schema(self) -> dict[str, Any]:
-        return self._adapter.json_schema()
+    def schema(self, mark_decimals: bool) -> dict[str, Any]:
+        from pydantic.json_schema import GenerateJsonSchema
+
+        class Marking(GenerateJsonSchema):
+            def decimal_schema(self, schema: Any) -> dict[str, Any]:
+                return {**super().decimal_schema(schema), "format": "decimal"}
+
+        return self._adapter.json_schema(schema_generator=Marking if mark_decimals else GenerateJsonSchema)
 
     @contextmanager
     def _naming_fields(self) -> Iterator[None]:
@@ -192,7 +200,7 @@ class _Msgspec:
     def dump(self, value: object) -> Any:
         return self._msgspec.to_builtins(self.load(json.dumps(self._msgspec.to_builtins(value))))
 
-    def schema(self) -> dict[str, Any]:
+    def schema(self, mark_decimals: bool = True) -> dict[str, Any]:  # msgspec always marks them
         schema = self._msgspec.json.schema(self._annotation)
         # Model APIs require an object at the top of a tool's schema, not a reference to one.
         if name := schema.pop("$ref", "").rpartition("/")[2]:

@@ -17,6 +17,7 @@ from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Subscription, publish
 from zenmesh.client.packing_ahead import PackingAhead
 from zenmesh.client.projects import at_project, find_project, projects_in
+from zenmesh.client.questions import open_questions
 from zenmesh.client.restrictions import restricted
 from zenmesh.client.session import RECONNECT_S, Restrictions, Session, without_none
 from zenmesh.client.submission import (
@@ -268,6 +269,13 @@ class Client:
             if page["next"] is None:
                 return
             fields["before"] = page["next"]
+
+    def questions(self) -> Generator[results.OpenQuestion]:
+        """Yield the open questions that workers have asked with `task.ask`, oldest first.
+
+        To answer one, call `client.task(question["task"]).answer(question["id"], value=...)`.
+        """
+        yield from open_questions(self._session)
 
     def conversations(self, *, directory: StrPath | None = None) -> Generator[results.ConversationInfo]:
         """Yield all conversations, or only those about `directory`, starting with the most recently active."""

@@ -10,6 +10,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from zenmesh.client.questions import NO_VALUE, json_answer, open_questions
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.stream import Stream
 from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
@@ -18,7 +19,7 @@ from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.client.typed_values import check_result_type, load_result
 from zenmesh.codes import OF_FILES, Code, Coded, Serious, prefixed
 from zenmesh.common.coded_rows import field_code, warnings_in
-from zenmesh.common.consent import CONSENT
+from zenmesh.common.consent import CONSENT, DURABLE
 from zenmesh.common.old_sentences import note_in
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, blocking, call_back, pause
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from zenmesh.files import Branch, Change
     from zenmesh.files.borrower.branch import Describe
     from zenmesh.handover.masking import Secrets
-    from zenmesh.results import TaskEvent, TaskInfo
+    from zenmesh.results import OpenQuestion, TaskEvent, TaskInfo
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
 UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
@@ -227,6 +228,7 @@ class Task:
         answers: Mapping[str, str | Sequence[str]] | None = None,
         text: str | None = None,
         approve: bool | None = None,
+        value: object = NO_VALUE,
     ) -> Task:
         """Answer the agent's question, and return the turn that receives the answer.
 
@@ -234,15 +236,39 @@ class Task:
         form with `text`. To respond to a proposed plan, set `approve` and optionally add a comment in `text`. If the
         last turn ended with a plan, the answer starts a new turn.
 
+        To answer a question from a worker's `task.ask`, pass the answer as `value`, for example a `bool` or a
+        pydantic model. An answer of the wrong type raises `UsageError`, and the question stays open. The first valid
+        answer is final: a different one raises `Rejected`. If several questions are open, `id` is required.
+
         Your own node may also ask for permission, for example to let the agent request a change. To approve such a
         request, you must specify its `id`.
         """
+        if not isinstance(id, str | None):
+            raise UsageError("the first argument is the question's ID: pass the answer as `value`")
         if id is None and (question := self.refresh().get("question")) and not question["id"].startswith(CONSENT):
             id = question["id"]  # a retried request must not answer the next question
-        by_field = answers and {name: as_list(value) for name, value in answers.items()}
-        return self._steer(
-            "task/answer", without_none(id=id, answers=by_field, text=text, approve=approve, key=new_key())
+            if id.startswith(DURABLE) and len(self.questions()) > 1:
+                raise UsageError(f"task {self.id[:8]} has several open questions: specify `id`")
+        by_field = answers and {name: as_list(one) for name, one in answers.items()}
+        fields = without_none(id=id, answers=by_field, text=text, approve=approve, key=new_key())
+        return self._steer("task/answer", fields if value is NO_VALUE else {**fields, "value": json_answer(value)})
+
+    def questions(self) -> list[OpenQuestion]:
+        """Return the open questions that this task and its subtasks have asked with `task.ask`, oldest first."""
+        return list(open_questions(self._session, self.id))
+
+    def wait_for_question(self, timeout: float | None = None) -> TaskEvent | None:
+        """Wait until this task or one of its subtasks has an open question, and return the oldest one.
+
+        Returns None once the task has finished. Raises `WaitTimeout` after `timeout` seconds.
+        """
+        answers = self._session.poll(
+            "task/wait", lambda: {"task": self.id, "seen": self.info["revision"]}, self._deadline(timeout)
         )
+        self.refresh()
+        while self.info["state"] not in ENDED and not self.info.get("question"):
+            self._update(next(answers))
+        return self.info.get("question")
 
     def _steer(self, operation: str, fields: dict[str, object]) -> Task:
         if "question" not in self.info:

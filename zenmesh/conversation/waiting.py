@@ -5,6 +5,7 @@
 | changes | they are applied or saved to a branch |
 | a failure, or a question that the agent answered by itself | a chat, an editor or the web UI has shown it |
 | a plan | it is approved or rejected |
+| a worker's question, from any task | it is answered, times out, or its task ends |
 | the outcome of a change request | an agent or a later task has used it |
 
 Only a conversation's last turn counts, so nothing is listed while the conversation continues or after it is
@@ -29,17 +30,41 @@ if TYPE_CHECKING:
 
 SEARCHED = 50  # conversations
 KEPT_S = 30 * 24 * 3600  # the node never keeps changes for longer than this
+QUESTIONS = 5  # the oldest are listed, and one item stands for the rest
 BRIEF = 120  # characters of an error or a question
 
 
 def waiting(client: Client) -> list[Waiting]:
-    """Return the items that need attention, newest first and starting with change requests. Raises ZenmeshError."""
+    """Return the items that need attention: questions, change requests, then recent turns. Raises ZenmeshError."""
     oldest_ms = (time.time() - KEPT_S) * 1000
     newest = islice(listing.rows(client._session, None, SEARCHED), SEARCHED)
     recent = takewhile(lambda row: row["updated_ms"] >= oldest_ms, newest)
     outcomes = [_outcome_item(row) for row in reversed(_sent_requests(client)) if row.get("in_inbox")]
     listed = {item["conversation"] for item in outcomes}
-    return [*outcomes, *(item for row in recent if row["id"] not in listed for item in _items(client, row))]
+    turns = (item for row in recent if row["id"] not in listed for item in _items(client, row))
+    return [*_question_items(client), *outcomes, *turns]
+
+
+def _question_items(client: Client) -> Iterator[Waiting]:
+    try:
+        page = client.call("question/list", {"limit": QUESTIONS + 1})
+    except ZenmeshError:  # an older node has no such list
+        return
+    for position, row in enumerate(page["questions"]):
+        text = f'{row["type"]} asks "{_brief(row["text"])}"'
+        command = f"zenmesh task answer {row['task'][:8]} --question {row['id']}"
+        if position == QUESTIONS and page["next"] is not None:
+            text += f", and {page['total'] - position - 1:,} more are open"
+            command = "zenmesh task questions"
+        yield {
+            "conversation": row["task"],
+            "title": _brief(row["type"] if row["summary"] in ("", "null") else row["summary"]),
+            "repository": None,
+            "kind": "question",
+            "text": text,
+            "since_ms": row["asked_ms"],
+            "command": command,
+        }
 
 
 def _sent_requests(client: Client) -> list[ChangeRequest]:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, cast
 
-from zenmesh.agent import Agent, Failed, Task
+from zenmesh.agent import Agent, Failed, Interrupted, Task
 from zenmesh.agent.connection import Connection, encode_message
 from zenmesh.agent.errors import InvalidInput, exit_as_failure
 from zenmesh.agent.failures import advice_for, ends_process, unwrap_group
@@ -32,6 +32,7 @@ from zenmesh.codes import Code
 from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
+from zenmesh.testing.answers import Answers, scripted_step
 from zenmesh.testing.process_state import as_on_a_node
 
 Point = Literal[
@@ -121,6 +122,8 @@ class WorkerRun:
     """The name of a step, for each time that its function was called."""
     calls: list[tuple[str, Any]] = field(default_factory=list)
     """The agent type and the input of each subtask that `task.call` started."""
+    questions: list[str] = field(default_factory=list)
+    """The text of each question that `answers` has answered."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -137,6 +140,7 @@ class Submission:
     max_steps: int
     agents: Mapping[str, Callable[[Any], object]]
     caller: str = "test"
+    answers: Answers = ()
 
 
 class _Entry(NamedTuple):
@@ -166,6 +170,8 @@ class Execution:
         self.possible_crashes: list[Crash] = []
         self.permits: dict[str, str] = {}  # the borrower's record of each once-only action: "unknown" or "done"
         self.steps: dict[tuple[bool, str], dict[str, Any]] = {}  # the borrower's steps, by `once` and name
+        self.open_questions: dict[str, dict[str, Any]] = {}  # the `get_step` message of each, by name
+        self._suspended_at: _Tree | None = None  # the checkpoint of an attempt that has just been suspended
         self.initial = (
             {} if submission.saved is None else {f"state/{SAVED_FILE}": _file(json.dumps(submission.saved))}
         )
@@ -176,14 +182,36 @@ class Execution:
         An exception from the worker is re-raised, unless the submission allows that exception.
         """
         __tracebackhide__ = True
-        checkpoint = self._attempt(self.initial)
+        checkpoint = self._attempts(self.initial)
         if checkpoint is not None and self.crash is not None:
             self.run.crash = self.crash
             self.run.stream.append(StreamRestart())
-            self._attempt(self.initial if self.crash.state_lost else checkpoint)
-        if self.run.stream == [StreamRestart()]:  # no attempt wrote anything
+            self._attempts(self.initial if self.crash.state_lost else checkpoint)
+        if all(item == StreamRestart() for item in self.run.stream):  # no attempt wrote anything
             self.run.stream.clear()
         return self.run
+
+    def answer(self, name: str) -> None:
+        """Store the scripted answer to an open question."""
+        __tracebackhide__ = True
+        lookup, asked = self.open_questions.pop(name), self.run.questions
+        if len(asked) >= self.submission.max_steps:
+            raise AssertionError(
+                f"the worker asked over {len(asked)} questions: does their text vary between attempts?"
+            )
+        step = scripted_step(self.submission.answers, lookup, len(asked))
+        self.steps[False, name] = {**step, "index": sum(not once for once, _ in self.steps)}
+        asked.append(lookup["question"]["text"])
+
+    def _attempts(self, checkpoint: _Tree) -> _Tree | None:
+        """Like `_attempt`, but whenever the task is suspended, answer its questions and resume it."""
+        __tracebackhide__ = True
+        while (crashed := self._attempt(checkpoint)) is None and self._suspended_at is not None:
+            checkpoint, self._suspended_at = self._suspended_at, None
+            self.run.stream.append(StreamRestart())
+            for name in list(self.open_questions):
+                self.answer(name)
+        return crashed
 
     def _attempt(self, checkpoint: _Tree) -> _Tree | None:
         """Run one attempt in new directories. If it crashes, return the checkpoint from the moment of the crash."""
@@ -204,7 +232,10 @@ class Execution:
             except BaseException as error:
                 if ends_process(error, node.task):
                     raise
-                if node.checkpoint is None:
+                is_interrupted = any(isinstance(leaf, Interrupted) for leaf in unwrap_group(error))
+                if node.checkpoint is None and node.task.suspended and is_interrupted:
+                    self._suspended_at = node.take_checkpoint()
+                elif node.checkpoint is None:
                     self._record_or_raise(error, node.task)
             finally:
                 node.task._end()
@@ -283,9 +314,13 @@ class _SimulatedNode:
     def _answer_step(self, message: dict[str, Any]) -> dict[str, Any]:
         """Look up or store a step, as the borrower does, and return the fields of the answer."""
         execution, name, once = self.execution, message["name"], message.get("once", False)
+        if name in execution.open_questions and "question" in message:  # a step in progress prevents suspension
+            execution.answer(name)
         count = sum(not is_once for is_once, _ in execution.steps)
         if (stored := execution.steps.get((once, name))) is not None:
             return {**copy.deepcopy(stored), "id": message["id"], "found": True, "count": count}
+        if "question" in message:
+            execution.open_questions[name] = message
         if message["op"] == "get_step":
             return {"found": False, "count": count}
         self.count_step()
@@ -326,7 +361,7 @@ class _SimulatedNode:
         execution = self.execution
         if execution.crash is None:
             execution.possible_crashes.append(Crash(point, name))
-            if self._take_checkpoint() != execution.initial:
+            if self.take_checkpoint() != execution.initial:
                 execution.possible_crashes.append(Crash(point, name, state_lost=True))
         elif execution.run.crash is None and execution.crash[:2] == (point, name):
             self._kill()
@@ -340,11 +375,11 @@ class _SimulatedNode:
             self._kill()
 
     def _kill(self) -> NoReturn:
-        self.checkpoint = self._take_checkpoint()  # before the worker's `finally` blocks can change the files
+        self.checkpoint = self.take_checkpoint()  # before the worker's `finally` blocks can change the files
         self.task._interrupt()  # also stops the worker's other threads and coroutines
         raise _Killed
 
-    def _take_checkpoint(self) -> _Tree:
+    def take_checkpoint(self) -> _Tree:
         """Return the contents of the worker's `state` and `out` directories.
 
         As on a real node, the checkpoint is empty if the worker has not saved any state.
@@ -359,6 +394,7 @@ class _ObservedTask(Task):
     def __init__(self, node: _SimulatedNode, message: dict[str, Any], *, resumed: bool) -> None:
         super().__init__(cast("Connection", node), message, resumed=resumed)
         self._simulated = node
+        self._suspension.after_s = 0
         self._run = node.execution.run
 
     @property

@@ -17,6 +17,7 @@ from zenmesh.agent import Agent, Task, agent
 from zenmesh.common.waiting import resolve
 from zenmesh.errors import UsageError
 from zenmesh.function_agent import load
+from zenmesh.testing.answers import Answers
 from zenmesh.testing.attempts import Allowed, Crash, Execution, Submission, WorkerRun, on_attempt
 
 MAX_STEPS = 5_000
@@ -51,6 +52,7 @@ def run_worker(
     max_steps: int = MAX_STEPS,
     caller: str = "test",
     agents: Mapping[str, Callable[[Any], object]] | None = None,
+    answers: Answers = (),
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
 
@@ -70,9 +72,13 @@ def run_worker(
         caller: The value of `task.caller`.
         agents: A plain function for each agent type that the worker passes to `task.call`. It receives the input as
             JSON data, and returns the result. If it raises an exception, the call raises `TaskFailed`.
+        answers: The answers to `task.ask`: a list in the order of asking, a dictionary by text or name, or a function
+            of the text. `TimeoutError` lets a question time out. The worker is suspended before each answer.
     """
     __tracebackhide__ = True
-    return Execution(_submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents)).execute()
+    return Execution(
+        _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
+    ).execute()
 
 
 def run_with_crashes(
@@ -89,6 +95,7 @@ def run_with_crashes(
     max_steps: int = MAX_STEPS,
     caller: str = "test",
     agents: Mapping[str, Callable[[Any], object]] | None = None,
+    answers: Answers = (),
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
@@ -107,7 +114,7 @@ def run_with_crashes(
             run without a crash fails, its exception is raised unchanged, even if `allow` lists it.
     """
     __tracebackhide__ = True
-    submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents)
+    submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
     runs: list[WorkerRun] = []
 
     def run_and_check(execution: Execution) -> None:
@@ -126,7 +133,7 @@ def run_with_crashes(
 
     run_and_check(first := Execution(replace(submission, allow=())))
     crashes = list(dict.fromkeys(first.possible_crashes))
-    if all(crash.point == "before_result" for crash in crashes):
+    if all(crash.point == "before_result" for crash in crashes) and not first.run.questions:
         raise CrashTestFailed(
             "no crash was tested, because the worker never called task.step, task.save or task.once", {}
         )
@@ -197,6 +204,7 @@ def _submission(
     max_steps: int,
     caller: str,
     agents: Mapping[str, Callable[[Any], object]] | None,
+    answers: Answers,
 ) -> Submission:
     if isinstance(worker, str) and ":" in worker:
         worker = load(worker)
@@ -218,6 +226,7 @@ def _submission(
         max_steps=max_steps,
         caller=caller,
         agents=agents or {},
+        answers=answers,
     )
 
 

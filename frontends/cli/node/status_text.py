@@ -76,7 +76,8 @@ def activity_of(node: Client) -> Activity:
 def waiting_for_user(status: Result, activity: Activity) -> list[str]:
     """Return one line for each item that needs the user's input, starting with agents' questions."""
     return [
-        *(_question(task) for task in activity.running if task.get("question")),
+        # A question with a schema comes from `task.ask`, and is listed in `waiting_for_you`.
+        *(_question(task) for task in activity.running if task.get("question") and "schema" not in task["question"]),
         *_reviews(status),
         *waiting_lines(status.get("waiting_for_you", ())),
     ]
@@ -108,13 +109,14 @@ def attention(status: Result, activity: Activity) -> list[str]:
     # A restart finishes quickly, but an agent that is waiting for Ray may wait indefinitely.
     unready = [row for row in activity.agents if field_code(row, "problem") != Code.AGENT_RESTARTING]
     problems = Counter((row["type"], row["problem"]) for row in unready if row.get("problem"))
+    queued = [task for task in activity.queued if not task.get("question")]  # questions are listed separately
     # Listed first, as it may cause the other problems.
     disk = [warning for warning in warnings_in(status) if warning.code == Code.SLOW_DISK]
     return [
         *disk,
         *_limits(status),
         *(f"{counted(count, f'{type_} agent')} cannot run: {why}" for (type_, why), count in problems.items()),
-        *(f"task {task['id'][:8]} is waiting: {task['reason']}" for task in activity.queued if task["reason"]),
+        *(f"task {task['id'][:8]} is waiting: {task['reason']}" for task in queued if task["reason"]),
         *_decisions(status),
         *other_version(status),
         *(warning for warning in warnings_in(status) if warning.code != Code.SLOW_DISK),

@@ -137,14 +137,21 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
             if terminal or is_note(event) or event["kind"] not in _QUIET:
                 last_words.take(event)
                 show(view.take(event))
-            if attached and (asked := task.info.get("question")) and asked["seq"] == event["seq"]:
+            if attached and (asked := task.info.get("question")) and _is_due(asked, event):
                 bar.hide()
-                ask(task)
+                ask(task, event["id"])
             if terminal:
                 changed(task.info)
         show(view.close())
         task.wait(on_change=changed)
     return "\n".join(last_words.lines)
+
+
+def _is_due(asked: TaskEvent, event: TaskEvent) -> bool:
+    """Return True if the user should be prompted after `event`, given that `asked` is the task's open question."""
+    if "schema" in asked:  # from `task.ask`: several can be open, and the row shows only the oldest
+        return event["kind"] == "question"
+    return asked["seq"] == event["seq"]
 
 
 def show_events(events: Iterable[TaskEvent]) -> bool:

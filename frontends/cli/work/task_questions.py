@@ -7,12 +7,12 @@ import select
 import sys
 import termios
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from frontends.cli.asking import Result, warn
 from frontends.text.controls import replace_control_chars
-from zenmesh import Rejected, Task
-from zenmesh.common.consent import CONSENT
+from zenmesh import Rejected, Task, UsageError
+from zenmesh.common.consent import CONSENT, DURABLE
 
 if TYPE_CHECKING:
     from zenmesh.results import QuestionField, TaskEvent
@@ -27,6 +27,8 @@ def how_to_answer(task: Result) -> str:
         return f"run `{command} --approve` to approve the plan, or `{command} TEXT` to request changes"
     if question["id"].startswith(CONSENT):
         return f"run `{command} yes --question {question['id']}` to allow it, or `{command} no` to deny it"
+    if question["id"].startswith(DURABLE):
+        command += f" --question {question['id']}"
     if len(question["fields"]) > 1:
         return f"run `{command} --field NAME=ANSWER …` to answer with option numbers or free text"
     return f"run `{command} ANSWER` to answer with an option number or free text"
@@ -42,17 +44,27 @@ def chosen(field: QuestionField, typed: str) -> list[str]:
     return [by_number[number] for number in dict.fromkeys(numbers)]
 
 
-def ask(task: Task) -> None:
-    """Prompt the user to answer the task's open question. Return once the user or another client has answered."""
-    if not (question := task.refresh().get("question")):
+def open_question(task: Task, id_: str | None) -> TaskEvent | None:
+    """Return the task's open question with this ID, or its oldest one if `id_` is None, from the current `info`."""
+    question = task.info.get("question")
+    if question is None or id_ in (None, question["id"]):
+        return question
+    others = task.questions() if id_ and id_.startswith(DURABLE) else []
+    return next((cast("TaskEvent", {**one, "kind": "question"}) for one in others if one["id"] == id_), None)
+
+
+def ask(task: Task, id_: str | None = None) -> None:
+    """Prompt the user to answer an open question. Return once the user or another client has answered."""
+    task.refresh()
+    if not (question := open_question(task, id_)):
         return
     try:
         if not has_keyboard():
             raise EOFError
         termios.tcflush(sys.stdin, termios.TCIFLUSH)  # an earlier keypress must not approve anything
-        (_judge if question["kind"] == "plan" else _answer)(task, question)
+        (_judge if question["kind"] == "plan" else _answer_until_valid)(task, question)
     except EOFError:
-        warn(f"the agent is waiting: {how_to_answer(task.info)}")
+        warn(f"the agent is waiting: {how_to_answer({**task.info, 'question': question})}")
     except Rejected:
         warn("the agent is no longer waiting for this answer")
 
@@ -65,6 +77,16 @@ def _judge(task: Task, plan: TaskEvent) -> None:
         task.answer(plan["id"], approve=False, text=typed)
 
 
+def _answer_until_valid(task: Task, question: TaskEvent) -> None:
+    while True:
+        try:
+            return _answer(task, question)
+        except UsageError as error:
+            if "schema" not in question:
+                raise
+            warn(str(error))
+
+
 def _answer(task: Task, question: TaskEvent) -> None:
     fields: Sequence[QuestionField] = question["fields"]
     if not fields:
@@ -74,22 +96,25 @@ def _answer(task: Task, question: TaskEvent) -> None:
     for field in fields:
         how = "" if not field["options"] else " (numbers or text)" if field["multiple"] else " (a number or text)"
         name = field["name"] if len(fields) > 1 else "Your answer"
-        answers[field["name"]] = chosen(field, _read(task, question, f"{name}{how}: "))
+        is_optional = field["name"] in question.get("optional", ())
+        typed = _read(task, question, f"{name}{how}{' (optional)' * is_optional}: ", is_optional)
+        answers[field["name"]] = chosen(field, typed)
     task.answer(question["id"], answers=answers)
 
 
-def _read(task: Task, question: TaskEvent, prompt: str) -> str:
-    """Read a non-empty line. Raises EOFError, or Rejected if the question has been closed."""
+def _read(task: Task, question: TaskEvent, prompt: str, may_be_empty: bool = False) -> str:
+    """Read a line. Raises EOFError, or Rejected if the question has been closed."""
     while True:
         print(replace_control_chars(prompt), end="", file=sys.stderr, flush=True)
         while not select.select([sys.stdin], [], [], LOOK_S)[0]:
-            if (still := task.refresh().get("question")) is None or still["id"] != question["id"]:
+            task.refresh()
+            if open_question(task, question["id"]) is None:
                 print(file=sys.stderr)
                 raise Rejected("the question is closed")
         if not (line := os.read(sys.stdin.fileno(), 1 << 16)):
             print(file=sys.stderr)
             raise EOFError
-        if typed := line.decode(errors="replace").strip():
+        if (typed := line.decode(errors="replace").strip()) or may_be_empty:
             return typed
 
 

@@ -1,8 +1,9 @@
-"""`task say` and `task answer`: send messages and answers to a conversation's agent."""
+"""`task say`, `task answer` and `task questions`: send messages to an agent, and answer its questions."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -11,9 +12,11 @@ from frontends.cli import console
 from frontends.cli.asking import node_of, print_result, typed_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
-from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer
+from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer, open_question
 from frontends.cli.work.tasks import deliver_turns
+from frontends.text.times import ago
 from frontends.text.turns import question_lines
+from wire.text import shortened
 from zenmesh import Client, Rejected, Task, UsageError
 from zenmesh.common.consent import CONSENT
 
@@ -76,18 +79,26 @@ def answer(
         raise UsageError("--approve cannot be used with --reject")
     node = node_of(home, credentials)
     last = _last_turn(node, task)
-    question, text = last.info.get("question"), None if text is None else typed_text(text)
-    if named and named != (question and question["id"]):
+    question, text = open_question(last, named or None), None if text is None else typed_text(text)
+    is_given = bool(text or field or approve or reject)
+    if named and question is None:
         raise Rejected(f"that question is no longer open in task {last.id[:8]}")
-    if question and not (text or field or approve or reject):
+    if question and "schema" in question and is_given and not named and len(last.questions()) > 1:
+        raise UsageError(
+            f"task {last.id[:8]} has several open questions: choose one with --question. To list them, run"
+            f" `zenmesh task questions {last.id[:8]}`"
+        )
+    if question and not is_given:
         if as_json or not has_keyboard():
-            raise UsageError(f"an answer is required: {how_to_answer(last.info)}")
+            raise UsageError(f"an answer is required: {how_to_answer({**last.info, 'question': question})}")
         console.show_text("\n".join(line for line, _ in question_lines(question)))
-        ask(last)
+        ask(last, question["id"])
         return deliver_turns(node, last, as_json) if wait else 0
     answers = _answers(question, field or [])
     if question and len(fields := question.get("fields", [])) == 1 and text and not answers:
-        answers, text = {fields[0]["name"]: chosen(fields[0], text)}, None
+        labels = chosen(fields[0], text)
+        if labels != [text] or "schema" not in question:  # a typed answer may be a whole JSON object
+            answers, text = {fields[0]["name"]: labels}, None
     if question and question["id"].startswith(CONSENT) and not (named or reject or (_is_no(answers) and not approve)):
         # Require the ID, because the open question may not be the one that the user read.
         asked = "\n".join(line for line, _ in question_lines(question))
@@ -107,6 +118,42 @@ def answer(
         as_json,
         lambda _: console.say(f"task {short} {what}: run `zenmesh task wait {short}` for the result"),
     )
+    return 0
+
+
+def questions(
+    task: Annotated[
+        str | None, typer.Argument(metavar="ID", help="Only list the questions of this task and its subtasks.")
+    ] = None,
+    limit: Annotated[int, typer.Option(min=1, metavar="N", help="List at most N questions.")] = 50,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """List the open questions that Python workers have asked, oldest first."""
+    node = node_of(home, credentials)
+    found = list(islice(node.questions() if task is None else node.task(task).questions(), limit + 1))
+
+    def show(_: object) -> None:
+        if not found:
+            console.say("no questions are open")
+            return
+        rows = [
+            (
+                one["task"][:8],
+                one["id"],
+                one["type"],
+                ago(one["asked_ms"]),
+                shortened(" ".join(one["text"].split()), 80),
+            )
+            for one in found[:limit]
+        ]
+        console.table(("task", "question", "type", "asked", "text"), rows)
+        if len(found) > limit:
+            console.say("more questions are open: increase --limit to list them")
+        console.say("to answer one, run `zenmesh task answer TASK --question QUESTION`")
+
+    print_result({"questions": found[:limit]}, as_json, show)
     return 0
 
 

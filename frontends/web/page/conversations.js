@@ -89,7 +89,7 @@ async function updateList(memo) {
 }
 
 /** Sends one operation at a time, and returns whether it worked. The thread shows its result, or its error. */
-async function perform(operation, fields, memo, redraw) {
+export async function perform(operation, fields, memo, redraw) {
     if (memo.busy) return false;
     memo.busy = true;
     memo.problem = await call(operation, fields).then(

@@ -13,6 +13,7 @@ import { badge, card, empty, heading, muted } from "./widgets.js";
 const MAX_RUNNING = 20; // rows of each side
 const MAX_ENDED = 5;
 const SEARCHED = 200; // running tasks, for their questions
+const MAX_QUESTIONS = 20;
 const SLOW_MS = 10_000; // refresh interval for expensive queries
 const LEFT = {
     not_applied: ["queued", "to apply"],
@@ -28,7 +29,7 @@ addEventListener("acted", () => acts++, { capture: true });
 export async function home({ status, memo, redraw }) {
     const slowly = (name, version, ask) => remembered(memo, name, [version, Math.floor(Date.now() / SLOW_MS)], ask);
     const tasksIn = async (state, limit) => (await call("task/list", { state, limit, results: false })).tasks;
-    const requests = await openRequests();
+    const [requests, asked] = await Promise.all([openRequests(), openQuestions()]);
     const stages = requests.map((one) => one.id + one.state);
     const [newest, running, { runs }, { reviews = [] }, { proposals = [] }, { waiting: left }] = await Promise.all([
         tasksIn(undefined, MAX_RUNNING),
@@ -40,20 +41,23 @@ export async function home({ status, memo, redraw }) {
             call("conversation/waiting"),
         ),
     ]);
-    const asking = running.filter((task) => task.question);
+    const asking = running.filter((task) => task.question && !task.question.schema);
     if (may("tasks")) slowly("attached", asking.length, () => asking.forEach(keepOpen));
     const applicants = proposals.some((one) => one.action === "admit") ? [] : status.pending_joins; // or else votes
     const waiting = [
         ...reviews.map(reviewItem),
         ...asking.map(questionItem),
-        ...left.map(leftItem),
+        ...asked.questions.map(workerQuestionItem),
+        ...(asked.next ? [moreQuestions(asked.total - asked.questions.length)] : []),
+        ...left.filter(({ kind }) => kind !== "question").map(leftItem),
         ...proposals
             .filter((one) => status.consensus.voting && !Object.hasOwn(one.ballots, status.swarm))
             .filter((one) => !one.action.startsWith("zenmesh:")) // autopilot votes on its own proposals
             .map(voteItem),
         ...[...(status.pairings ?? []), ...applicants].map(requestItem),
     ];
-    const own = [...running.toReversed(), ...newest.filter((task) => task.state === "QUEUED")].slice(0, MAX_RUNNING);
+    const queued = newest.filter((task) => task.state === "QUEUED" && task.reason_code !== "waits_for_answer");
+    const own = [...running.toReversed(), ...queued].slice(0, MAX_RUNNING);
     const lent = runs.filter((run) => run.state === "running" && run.borrower !== status.swarm).slice(-MAX_RUNNING);
     const ended = newest
         .filter((task) => task.ended_ms)
@@ -155,6 +159,17 @@ function questionItem(task) {
     const about = joined(`${task.type} at ${task.swarm}`, title(task));
     return item(`#/conversations/${task.id}`, badge("queued", "question"), text, about);
 }
+
+/** Returns the oldest questions from `task.ask`. An older node has no such list. */
+const openQuestions = () => call("question/list", { limit: MAX_QUESTIONS }).catch(() => ({ questions: [] }));
+
+function workerQuestionItem({ task, type, swarm, summary, text, asked_ms }) {
+    const about = joined(`${type} at ${swarm}`, ago(asked_ms), shorten(summary, 80));
+    return item(`#/tasks/${task}`, badge("queued", "question"), text, about);
+}
+
+const moreQuestions = (count) =>
+    item(null, badge("queued", "question"), `and ${plural(count, "more question")}`, h("code", {}, "zenmesh task questions"));
 
 /** A follow-up item from a finished turn. The UI cannot write the user's files, so it shows the command. */
 function leftItem({ conversation, title, repository, kind, text, since_ms, command }) {

@@ -68,7 +68,7 @@ function borrowedRuns(task) {
     return (task.attempts ?? []).map((attempt, index, { length }) => ({
         ...attempt,
         type: task.type,
-        failed: index === length - 1 ? task.state === "FAILED" : attempt.cause_code !== "moved",
+        failed: index === length - 1 ? task.state === "FAILED" : !["moved", "suspended"].includes(attempt.cause_code),
         text: title(task),
         href: `#/tasks/${task.id}`,
     }));

@@ -10,7 +10,7 @@ const UNATTENDED = "nobody is attached"; // the adapter closes a question with t
 /** Returns whether this is a yes/no consent request from the user's node. No text reaches the agent. */
 export const isConsent = (id) => id.startsWith("allow-");
 
-export function questionCard({ id, text, fields, answer }, task, act) {
+export function questionCard({ id, text, fields, answer, schema, optional = [], expires_ms }, task, act) {
     const lead = !fields.some((field) => field.text === text) && text && h("p", {}, visible(text));
     const card = (state, ...content) => panel("Question", task, state, lead, content);
     if (!task || !may("tasks")) {
@@ -31,13 +31,15 @@ export function questionCard({ id, text, fields, answer }, task, act) {
     const onsubmit = (event) => {
         event.preventDefault();
         const data = new FormData(event.target);
-        const answers = Object.fromEntries(fields.map((field, index) => [field.name, chosen(field, index, data)]));
-        const missing = fields.findIndex(({ name }) => !answers[name]?.length);
-        if (missing >= 0) event.target.elements[`other ${missing}`].focus();
+        const answers = Object.fromEntries(fields.map((field, index) => [field.name, chosen(field, index, data) ?? []]));
+        const missing = fields.findIndex(({ name }) => !answers[name].length && !optional.includes(name));
+        if (missing >= 0) [...event.target.querySelectorAll("fieldset")[missing].elements].at(-1).focus();
         else act("task/answer", { task: task.id, id, answers });
     };
-    const footer = h("footer.row", {}, h("button.primary", {}, "Answer"));
-    return card(null, fields.length > 0 && h("form", { onsubmit }, fields.map(choices), footer));
+    const expiry = expires_ms && h("small.muted", {}, `Times out on ${new Date(expires_ms).toLocaleString()}`);
+    const footer = h("footer.row", {}, expiry, h("button.primary", {}, "Answer"));
+    const inputs = fields.map((field, index) => choices(field, index, !schema, optional.includes(field.name)));
+    return card(null, fields.length > 0 && h("form", { onsubmit }, inputs, footer));
 }
 
 export function planCard({ id, answer }, plan, task, act) {
@@ -80,7 +82,8 @@ function panel(title, open, state, ...content) {
 
 const reply = (answer) => Boolean(answer?.text) && h("p.reply", {}, visible(answer.text));
 
-function choices({ text, options, multiple }, index) {
+/** A typed answer must be one of its options, so it gets no text input besides them (`isFree` is false). */
+function choices({ text, options, multiple }, index, isFree, isOptional) {
     const option = ({ label, description }, value) =>
         h(
             "label.option",
@@ -102,11 +105,12 @@ function choices({ text, options, multiple }, index) {
             else if (input !== target) input.value = "";
         }
     };
-    return h("fieldset", { oninput }, h("legend", {}, visible(text)), options.map(option), other);
+    const legend = h("legend", {}, visible(text), isOptional && h("small.muted", {}, " (optional)"));
+    return h("fieldset", { oninput }, legend, options.map(option), (isFree || !options.length) && other);
 }
 
 function chosen({ options, multiple }, index, data) {
     const labels = data.getAll(`choice ${index}`).map((value) => options[value].label);
-    const all = [...labels, data.get(`other ${index}`).trim()].filter(Boolean);
+    const all = [...labels, data.get(`other ${index}`)?.trim()].filter(Boolean);
     return multiple ? all : all[0];
 }

@@ -3,18 +3,22 @@
 import { cancelButton } from "./actions.js";
 import { call } from "./api.js";
 import { comparison } from "./comparison.js";
+import { perform } from "./conversations.js";
 import { hasChanges, taskDiff } from "./diff.js";
 import { h } from "./dom.js";
 import { eventsCard, merged } from "./events.js";
 import { clock, cost, dollars, duration, number, plain, pretty, shortId, shorten, title } from "./format.js";
+import { questionCard } from "./questions.js";
 import { askedReview } from "./reviews.js";
 import { badge, card, empty, facts, heading, meter, notice, tone } from "./widgets.js";
 
 const MAX_RESULT = 100_000; // characters
 const MAX_AFTER = 20; // links to earlier tasks
 
-export async function task({ id, memo }) {
+export async function task({ id, memo, redraw }) {
     const { task, events } = await follow(id, memo);
+    const { questions } = task.question?.schema ? await call("question/list", { task: id }) : { questions: [] };
+    const act = (operation, fields) => perform(operation, fields, memo, redraw);
     const ended = task.ended_ms !== null;
     const result = task.result ?? task.output ?? null;
     return [
@@ -25,7 +29,11 @@ export async function task({ id, memo }) {
             !ended && cancelButton(task),
         ),
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
-        task.state === "QUEUED" && notice("warn", "Waiting:", task.reason ?? "looking for an agent"),
+        questions.map((question) => h("div", { key: question.id }, questionCard(question, task, act))),
+        memo.problem && h("div", { role: "alert" }, notice("bad", "The answer was refused.", memo.problem)),
+        task.state === "QUEUED" &&
+            task.reason_code !== "waits_for_answer" &&
+            notice("warn", "Waiting:", task.reason ?? "looking for an agent"),
         task.expected_ms > 0 &&
             notice("warn", "An agent will be free by", new Date(task.expected_ms).toLocaleString()),
         task.state === "FAILED" && notice("bad", "Failed:", task.error),

@@ -12,6 +12,7 @@
     agent → {"op": "done", "key": "mail-17"}                             or "release" if the action failed
     agent → {"op": "result", "task": "t1", "value": {…}}
     agent → {"op": "error", "task": "t1", "message": "…", "type": "RateLimit", "retry_after_s": 30}
+    agent → {"op": "suspend", "task": "t1", "value": {…}}                frees the slot until an answer arrives
     node  → {"op": "cancel", "task": "t1"}                               end this task soon
     node  → {"op": "drain", "within_s": 10}                              write what you need, exit with 0
 
@@ -50,6 +51,7 @@ from lending.common.log import FILE_BYTES
 from lending.protocol.agent_io import (
     AgentReady,
     AnswerEffect,
+    Awaited,
     EffectAsked,
     EffectDone,
     EffectReleased,
@@ -108,6 +110,7 @@ class _Line(msgspec.Struct):
     failed: Any = None
     duration_ms: Any = None
     options: Any = None
+    question: Any = None
     granted: Any = None  # only the node sets this, so it marks an echo of the node's line
 
 
@@ -518,6 +521,15 @@ class Dialogue:
                 is_invalid = said.code == Code.INVALID_INPUT
                 run.outcome = replace(run.outcome, error_type=valid_type(said.type), invalid_input=is_invalid)
 
+    def _on_suspend(self, said: _Line) -> None:
+        if (run := self._ended_by(said)) is None:
+            return
+        try:
+            lists = msgspec.json.decode(said.value, type=dict[str, Any])
+            run.suspend(msgspec.convert([lists.get("questions", ()), lists.get("subtasks", ())], Awaited))
+        except (msgspec.MsgspecError, RecursionError) as error:
+            run.fail(f"the agent's suspend message is invalid: {error}")
+
     def _ended_by(self, said: _Line) -> Run | None:
         """Return the run that the agent's `result` or `error` message ends, or None if the message ends no run.
 
@@ -547,4 +559,5 @@ HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
     **dict.fromkeys(durable_steps.OPS, Dialogue._on_step),
     "result": Dialogue._on_result,
     "error": Dialogue._on_error,
+    "suspend": Dialogue._on_suspend,
 }

@@ -8,11 +8,15 @@
 `found` is true if the answer includes a result that was stored earlier. The agent must then use that result.
 
 `call`, `wait_call` and `cancel_call` control a subtask whose outcome the borrower stores as the step's result.
+
+A `get_step` message can carry a `question`. If the step has no result, the borrower asks its user, and stores the
+answer as the result.
 """
 
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Callable
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -21,6 +25,7 @@ from msgspec import Meta
 
 from lending.agents.context import is_json
 from lending.protocol.agent_io import (
+    MAX_ANSWER_SCHEMA,
     MAX_CALL_OPTIONS,
     MAX_STEP_VALUE,
     AnswerStep,
@@ -29,6 +34,7 @@ from lending.protocol.agent_io import (
     StepAsked,
     StepDuration,
     StepKind,
+    StepQuestion,
     StepResult,
     SubtaskRequest,
 )
@@ -43,11 +49,17 @@ _ACTIONS: dict[str, Literal["start", "wait", "cancel"]] = {
     "cancel_call": "cancel",
 }
 OPS = ("get_step", "put_step", *_ACTIONS)
-FIELDS = ("name", "once", "arguments", "failed", "duration_ms", "options")  # in addition to `kind` and `value`
+FIELDS = ("name", "once", "arguments", "failed", "duration_ms", "options", "question")  # besides `kind` and `value`
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
 
 Say = Callable[..., None]  # writes a message to the agent's process
+
+
+class _Question(msgspec.Struct):
+    text: Annotated[str, Meta(min_length=1, max_length=10_000)]
+    schema: dict[str, Any] = {}
+    timeout_s: Annotated[float, Meta(gt=0, le=366 * 24 * 3600)] | None = None
 
 
 class _Request(msgspec.Struct):
@@ -60,6 +72,7 @@ class _Request(msgspec.Struct):
     failed: bool = False
     duration_ms: StepDuration = 0
     options: dict[str, Any] = {}
+    question: _Question | None = None
 
 
 class _Waiting(NamedTuple):
@@ -86,7 +99,8 @@ class DurableSteps:
             request = msgspec.convert(fields, _Request)
             self._check_limits(value or b"null")
             subtask = _subtask(_ACTIONS[op], request, value) if op in _ACTIONS else None
-        except (ValueError, msgspec.ValidationError) as error:
+            question = _question(request) if op == "get_step" else None
+        except (ValueError, msgspec.ValidationError, RecursionError) as error:
             self._reply(waiting, error=str(error))
             return
         details = request.arguments, request.kind, request.failed, request.duration_ms
@@ -94,7 +108,13 @@ class DurableSteps:
         self._waiting[call := next(self._calls)] = waiting
         self._report(
             StepAsked(
-                run=self._order.run, call=call, name=request.name, once=request.once, result=result, subtask=subtask
+                run=self._order.run,
+                call=call,
+                name=request.name,
+                once=request.once,
+                result=result,
+                subtask=subtask,
+                question=question,
             )
         )
 
@@ -143,3 +163,11 @@ def _is_usable(value: bytes) -> bool:
     except ValueError:
         return False
     return is_json(value)
+
+
+def _question(request: _Request) -> StepQuestion | None:
+    if (question := request.question) is None:
+        return None
+    if len(schema := msgspec.json.encode(question.schema)) > MAX_ANSWER_SCHEMA:
+        raise ValueError(f"the schema of the answer exceeds the limit of {MAX_ANSWER_SCHEMA >> 10} KiB")
+    return StepQuestion(question.text, schema, math.ceil((question.timeout_s or 0) * 1000), request.arguments)

@@ -38,7 +38,17 @@ from lending.gateway.control import UpstreamError, uses_gateway
 from lending.gateway.messages import NOT_ASKED
 from lending.gateway.refused import with_refused
 from lending.gateway.waits import SLOW
-from lending.protocol.agent_io import Check, Mode, RunEnded, RunProgress, RunSaved, RunTask, RunUsage, TellRun
+from lending.protocol.agent_io import (
+    Awaited,
+    Check,
+    Mode,
+    RunEnded,
+    RunProgress,
+    RunSaved,
+    RunTask,
+    RunUsage,
+    TellRun,
+)
 from lending.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota
 from lending.protocol.task_events import Wait
 from lending.sandbox.images.lender import mismatch_in
@@ -183,6 +193,12 @@ class Run:
     def interrupt(self, error: str) -> None:
         """End the run because of other tasks in its shared process. The borrower retries without using a retry."""
         self.end(RunEnded(run=self.order.run, error=error[:MAX_ERROR], lost=True, interrupted=True))
+
+    def suspend(self, awaited: Awaited) -> None:
+        """End the run without a result, because the agent is waiting. A run that is being stopped fails instead."""
+        if self.reason:
+            self.fail(self.reason)
+        self.end(RunEnded(run=self.order.run, error="the agent is waiting", lost=True, suspended=awaited))
 
     def cannot_begin(self, error: Exception) -> None:
         """Fail a run that could not be started because of `error`."""
@@ -451,6 +467,10 @@ class Run:
             ended = replace(ended, value=None, error=self._unanswered)
         elif ended.value == b'""' and self._context.pool.mode is Mode.ACP:
             ended = replace(ended, value=None, error="the agent ended its turn without an answer")
+        if ended.suspended and self.order.saves_meanwhile and self.uses_state and self._context.workspace.has_state:
+            with suppress(ZenmeshError, OSError):  # the task resumes from its previous checkpoint
+                if saved := await self._pack_progress():
+                    self._context.report(saved)
         if self.has_files and (self.order.saves or not ended.lost):
             ended = await self._with_files(ended, untouched, in_place=in_place)
         if self.attempt and ended.value is None and (ended.lost or self.reason) and not self.aborted:

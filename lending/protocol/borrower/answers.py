@@ -11,6 +11,7 @@ from lending.protocol.agent_io import check_shown, check_warnings
 from lending.protocol.archive_io import Search
 from lending.protocol.borrower.attempt import Attempt
 from lending.protocol.borrower.live import event_rows
+from lending.protocol.borrower.questions.rows import question_row
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Line, Task
 from lending.protocol.borrower.tasks import Tasks
@@ -181,8 +182,11 @@ class Answers:
 
     def _question_row(self, task: Task) -> TaskEvent | None:
         if (asked := self._store.question(task)) is None:
-            return None
+            return next(map(question_row, self._tasks.questions.under(task.id)), None)
         return next(event_rows([Line(self._store.live(task).question_seq, *encode(asked))]))
+
+    def has_durable_question(self, task: Task) -> bool:
+        return bool(self._tasks.questions.of(task.id))
 
     def reason(self, task: Task) -> str | None:
         """Return why the task is waiting, and what ended its previous attempt."""
@@ -192,6 +196,10 @@ class Answers:
             return Coded(task.awaits_code, f"it waits for {task.awaits or 'the results of earlier tasks'}")
         if task.comparison:
             return task.comparison.progress
+        if task.is_suspended:
+            if self._tasks.questions.under(task.id):
+                return Coded(Code.WAITS_FOR_ANSWER, "it waits for an answer")
+            return Coded(Code.WAITS_FOR_TASK, "it waits for a subtask")
         if task.state is TaskState.QUEUED and task.budget.is_all_reserved:
             return Coded(
                 Code.LIMIT_RESERVED,
@@ -206,7 +214,9 @@ class Answers:
         waits = pause if task.not_before_ms else "" if group is None else group.reason
         earlier = [attempt for attempt in task.attempts if not (running and attempt.run == task.run)]
         again = [
-            f"retrying after the attempt by {last.agent} of {last.swarm} ended: {last.cause}" for last in earlier[-1:]
+            f"retrying after the attempt by {last.agent} of {last.swarm} ended: {last.cause}"
+            for last in earlier[-1:]
+            if not last.was_suspended
         ]
         if not (reason := "; ".join(filter(None, (waits, *again)))):
             return None

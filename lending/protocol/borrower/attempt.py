@@ -7,6 +7,7 @@ from msgspec import Struct
 from lending.protocol.messages import TaskResult
 from lending.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.messages import Natural
+from zenmesh.codes import Code
 
 LAST = 1 << 32  # the checkpoint number of a final result: above all others
 
@@ -28,6 +29,10 @@ class Attempt(Struct, array_like=True, kw_only=True):
     unfit: bool = False  # its pool lacks what the project needs
     cause_code: str = ""
     release: str = ""  # the ID of the worker's release, if the lender has reported one
+
+    @property
+    def was_suspended(self) -> bool:
+        return self.cause_code == Code.SUSPENDED
 
     def answer(self, result: TaskResult) -> None:
         """Record that the lender has returned a result for this attempt, and whether the agent failed.

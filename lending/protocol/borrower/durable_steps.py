@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import StepResult, SubtaskRequest
+from lending.protocol.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.archive_io import STEP_PREFIX
 from lending.protocol.borrower.attempt import task_of
 from lending.protocol.borrower.store import TaskStore
@@ -61,6 +61,8 @@ class Steps(Service):
         self._direct = direct
         self._store = store
         self._tallies: dict[tuple[str, str], _Tally] = {}  # by task ID and run
+        # Opens the question for a step that has no result. It raises StepLimit.
+        self.on_question: Callable[[Task, str, StepQuestion, Instant, Outbox], None] = lambda *_: None
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {MessageType.STEP: Heard(StepRequest, self.handle)}
@@ -108,6 +110,8 @@ class Steps(Service):
             return None
         is_current = not task.ended and task.run == request.run and task.on is not None
         holds_task = is_current and task.lender == peer
+        if request.result is not None and request.result.kind == "ask":  # a later attempt would trust it
+            return StepAnswer(request.run, request.number, error="only the borrower can answer a question")
         if request.once:
             stored = self._complete_effect(task, peer, request, holds_task, now, out)
         if not holds_task:
@@ -119,6 +123,8 @@ class Steps(Service):
             return None if answer is None else replace(answer, count=self._tally(task).repeatable)
         if not request.once and request.result is None:
             stored = self.get(task, request.name)
+            if stored is None and request.question is not None:
+                self.on_question(task, request.name, request.question, now, out)
         elif not request.once and request.result is not None:
             stored = self.put(task, request.name, request.result, now, out)
         if stored is None and request.result is not None:

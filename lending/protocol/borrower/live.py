@@ -21,7 +21,7 @@ from lending.protocol.task_events import KINDS, TALK, Event, Restart, as_line, c
 from wire.text import shortened
 from zenmesh import results
 from zenmesh.codes import plain
-from zenmesh.common.consent import CONSENT
+from zenmesh.common.consent import CONSENT, DURABLE
 
 MAX_CHARACTERS = 256_000  # only the newest lines are kept
 LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also limits the number of lines
@@ -130,7 +130,7 @@ class Live:
                 return False
             case task_events.Said(id=id_) if len(self.heard) < MAX_REMARKS:
                 self.heard.add(id_)
-            case task_events.Question() | task_events.Plan() as asked:
+            case task_events.Question() | task_events.Plan() as asked if not asked.id.startswith(DURABLE):
                 self.question, self.question_seq = asked, line.seq
                 self.in_plan_mode = line.kind == "plan" or self.in_plan_mode
                 of_agent = not asked.id.startswith(CONSENT)

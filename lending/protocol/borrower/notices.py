@@ -80,6 +80,13 @@ class TaskAsks(Struct, frozen=True):
     task: Task
 
 
+class TaskSuspended(Struct, frozen=True):
+    """A task has given up its slot. `questions` holds the names of the questions that it is waiting for."""
+
+    task: Task
+    questions: tuple[str, ...]
+
+
 class PlanEnded(Struct, frozen=True):
     """The last step of a plan has ended. `summary` is the plan's entry in the plan list."""
 

@@ -93,6 +93,9 @@ class Notifications(Service):
         Further questions from the same task trigger no notification until the user replies. This prevents a lender
         from flooding the user with notifications.
         """
+        if self._answers.has_durable_question(task):  # `DurableQuestions` limits these notifications
+            self._about(task, "question", "has a question for you", now, out)
+            return
         replies = len(task.remarks) + len(task.consents)
         if (asked := self._store.question(task)) is None or self._asked.get(task.id) == replies:
             return

@@ -226,7 +226,8 @@ class Reports(Service):
         """Record whether the agent is waiting for an answer, and whether the task is in plan mode."""
         live = self._store.live(task)
         asked = live.question if task.state is TaskState.RUNNING else None
-        task.set_waiting(asked is not None, self._context.wall_ms(now))
+        if not task.is_suspended:
+            task.set_waiting(asked is not None, self._context.wall_ms(now))
         if asked is not None:
             out.notify(TaskAsks(task))
         if live.in_plan_mode is not None:

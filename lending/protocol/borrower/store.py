@@ -111,6 +111,7 @@ class TaskStore(Service):
         self._live: dict[str, Live] = {}
         self._counted: dict[str, tuple[TaskState, int]] = {}  # state and size of each task that is not in `_totals`
         self._states: Counter[TaskState] = Counter()
+        self._suspended: set[str] = set()
         self._bytes = 0
         self.copied_keys: Callable[[], Iterable[str]] = tuple  # on a backup: the keys of the queen's open tasks
         # pending journal writes
@@ -206,10 +207,11 @@ class TaskStore(Service):
     def load_in_memory(self) -> tuple[int, int]:
         """Return the number of waiting tasks, and the size in bytes of the task data in memory.
 
-        Queued tasks count as waiting. While archive writes are failing, ended tasks that have not been archived also
-        count as waiting.
+        Queued tasks count as waiting, unless they are suspended. While archive writes are failing, ended tasks that
+        have not been archived also count as waiting.
         """
-        return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
+        queued = self._states[TaskState.QUEUED] - len(self._suspended)
+        return queued + (len(self._unarchived) if self._error else 0), self._bytes
 
     def archive_full_message(self, *, batch: bool) -> str:
         """Return an error message if the archive is too full to accept a new task, or "" if there is room.
@@ -476,6 +478,7 @@ class TaskStore(Service):
             self._counted[task.id] = task.state, size
             self._states[task.state] += 1
             self._bytes += size
+        (self._suspended.add if task.is_suspended else self._suspended.discard)(task.id)
         if task.ended:
             self._live.pop(task.id, None)
             self._unarchived[task.id] = task

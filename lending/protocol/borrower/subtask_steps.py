@@ -10,7 +10,6 @@ submitted the subtask with a key of its own.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
 from functools import partial
 from itertools import count
 
@@ -53,7 +52,6 @@ class SubtaskSteps:
         deadlocks: Deadlocks,
         steps: Steps,
     ) -> None:
-        self.is_waiting: Callable[[Task], bool] = lambda subtask: False  # whether it is waiting for a person
         self._context = context
         self._store = store
         self._offers = offers
@@ -87,11 +85,14 @@ class SubtaskSteps:
         elif subtask is not None and call.action == "cancel":
             why = Coded(Code.CALL_CANCELLED, "the task that called it stopped waiting for its result")
             self._tasks.terminate(subtask, TaskState.CANCELLED, why, now, out)
-        elif subtask is not None and not subtask.ended and not self.is_waiting(subtask):
+        elif subtask is not None and not subtask.ended and not self._is_waiting(subtask):
             self._wait(task, subtask, request, now, out)
             return None
         self._store.commit(now, out)
         return answer(subtask="" if subtask is None or subtask.ended else subtask.id)
+
+    def _is_waiting(self, subtask: Task) -> bool:
+        return bool(self._tasks.questions.under(subtask.id))
 
     def _wait(self, task: Task, subtask: Task, request: StepRequest, now: Instant, out: Outbox) -> None:
         """Handle the request again when the subtask has ended or is waiting for a person."""
@@ -107,7 +108,7 @@ class SubtaskSteps:
             self._context.timers.set(("subtask step", key), now + 1, resume)
 
         id_ = next(self._waiter_ids)
-        self._tasks.waiters.add(id_, [subtask], now + RECHECK, wake, now, out, lambda: self.is_waiting(subtask))
+        self._tasks.waiters.add(id_, [subtask], now + RECHECK, wake, now, out, lambda: self._is_waiting(subtask))
         self._deadlocks.watch(id_, task, now)
 
     def _store_outcome(

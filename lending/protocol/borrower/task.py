@@ -342,6 +342,11 @@ class Task(Struct, array_like=True, kw_only=True):
         return self.state in ENDED
 
     @property
+    def is_suspended(self) -> bool:
+        """True while the task waits for an answer or a subtask, without an agent or a place in the queue."""
+        return bool(self.asked_ms) and self.state is TaskState.QUEUED and self.attempts[-1].was_suspended
+
+    @property
     def rank(self) -> tuple[int, int]:
         """The task's sort key in the queue."""
         return -self.priority, self.number
@@ -426,7 +431,9 @@ class Task(Struct, array_like=True, kw_only=True):
 
     def _waited_ms(self, wall_ms: int) -> int:
         waits = max(0, wall_ms - self.asked_ms) if self.asked_ms else 0
-        return min(self.waited_ms + waits, MAX_WAITING_S * 1000)
+        if self.is_suspended:  # it holds no agent, so there is no limit
+            return self.waited_ms + waits
+        return max(self.waited_ms, min(self.waited_ms + waits, MAX_WAITING_S * 1000))
 
     def set_waiting(self, waits: bool, wall_ms: int) -> None:
         """Pause the deadline while the agent is waiting for an answer, or resume it."""

@@ -9,6 +9,9 @@ unreachable lender is abandoned after a timeout, and another attempt may start e
 before the new attempt starts, the task resumes its old run. The first successful result wins, whichever attempt
 produced it.
 
+An agent that is waiting for an answer, or for a subtask that is, *suspends* its task. A suspended task is QUEUED, but
+it is not in the queue and its deadline is paused. It resumes when one of its questions closes or a subtask ends.
+
 An abandoned run may continue to spend tokens and money. A run therefore receives its task's budget in portions. Each
 portion stays reserved until the run reports it as spent, or ends and reports its final usage.
 """
@@ -22,6 +25,7 @@ from contextlib import suppress
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.agent_io import Awaited
 from lending.protocol.archive_io import Search
 from lending.protocol.borrower.attempt import LAST, Attempt, task_of
 from lending.protocol.borrower.borrowing import Borrowing
@@ -41,8 +45,10 @@ from lending.protocol.borrower.notices import (
     TaskCharged,
     TaskCompares,
     TaskEnded,
+    TaskSuspended,
 )
 from lending.protocol.borrower.offers import NAMED_HAVE_LEFT, ONLY_OWN, ReceivedOffers, Requirements
+from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.queue import Group, Queue, requirements_of
 from lending.protocol.borrower.run_results import error_of, keep_result
 from lending.protocol.borrower.store import TaskStore
@@ -105,6 +111,7 @@ NOT_REMEMBERED = (
     "this message starts a new change request, and the agent will not remember the earlier turns. To keep the agent's"
     f" history, the owner needs {needed_for(Feature.REQUESTS)}"
 )
+SUSPENDED = Coded(Code.SUSPENDED, "suspended until an answer arrives")
 RESTORED = Coded(
     Code.RESTORED,
     "this task was restored from an archive of the home and may have already run: resubmit it if you still need it",
@@ -131,6 +138,7 @@ class Tasks(Service):
         self.borrowing = borrowing
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
+        self.questions = OpenQuestions()
         self.attendance = AttachedClients()
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
         # QUEUED tasks whose last run may still be active at an unreachable lender.
@@ -302,7 +310,7 @@ class Tasks(Service):
             self.changed(task, then, out)
             self.may_begin(then, out)
 
-        if task.blocked or task.comparison:
+        if task.blocked or task.comparison or task.is_suspended:
             return
         if task.budget.is_all_reserved:
             self._await_count(task, now)
@@ -533,7 +541,8 @@ class Tasks(Service):
         """Return why a turn should stop waiting for its conversation's lender, or "" if it should keep waiting."""
         if not self._direct.reaches(lender):
             return "is unreachable" if group.absent >= LEAVE_LENDER_AFTER else ""
-        failures = sum(attempt.answered and attempt.lender == lender for attempt in group.tasks[0].attempts)
+        attempts = (attempt for attempt in group.tasks[0].attempts if not attempt.was_suspended)
+        failures = sum(attempt.answered and attempt.lender == lender for attempt in attempts)
         if failures >= LEAVE_LENDER_FAILURES:
             return "has repeatedly failed this turn"
         if not self._offers.candidates(group.want):
@@ -611,7 +620,7 @@ class Tasks(Service):
                 out,
             )
 
-        if task.deadline_ms is not None:
+        if task.deadline_ms is not None and not task.is_suspended:
             left = task.left_ms(self._context.wall_ms(now)) * MILLISECOND
             if left <= 0 and task.state is TaskState.RUNNING:  # the deadline passed while this node was down
                 left = self._context.config.profile.contact_window
@@ -909,6 +918,9 @@ class Tasks(Service):
         borrowed = self._lease_of(task)
         if self._never_started(task, result, borrowed):
             self._take_back(task, now, out)
+        elif result.lost and result.suspended is not None:
+            self._suspend(task, result.suspended, now, out)
+            result = replace(result, lost=False, error="")  # its agent is healthy, and can run the next task
         elif result.lost:
             self._retry_lost(task, result, now, out)
         elif attempt.unfit and self._has_other_lender(task):
@@ -947,6 +959,38 @@ class Tasks(Service):
             task.lost += AGENT_LOST
             delay = self._backoff(task, result.retry_after_s)
         self._again(task, result.error, delay, now, out)
+
+    def _suspend(self, task: Task, awaited: Awaited, now: Instant, out: Outbox) -> None:
+        """End the attempt without counting it against the task, and keep the task out of the queue until `wake`."""
+        subtasks = map(self._store.active, awaited.subtasks)
+        waits = [
+            *(self.questions.named(task.id, name) is not None for name in awaited.questions),
+            *(subtask is not None and subtask.parent == task.id for subtask in subtasks),
+        ]
+        if not (waits and all(waits)):
+            # The wait ended while the result was in transit. It is counted, since an agent could repeat it forever.
+            task.lost += NODE_LOST
+            self._again(task, SUSPENDED, self._backoff(task, 0), now, out, logged=SUSPENDED)
+            return
+        task.lost = 0
+        self._again(task, SUSPENDED, 0, now, out, logged=SUSPENDED)
+        if not task.ended:
+            self.queue.discard(task)
+            self._context.timers.cancel(("queue", task.id))
+            self._context.timers.cancel(("deadline", task.id))
+            task.not_before_ms = 0
+            task.set_waiting(True, self._context.wall_ms(now))
+            self._save(task, now, out)
+            out.notify(TaskSuspended(task, awaited.questions))
+
+    def wake(self, task: Task, now: Instant, out: Outbox) -> None:
+        """Return a suspended task to the queue. Does nothing for any other task."""
+        if task.is_suspended:
+            task.set_waiting(False, self._context.wall_ms(now))
+            self._enqueue(task, now)
+            self._plan_deadline(task, now)
+            self._save(task, now, out)
+            self._context.timers.set("woken tasks", now + 1, self.may_begin)
 
     def _retry_elsewhere(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
         self._again(task, result.error, 0, now, out)
@@ -1010,7 +1054,7 @@ class Tasks(Service):
 
     def _backoff(self, task: Task, retry_after_s: int) -> int:
         """Return the delay before a retry: exponential with jitter, and at least `retry_after_s`."""
-        answers = sum(attempt.answered for attempt in task.attempts)
+        answers = sum(attempt.answered and not attempt.was_suspended for attempt in task.attempts)
         half = min(FIRST_BACKOFF << max(0, answers - 1), LONGEST_BACKOFF) // 2
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
@@ -1140,6 +1184,8 @@ class Tasks(Service):
             self.on_end(task, now, out)
         if task.subtasks:
             self._cancel_subtasks(task, now, out)
+        if (parent := self._store.active(task.parent)) is not None:
+            self.wake(parent, now, out)
         out.notify(TaskEnded(task))
         self.waiters.changed(task, now, out)
 

@@ -766,6 +766,8 @@ class Runs(Service):
         result = replace(self._result(run, ended, now), release=run.release, written=ended.written)
         lent, result = run.lent, _fitting(result)
         outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
+        if result.suspended is not None:
+            outcome = "suspended"
         self._roster.vacate(run, outcome, out)
         if (turn := self._unfinished.get(run.name)) is not None:
             result = _with_checkpoint(result, turn, ended)
@@ -779,7 +781,7 @@ class Runs(Service):
         self._over(run, outcome, now, out, result.error)
         result = self._reviewed(self._lender.drafts.of_run(run), ended, result, now, out)
         lent.room = result.room
-        if result.lost or result.others_wait:
+        if outcome == "lost" or result.others_wait:
             self._backlogs.give_back(lent, now, out)
         lines = self._output.unacknowledged(run.name)
         if not self._is_revision(run):
@@ -817,6 +819,9 @@ class Runs(Service):
         result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)
         if pause is not None:
             return replace(result, error=pause.reason, lost=True, trouble=True)
+        if ended.suspended is not None and ended.lost and not ended.out_of_tokens:
+            saved = run.saved[-1] if run.saved else None
+            result = replace(result, suspended=ended.suspended, trouble=True, checkpoint=saved)
         return replace(
             result,
             value=ended.value,

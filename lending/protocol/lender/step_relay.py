@@ -73,7 +73,7 @@ class StepRelay:
         """Forward an agent's request to the borrower. `run` is None if the run is stopping or has ended."""
         number = 1 + self._context.rng.randbelow(1 << 62)  # random, so that it is not reused after a restart
         request = StepRequest(
-            asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result, asked.subtask
+            asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result, asked.subtask, asked.question
         )
         entry = _Open(request, asked.call)
         had_grant = entry.completes_effect and self._grants.discard(asked.run, asked.name)

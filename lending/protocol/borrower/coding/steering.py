@@ -14,7 +14,7 @@ agent is no longer waiting.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from msgspec import Struct
@@ -89,6 +89,8 @@ class Steering(Service):
         self._submission = submission
         self._consents = consents or Consents(context, store, tasks)
         tasks.on_end = self._carry_over
+        # Returns True if it has handled the answer, because the question came from `task.ask`.
+        self.answer_durable: Callable[[Task, TaskAnswer, Instant, Outbox], bool] = lambda *_: False
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {TaskSay: refusable(self._say), TaskAnswer: refusable(self._answer)}
@@ -139,6 +141,11 @@ class Steering(Service):
         return known
 
     def _answer(self, request_id: int, operation: TaskAnswer, now: Instant, out: Outbox) -> None:
+        if self.answer_durable(task := self._answers.find(operation.task), operation, now, out):
+            self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
+            return
+        if operation.value:
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has no open question that accepts a value")
         turns = self._turns(operation.task)
         task, question = turns[0], self._store.question(turns[0])
         given = next(((task, one) for task in turns if (one := task.turn.remark(operation.id or ""))), None)

@@ -1,0 +1,71 @@
+"""The open questions of this node's tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec import Struct
+
+from mesh.protocol.messages import Natural
+
+
+class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
+    """The body of a QUESTION record. The answer is stored as the step `name` of the task."""
+
+    id: str
+    task: str
+    callers: tuple[str, ...] = ()  # the IDs of the task's ancestors
+    number: Natural = 0  # in the order of asking
+    name: str = ""
+    arguments: str = ""  # stored with the answer, so that the agent can detect a changed question
+    text: str = ""
+    schema: bytes = b""  # the JSON Schema of the answer
+    asked_ms: Natural = 0
+    expires_ms: Natural = 0  # 0: it has no timeout
+    closed: str = ""  # why it is no longer open. A closed record keeps only `id`, `task`, `callers` and `reply`
+    reply: bytes = b""  # a hash of the request that answered it
+
+    @property
+    def size(self) -> int:
+        return len(self.name) + len(self.text) + len(self.schema)
+
+
+class OpenQuestions:
+    """Indexes the open questions by ID and by task. Every listing is oldest first."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._by_id: dict[str, AskedQuestion] = {}
+        self._by_task: dict[str, list[AskedQuestion]] = {}  # includes the questions of its descendants
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def __iter__(self) -> Iterator[AskedQuestion]:
+        return iter(self._by_id.values())
+
+    def add(self, question: AskedQuestion) -> None:
+        if question.id not in self._by_id:
+            self._by_id[question.id] = question
+            self.size += question.size
+            for task in (question.task, *question.callers):
+                self._by_task.setdefault(task, []).append(question)
+
+    def discard(self, id_: str) -> None:
+        if (question := self._by_id.pop(id_, None)) is not None:
+            self.size -= question.size
+            for task in (question.task, *question.callers):
+                self._by_task[task].remove(question)
+                if not self._by_task[task]:
+                    del self._by_task[task]
+
+    def under(self, task: str) -> list[AskedQuestion]:
+        """Return the questions of a task and its descendants."""
+        return list(self._by_task.get(task, ()))
+
+    def of(self, task: str) -> list[AskedQuestion]:
+        """Return a task's own questions."""
+        return [question for question in self.under(task) if question.task == task]
+
+    def named(self, task: str, name: str) -> AskedQuestion | None:
+        return next((question for question in self.of(task) if question.name == name), None)

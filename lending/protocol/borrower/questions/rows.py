@@ -1,0 +1,43 @@
+"""Formats durable questions as events and API rows. Their text comes from a lender, so it is escaped."""
+
+from __future__ import annotations
+
+import msgspec
+
+from lending.protocol.borrower.live import event_rows
+from lending.protocol.borrower.questions.forms import Form
+from lending.protocol.borrower.questions.index import AskedQuestion
+from lending.protocol.borrower.task import Line, Task
+from lending.protocol.task_events import Question, encode, escaped
+from zenmesh import results
+
+
+def question_event(question: AskedQuestion) -> Question:
+    return Question(id=question.id, text=question.text, fields=Form(question.schema).fields())
+
+
+def question_row(question: AskedQuestion) -> results.TaskEvent:
+    """Return the `question` field of a task's row: the event, with the full text and what the event omits."""
+    row = next(event_rows([Line(0, *encode(question_event(question)))]))
+    row["text"] = escaped(question.text)
+    row["schema"] = msgspec.json.decode(question.schema)
+    row["optional"] = Form(question.schema).optional
+    row["expires_ms"] = question.expires_ms or None
+    return row
+
+
+def listed_question(question: AskedQuestion, task: Task) -> results.OpenQuestion:
+    row = question_row(question)
+    return {
+        "id": question.id,
+        "task": task.id,
+        "type": task.type,
+        "swarm": task.at,
+        "summary": task.summary,
+        "text": row["text"],
+        "fields": row["fields"],
+        "optional": row["optional"],
+        "schema": row["schema"],
+        "asked_ms": question.asked_ms,
+        "expires_ms": row["expires_ms"],
+    }

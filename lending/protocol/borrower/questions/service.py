@@ -1,0 +1,298 @@
+"""Opens, answers and expires the durable questions of this node's tasks.
+
+    STEP with a question ──► QUESTION record ──task/answer, or the timeout──► a stored step, and the task resumes
+
+The agent repeats its STEP request until the step exists, or suspends the task. Only the step records the answer, so
+the first answer is final, and every later attempt receives it.
+
+A question is also shown on the task's ancestors, and can be answered through them, because a client usually knows
+only the task that it submitted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import dropwhile, islice
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta, Struct
+
+from lending.protocol.agent_io import StepQuestion, StepResult
+from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.durable_steps import StepLimit, Steps
+from lending.protocol.borrower.notices import TaskAsks, TaskEnded, TaskSuspended
+from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
+from lending.protocol.borrower.questions.index import AskedQuestion
+from lending.protocol.borrower.questions.rows import listed_question, question_event
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import SUMMARY, Task
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.commands import Cursor, Id, TaskAnswer, TaskState
+from lending.protocol.task_events import Answered, escaped
+from mesh.protocol.commands import FailureKind, ServiceOperation, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.outbox import Outbox
+from wire import cbor
+from wire.errors import StoreError
+from wire.ids import sha256
+from wire.time import MILLISECOND, Instant, seconds
+from wire.types import KIB, MIB
+from zenmesh import results
+from zenmesh.common.consent import DURABLE
+
+MAX_OF_TASK = 32  # open questions
+MAX_OPEN = 50_000
+MAX_OPEN_BYTES = 64 * MIB
+MAX_ANSWER = 256 * KIB  # as JSON
+MAX_CLOSED = 1000  # closed questions are remembered, so that a client can safely repeat its answer
+CHECK_CLOCK = seconds(600)  # the monotonic clock may stop while the machine sleeps
+RETRY_AFTER = seconds(5)
+
+_ANSWERED = "has already been answered differently"
+_EXPIRED = "has timed out"
+_WITHDRAWN = "has been withdrawn"
+
+
+@operation("question/list")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListQuestions(ServiceOperation):
+    """List the open questions that workers have asked with `task.ask`, oldest first."""
+
+    task: Id | None = None
+    """Only list the questions of this task and its subtasks."""
+    limit: Annotated[int, Meta(ge=1, le=1000)] = 100
+    """The maximum number of questions to return."""
+    after: Cursor | None = None
+    """The `next` cursor of the previous response. If null, start with the oldest question."""
+
+
+class DurableQuestions(Service):
+    """Maintains `Tasks.questions`, and stores each question's outcome as a step."""
+
+    name = "questions"
+
+    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers, steps: Steps) -> None:
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+        self._steps = steps
+        self._open = tasks.questions
+        self._closed: dict[str, AskedQuestion] = {}
+        self._number = 0
+        self._announced: set[str] = set()  # tasks that cause no further notification until the user has answered
+        steps.on_question = self._ask
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {ListQuestions: refusable(self._list)}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {TaskEnded: self._on_ended, TaskSuspended: self._on_suspended}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.QUESTION:
+            self._keep(cbor.decode_as(body, AskedQuestion))
+        return kind is RecordKind.QUESTION
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.QUESTION, cbor.encode_struct(one)) for one in (*self._closed.values(), *self._open)]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        """Restart the timeouts, and finish the changes that a crash has interrupted between two records."""
+        for question in list(self._open):
+            if self._store.active(question.task) is None:
+                self._close(question, _WITHDRAWN, "", now, out)
+            else:
+                self._plan_expiry(question, now)
+        active = self._store.all_active()
+        parents = {task.parent for task in active}
+        for task in active:
+            if task.id not in parents and not self._open.of(task.id):
+                self._tasks.wake(task, now, out)
+
+    def _keep(self, question: AskedQuestion) -> None:
+        self._number = max(self._number, question.number)
+        if question.closed:
+            self._open.discard(question.id)
+            self._closed[question.id] = question
+            if len(self._closed) > MAX_CLOSED:
+                del self._closed[next(iter(self._closed))]
+        elif question.id not in self._closed:
+            self._open.add(question)
+
+    def _save(self, question: AskedQuestion, now: Instant, out: Outbox) -> None:
+        self._store.commit(now, out)
+        out.persist(RecordKind.QUESTION, cbor.encode_struct(question))
+        self._keep(question)
+
+    def _show(self, question: AskedQuestion, answer: str | None, now: Instant, out: Outbox) -> None:
+        """Add the question, or the text that closes it, to the events of its task and of that task's ancestors."""
+        event = question_event(question) if answer is None else Answered(id=question.id, text=answer)
+        for task in filter(None, map(self._store.active, (question.task, *question.callers))):
+            self._tasks.show(task, event, now, out)
+
+    # opening
+
+    def _ask(self, task: Task, name: str, asked: StepQuestion, now: Instant, out: Outbox) -> None:
+        """Open the question for a step that has no result, unless it is already open. Raises StepLimit."""
+        if (known := self._open.named(task.id, name)) is not None:
+            if (known.text, known.schema, known.arguments) == (asked.text, asked.schema, asked.arguments):
+                return
+            self._close(known, _WITHDRAWN, "withdrawn", now, out)
+        self._check(task, asked)
+        wall_ms = self._context.wall_ms(now)
+        question = AskedQuestion(
+            id=DURABLE + self._context.rng.bytes(6).hex(),
+            task=task.id,
+            callers=tuple(ancestor.id for ancestor in self._store.ancestors(task)),
+            number=self._number + 1,
+            name=name,
+            arguments=asked.arguments,
+            text=asked.text,
+            schema=asked.schema,
+            asked_ms=wall_ms,
+            expires_ms=asked.timeout_ms and wall_ms + asked.timeout_ms,
+        )
+        self._save(question, now, out)
+        self._plan_expiry(question, now)
+        self._show(question, None, now, out)
+        if task.id not in self._announced:
+            self._announced.add(task.id)
+            out.notify(TaskAsks(task))
+
+    def _check(self, task: Task, asked: StepQuestion) -> None:
+        if len(self._open.of(task.id)) >= MAX_OF_TASK:
+            raise StepLimit(f"a task can have at most {MAX_OF_TASK} open questions")
+        if len(self._open) >= MAX_OPEN or self._open.size >= MAX_OPEN_BYTES:
+            raise StepLimit(
+                f"the borrower has reached its limit of {MAX_OPEN:,} open questions, or {MAX_OPEN_BYTES // MIB} MiB"
+            )
+        with suppress(ValueError):
+            if isinstance(decode_json(asked.schema), dict):
+                return
+        raise StepLimit("the schema of an answer must be a JSON object, nested at most 64 levels deep")
+
+    # closing
+
+    def _close(
+        self, question: AskedQuestion, why: str, shown: str, now: Instant, out: Outbox, reply: bytes = b""
+    ) -> None:
+        self._context.timers.cancel(("expire question", question.id))
+        closed = AskedQuestion(id=question.id, task=question.task, callers=question.callers, closed=why, reply=reply)
+        self._save(closed, now, out)
+        self._show(question, shown, now, out)
+
+    def _settle(self, question: AskedQuestion, value: bytes | None, now: Instant, out: Outbox) -> bytes | None:
+        """Store the answer `value`, or a timeout if it is None. Return the outcome that is stored.
+
+        The outcomes differ only if this node crashed after it stored an answer. Raises Refused and StoreError.
+        """
+        task = self._store.active(question.task)
+        assert task is not None, "a question is closed when its task ends"
+        result = StepResult(value or b"null", arguments=question.arguments, kind="ask", failed=value is None)
+        try:
+            stored = self._steps.put(task, question.name, result, now, out).result
+        except StepLimit as error:
+            self._tasks.terminate(task, TaskState.FAILED, str(error), now, out)
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has failed: {error}") from None
+        self._announced.discard(task.id)
+        return None if stored.failed else stored.value
+
+    def _conclude(
+        self, question: AskedQuestion, stored: bytes | None, now: Instant, out: Outbox, reply: bytes = b""
+    ) -> None:
+        if task := self._store.active(question.task):
+            self._tasks.wake(task, now, out)
+        if stored is None:
+            self._close(question, _EXPIRED, "timed out", now, out)
+        else:
+            self._close(question, _ANSWERED, stored[: 4 * SUMMARY].decode(errors="ignore"), now, out, reply)
+
+    def _plan_expiry(self, question: AskedQuestion, now: Instant) -> None:
+        if question.expires_ms:
+            left = (question.expires_ms - self._context.wall_ms(now)) * MILLISECOND
+            at = now + max(1, min(left, CHECK_CLOCK))
+            self._context.timers.set(("expire question", question.id), at, partial(self._expire, question))
+
+    def _is_due(self, question: AskedQuestion, now: Instant) -> bool:
+        return 0 < question.expires_ms <= self._context.wall_ms(now)
+
+    def _expire(self, question: AskedQuestion, now: Instant, out: Outbox) -> None:
+        if not self._is_due(question, now):
+            self._plan_expiry(question, now)
+            return
+        try:
+            self._conclude(question, self._settle(question, None, now, out), now, out)
+        except StoreError:
+            again = partial(self._expire, question)
+            self._context.timers.set(("expire question", question.id), now + RETRY_AFTER, again)
+        except Refused:
+            return  # the task has failed, which closes the question
+
+    def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
+        self._announced.discard(notice.task.id)
+        for question in self._open.of(notice.task.id):
+            self._close(question, _WITHDRAWN, "withdrawn", now, out)
+
+    def _on_suspended(self, notice: TaskSuspended, now: Instant, out: Outbox) -> None:
+        """Withdraw the questions that the task no longer waits for, such as those of an earlier attempt."""
+        for question in self._open.of(notice.task.id):
+            if question.name not in notice.questions:
+                self._close(question, _WITHDRAWN, "withdrawn", now, out)
+
+    # commands
+
+    def _list(self, request_id: int, operation: ListQuestions, now: Instant, out: Outbox) -> None:
+        found = self._open if operation.task is None else self._open.under(self._answers.find(operation.task).id)
+        later = dropwhile(lambda question: question.number <= (operation.after or 0), found)
+        page = list(islice(later, operation.limit + 1))
+        tasks = ((question, self._store.active(question.task)) for question in page[: operation.limit])
+        rows = [listed_question(question, task) for question, task in tasks if task is not None]
+        cursor = page[-2].number if len(page) > operation.limit else None
+        self._answers.reply(request_id, results.QuestionList(questions=rows, total=len(found), next=cursor), now, out)
+
+    def answer(self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> bool:
+        """Handle `task/answer` if it refers to a durable question, and otherwise return False. Raises Refused."""
+        found = [one for one in self._open.under(task.id) if operation.id in (None, one.id)]
+        if not (operation.id.startswith(DURABLE) if operation.id else found and not self._store.question(task)):
+            return False
+        if len(found) > 1:
+            why = f"task {task.id[:8]} has {len(found)} open questions: specify the ID of the one to answer"
+            raise Refused(FailureKind.USAGE, why)
+        given = operation.value.decode(errors="replace"), operation.answers, operation.text, operation.approve
+        reply = sha256(msgspec.json.encode(given))[:16]
+        if found:
+            value = _value_of(found[0], operation)
+            stored = self._settle(found[0], None if self._is_due(found[0], now) else value, now, out)
+            self._conclude(found[0], stored, now, out, reply if stored == value else b"")
+        closed = self._closed.get(found[0].id if found else operation.id or "")
+        if closed is None or task.id not in (closed.task, *closed.callers):
+            raise Refused(FailureKind.REJECTED, f"that question is no longer open in task {task.id[:8]}")
+        if closed.reply != reply:
+            raise Refused(FailureKind.REJECTED, f"this question {closed.closed}")
+        return True
+
+
+def _value_of(question: AskedQuestion, operation: TaskAnswer) -> bytes:
+    """Return the answer as JSON. Raises Refused if it does not have the type that the question asks for."""
+    forms = bool(operation.value), bool(operation.answers), operation.text is not None, operation.approve is not None
+    if sum(forms) != 1:
+        raise Refused(FailureKind.USAGE, "specify the answer in exactly one way: as a value, as text, or by field")
+    form = Form(question.schema)
+    answers = {name: (one,) if isinstance(one, str) else one for name, one in (operation.answers or {}).items()}
+    try:
+        if operation.value or operation.approve is not None:
+            value = form.checked(decode_json(operation.value) if operation.value else operation.approve)
+        else:
+            value = form.read(answers, operation.text)
+    except (InvalidAnswer, ValueError) as error:
+        raise Refused(FailureKind.USAGE, f"invalid answer: {escaped(str(error))[:500]}") from None
+    if len(text := msgspec.json.encode(value)) > MAX_ANSWER:
+        raise Refused(FailureKind.USAGE, f"the answer exceeds the limit of {MAX_ANSWER // KIB} KiB")
+    return text

@@ -1,0 +1,59 @@
+"""A worker's question on real nodes: suspension through a chain of calls, faults, and the front ends."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+import zenmesh
+from tests.support.processes import patiently
+from tests.support.processes import zenmesh as cli
+from zenmesh.testing import Federation
+
+pytestmark = pytest.mark.processes
+
+PATIENCE_S = 60
+WORKERS = """
+async def triage(task):
+    return await task.call("billing", task.input)
+
+
+def billing(task):
+    amount = task.step("assess", lambda: task.say("assessing") or task.input * 2)
+    task.save((task.saved or 0) + 1)
+    return [amount, task.ask(f"Refund ${amount}?", answer_type=bool), task.saved]
+"""
+
+
+def test_a_subtask_and_its_caller_wait_without_slots_across_crashes(tmp_path, monkeypatch) -> None:
+    (tmp_path / "refunds.py").write_text(WORKERS)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    with Federation("shop", "team", "spare") as federation:
+        shop, home = federation["shop"], ("--home", str(federation.directory / "shop"))
+        for name in ("triage", "billing"):
+            federation["team"].lend(name, worker=f"refunds:{name}")
+        # Each pool has one slot, so the second question opens only if both tasks of the first have freed theirs.
+        first, second = tasks = [shop.submit("triage", amount, subtask_depth=1) for amount in (75, 10)]
+        assert [task.wait_for_question(PATIENCE_S)["text"] for task in tasks] == ["Refund $150?", "Refund $20?"]
+        assert any(
+            {row["reason_code"] for row in shop.tasks()} == {"waits_for_answer"} for _ in patiently(PATIENCE_S)
+        )
+
+        for name in ("triage", "billing"):
+            federation["spare"].lend(name, worker=f"refunds:{name}")
+        federation.kill("team")
+        federation.kill("shop").undo()
+
+        (question,) = first.questions()
+        assert question["id"] in cli("status", *home).out
+        assert "Refund $20?" in cli("task", "questions", *home).out
+        assert "expected yes or no" in cli("task", "answer", first.id, "maybe", *home, check=False).error(2)
+        cli("task", "answer", first.id, "yes", *home)
+        second.answer(value=False)
+        assert [task.result(PATIENCE_S) for task in tasks] == [[150, True, 2], [20, False, 2]]
+        assert [event.text for event in shop.task(question["task"]).events()].count("assessing") == 1
+        with pytest.raises(zenmesh.Rejected, match="already been answered"):
+            first.answer(question["id"], value=False)
+    sys.modules.pop("refunds", None)

@@ -1,0 +1,36 @@
+"""Helpers for listing and answering the questions that workers ask with `task.ask`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from zenmesh.client.session import Session, without_none
+from zenmesh.errors import UsageError
+
+if TYPE_CHECKING:
+    from zenmesh.results import OpenQuestion
+
+NO_VALUE: Any = ...  # the default of `value`, because None is a valid answer
+_PAGE = 200
+
+
+def open_questions(session: Session, task: str | None = None) -> Iterator[OpenQuestion]:
+    """Yield the open questions of all tasks, or of one task and its subtasks, oldest first."""
+    fields = without_none(task=task, limit=_PAGE)
+    while True:
+        page = session.retry("question/list", fields)
+        yield from page["questions"]
+        if page["next"] is None:
+            return
+        fields["after"] = page["next"]
+
+
+def json_answer(value: object) -> object:
+    """Convert a typed answer to JSON data. Raises UsageError."""
+    from zenmesh.agent.values import to_json
+
+    try:
+        return to_json(value)
+    except (TypeError, ValueError) as error:
+        raise UsageError(f"cannot encode the answer as JSON: {error}") from None
