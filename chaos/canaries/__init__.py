@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from chaos.canaries.answers import AnswerNotPersisted
 from chaos.canaries.autopilot import ReplacesOnHearsay
 from chaos.canaries.booking import BookedAgentLent, BookedTwice
 from chaos.canaries.departures import ReviewOutlivesMembership
@@ -59,6 +60,7 @@ from chaos.scenarios import founding as fleet
 from chaos.scenarios import rollout
 from chaos.scenarios.actions import (
     AnyAction,
+    Ask,
     Book,
     ByzantineFault,
     Cheat,
@@ -488,6 +490,18 @@ CANARIES: dict[str, Canary] = {
             coders=("s2",),
             projects=("s3",),
             plot=ASKED_AGAIN,
+            plain=True,
+        ),
+        Canary(
+            name="answer-not-persisted",
+            what="a borrower acknowledges the answer to a question before the answer is on disk",
+            rules=AnswerNotPersisted,
+            agents=True,
+            plot=(
+                Ask(at_ms=4_000, host="s1", after_ms=4_000),
+                Crash(at_ms=8_050, host="s1"),
+                Start(at_ms=9_000, host="s1"),
+            ),
             plain=True,
         ),
         Canary(

@@ -32,6 +32,7 @@ simulator's reference chain (`chaos.simulator.reference_chain`).
 from __future__ import annotations
 
 from chaos.checkers.agreement import Agreement
+from chaos.checkers.answers import AnswersFinal
 from chaos.checkers.authenticity import Authentic
 from chaos.checkers.base import Checker, Violation
 from chaos.checkers.bookings import Booked
@@ -108,6 +109,7 @@ ALL: tuple[type[Checker], ...] = (
     Confined,
     Budgeted,
     PaidOnce,
+    AnswersFinal,
     Continued,
     Heard,
     Reviewed,

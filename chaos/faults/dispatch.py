@@ -20,6 +20,7 @@ from chaos.faults.network import LINK_FAULTS, MILLISECOND, restore, sides
 from chaos.scenarios.actions import (
     Action,
     AnyAction,
+    Ask,
     Batch,
     Clock,
     Crash,
@@ -48,7 +49,9 @@ from chaos.workloads.governance import GOVERNANCE_ACTIONS
 from chaos.workloads.messages import MESSAGING
 from chaos.workloads.reviews import REVIEWING
 from chaos.workloads.workers import POOL
-from lending.protocol.commands import MoveAgent, TaskItem, TaskSubmit, TaskSubmitMany
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.commands import MoveAgent, TaskAnswer, TaskItem, TaskSubmit, TaskSubmitMany
 from lending.protocol.migration.source import Moves
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import MemoryPut, MemoryRemove
@@ -64,6 +67,7 @@ _USER: tuple[type[Action], ...] = (
     *MESSAGING,
     *GOVERNANCE_ACTIONS,
 )
+_ANSWERS, _ANSWER_EVERY_MS = 4, 3_000
 _LOOK_MS, _PATIENCE_MS = 50, 10_000  # the poll interval and timeout of waiting for an agent to start work
 
 
@@ -265,6 +269,25 @@ def _task(world: World, action: Task) -> None:
         world.ask_for(action, host, submit)
 
 
+def _ask(world: World, action: Ask) -> None:
+    given, seen = msgspec.json.encode(action), set[tuple[str, str]]()
+
+    def answer(number: int) -> None:
+        """Answer every question that the task has ever had, whether or not it is still open."""
+        if (host := world.hosts.get(action.host)) is None or host.process is None:
+            return
+        services = host.process.node.services
+        for question in services.find(Tasks).questions:
+            if (task := services.find(TaskStore).active(question.task)) and task.input == given:
+                seen.add((task.id, question.id))
+        for id_, question_id in sorted(seen):
+            world.ask(host, TaskAnswer(task=id_, id=question_id, value=b"%d" % number))
+
+    _task(world, action)
+    for number in range(_ANSWERS):
+        world.later((action.after_ms + number * _ANSWER_EVERY_MS) * MILLISECOND, partial(answer, number))
+
+
 def _batch(world: World, action: Batch) -> None:
     host = world.hosts.get(action.host)
     if host is not None:
@@ -310,6 +333,7 @@ ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
     Task: _task,
     Batch: _batch,
     Pay: _task,
+    Ask: _ask,
     Move: _move,
     **CONVERSING,
     **REVIEWING,

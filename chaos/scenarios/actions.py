@@ -316,6 +316,13 @@ class Pay(Task, frozen=True, kw_only=True, tag="pay"):
     timeout_ms: Millis = 0  # of the action; 0: none
 
 
+class Ask(Task, frozen=True, kw_only=True, tag="ask"):
+    """A user submits a task whose agent calls `task.ask`. Later, the user gives several different answers."""
+
+    after_ms: Millis = 5_000  # from the submission until the first answer
+    timeout_ms: Millis = 20_000  # of the question; 0: none
+
+
 class Turn(Task, frozen=True, kw_only=True, tag="turn"):
     """A user sends the next turn of a conversation to a coding agent, as soon as the previous turn has ended."""
 
@@ -494,6 +501,7 @@ AnyAction = (
     | Task
     | Batch
     | Pay
+    | Ask
     | Turn
     | Say
     | Cancel

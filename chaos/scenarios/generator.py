@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from chaos.scenarios.actions import (
     AnyAction,
+    Ask,
     Batch,
     Cancel,
     Cheat,
@@ -203,6 +204,21 @@ def generate(
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
         **fields,
     )
+
+
+def with_answers(scenario: Scenario) -> Scenario:
+    """Extend a generated scenario, which must have agents, with tasks that call `task.ask`."""
+    rng = Rng(scenario.seed).split("answers")
+    asks = [
+        Ask(
+            at_ms=rng.randbelow(scenario.faults_s * 1_000),
+            host=rng.choice(list(scenario.hosts)),
+            after_ms=rng.randbelow(rng.choice([2_000, 10_000])),
+            timeout_ms=1 + rng.randbelow(15_000),
+        )
+        for _ in range(scenario.faults_s // 2)
+    ]
+    return replace(scenario, actions=tuple(sorted([*scenario.actions, *asks], key=lambda action: action.at_ms)))
 
 
 def with_questions(scenario: Scenario) -> Scenario:

@@ -20,7 +20,16 @@ import msgspec
 from chaos.scenarios import custom_decisions, messaging, month, rollout
 from chaos.scenarios import founding as fleet
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
-from chaos.scenarios.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users, with_questions
+from chaos.scenarios.generator import (
+    GOVERNED_SETTLE_S,
+    NAME,
+    SETTLE_S,
+    generate,
+    tasks,
+    users,
+    with_answers,
+    with_questions,
+)
 from chaos.scenarios.governance_schedule import questions
 from chaos.scenarios.scenario import MAX_SWARMS, Policy, Scenario
 from consensus.quorum import SMALL_FEDERATION
@@ -32,6 +41,7 @@ LOAD_PER_S = 20  # writes and removals of all users together
 TASKS_PER_S = 1_000 / 60
 BUSY_AGENTS = 10  # of each swarm under high load
 PROJECTS = "projects"
+ANSWERS = "answers"
 _MOST_CUT_OFF = 2
 
 Story = Callable[[Rng, list[str], int], list[AnyAction]]  # takes a generator, the hosts and the length in ms
@@ -79,6 +89,10 @@ def named(
         drawn = fleet.founding(seed, count, faults_s)
     elif name == rollout.NAME:
         drawn = rollout.rollout(seed, count, faults_s)
+    elif name == ANSWERS:
+        drawn = msgspec.structs.replace(
+            with_answers(generate(seed, count, faults_s=faults_s, agents=True)), name=name
+        )
     elif name == PROJECTS:
         drawn = msgspec.structs.replace(
             with_questions(generate(seed, count, faults_s=faults_s, agents=True)), name=name
@@ -265,6 +279,7 @@ NAMED: dict[str, Named] = {
         least=rollout.LEAST_SWARMS,
         faults_s=rollout.FAULTS_S,
     ),
+    ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4),
     PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4),
     custom_decisions.NAME: Named(what="queens vote on custom actions, under random faults", swarms=4),
     messaging.NAME: Named(what="programs publish and subscribe, under random faults", swarms=4),

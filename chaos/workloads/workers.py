@@ -24,6 +24,7 @@ import msgspec
 from chaos.scenarios.actions import Pay, Turn
 from chaos.simulator.chunk_store import SimulatedChunks
 from chaos.simulator.disk import SimulatedDisk
+from chaos.workloads.approvals import LOOKUPS, NAME, Questioner
 from chaos.workloads.coding import STEP_TOKENS, Work, Workspaces, step_at
 from chaos.workloads.dialogue import Listener, heard_in
 from chaos.workloads.project_calls import PATIENCE, Caller
@@ -33,6 +34,8 @@ from lending.protocol.agent_io import (
     AllowWarm,
     AnswerCall,
     AnswerEffect,
+    AnswerStep,
+    Awaited,
     BasePacked,
     Before,
     CheckDependencies,
@@ -128,6 +131,11 @@ class Run:
     caller: Caller | None = None  # of a coding agent that asks another project
     payment: Payment | None = None  # None: its effects take no time, and it never repeats one
     pays: bool = False  # a payment is in progress
+    questioner: Questioner | None = None  # of an agent that calls `task.ask` before it works
+
+    @property
+    def awaits_answer(self) -> bool:
+        return self.questioner is not None and not self.questioner.has_outcome
 
     def done_at(self, now: int) -> int:
         """Return how many microseconds of the run's work are done at `now`."""
@@ -264,6 +272,7 @@ class Workers:
                 run = self._runs[agent] = Run(site.host, order)
                 run.listener = Listener(order, site.tell) if order.saves else None
                 run.caller = Caller.of(order, site.tell)
+                run.questioner = Questioner.of(order, site.tell)
                 self._behaviour.plan(run)
                 if checkpoint is None and order.saves:
                     self._after(_DISK, run, partial(self._open, run))
@@ -275,6 +284,9 @@ class Workers:
             case AnswerEffect(run=name):
                 for run in self._of(name):
                     self._answered(run, order)
+            case AnswerStep(run=name) if any(run.awaits_answer for run in self._of(name)):
+                for run in self._movable(name):
+                    self._looked_up(run, order)
             case AnswerCall(run=name):
                 for run in self._of(name):
                     if run.caller is not None and run.works:
@@ -327,7 +339,7 @@ class Workers:
 
     def asking(self) -> list[str]:
         """Return the runs that are waiting for their borrower to answer an effect request."""
-        return [run.order.run for run in self._runs.values() if run.effects]
+        return [run.order.run for run in self._runs.values() if run.effects or run.awaits_answer]
 
     def paying(self) -> list[str]:
         """Return the runs whose payments are in progress."""
@@ -343,6 +355,9 @@ class Workers:
 
     def _work(self, run: Run) -> None:
         """Start or resume a run's simulated work."""
+        if run.questioner is not None and run.awaits_answer:
+            run.questioner.look_up()
+            return
         name, half, tell = run.order.run, run.takes // 2, self._site.tell
         run.began, run.works = self._site.now(), True
         if run.work is not None:
@@ -360,6 +375,14 @@ class Workers:
             self._after(half - run.done, run, partial(self._ask, run))
         else:
             self._after(run.takes - run.done, run, partial(self._answer, run))
+
+    def _looked_up(self, run: Run, answer: AnswerStep) -> None:
+        if run.frozen or run.questioner is None or not run.questioner.take(answer):
+            return
+        if run.awaits_answer and run.questioner.lookups >= LOOKUPS:
+            self._end(run, RunEnded(run=answer.run, error="waiting", lost=True, suspended=Awaited((NAME,))))
+        else:
+            self._after(_POLL // 2 if run.awaits_answer else _DISK, run, partial(self._work, run))
 
     def _answer(self, run: Run) -> None:
         if run.caller is not None and not run.caller.is_done and self._site.now() < run.began + PATIENCE:
