@@ -16,5 +16,6 @@ if __name__ == "__main__":
     pypi.ray()
     pypi.pre_commit()
     pypi.litellm()
+    pypi.frameworks()
     registry.tools()
     small_model.weights()
