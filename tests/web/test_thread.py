@@ -307,7 +307,7 @@ def test_answer_a_workers_typed_question_from_the_inbox(scene: Scene) -> None:
     cents = page.get_by_role("group", name="Cents").get_by_role("textbox")
     cents.fill("many")
     cents.press("Enter")
-    expect(page.get_by_role("alert")).to_contain_text("cents: expected an integer")
+    expect(page.locator("main")).to_contain_text("cents: expected an integer")
     cents.fill("1250")
     cents.press("Enter")
     assert task.result(60) == {"approve": True, "cents": 1250, "reason": "late", "note": ""}

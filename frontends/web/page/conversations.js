@@ -88,7 +88,7 @@ async function updateList(memo) {
     memo.listAt = performance.now();
 }
 
-/** Sends one operation at a time, and returns whether it worked. The thread shows its result, or its error. */
+/** Sends one operation at a time, and returns whether it worked. The view shows its result, or its error. */
 export async function perform(operation, fields, memo, redraw) {
     if (memo.busy) return false;
     memo.busy = true;
@@ -98,7 +98,7 @@ export async function perform(operation, fields, memo, redraw) {
     );
     memo.busy = false;
     memo.listAt = null;
-    memo.thread.expire();
+    memo.thread?.expire();
     const messages = document.querySelector(".messages");
     messages?.scrollTo(0, messages.scrollHeight);
     redraw();
