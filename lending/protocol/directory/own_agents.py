@@ -45,7 +45,7 @@ class OwnAgents(Service):
             out.notify(own_entry(roster.pools.values()))
         self._pools, self._busy = roster.pools, len(roster.runs)
         private = frozenset(pool.type for pool in roster.pools.values() if not is_public(pool))
-        out.notify(AgentsChanged(tuple(roster.pools), private, len(roster.present()), self._busy))
+        out.notify(AgentsChanged(tuple(roster.pools), private, roster.count_present(), self._busy))
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Send new offers if the federation's policies have changed, since they determine the allowed agent types."""

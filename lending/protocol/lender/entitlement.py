@@ -154,7 +154,7 @@ class Entitlement:
         return ""
 
     def room(self, peer: PeerId, *, booked: bool = False) -> int:
-        """Return how many more agents `peer` may lease.
+        """Return how many more agents `peer` may lease. A shared process counts as one agent.
 
         By default, agents that are set aside for the peer's bookings count against its limit as if they were leased.
         Pass `booked=True` when granting leases on those agents, so that they are not counted twice.
@@ -162,12 +162,12 @@ class Entitlement:
         swarm = self._context.swarm_behind(peer)
         if swarm is None or peer == self._context.me.peer:
             return self.most(peer)
-        leases = self._roster.leases.values()
+        leases, shared = self._roster.unshared_leases.values(), self._roster.shared
         in_use = {lent.agent for lent in leases if self._context.swarm_behind(lent.borrower) == swarm}
-        aside = (
-            () if booked else (one for one in self._roster.agents.values() if one.booked and one.booked[1] == swarm)
+        aside = () if booked else (one for one in self._roster.booked if one.booked and one.booked[1] == swarm)
+        return self._most_agents(swarm) - len(
+            {*in_use, *shared.held_by(swarm), *(shared.process_of(one) or one for one in aside)}
         )
-        return self._most_agents(swarm) - len(in_use.union(aside))
 
     def most(self, peer: PeerId) -> int:
         """Return the maximum number of agents that `peer` may lease concurrently."""

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -167,7 +168,7 @@ class Lending(Service):
 
     def workload(self) -> Mapping[str, int]:
         return {
-            "agents": len(self._roster.present()),
+            "agents": self._roster.count_present(),
             "agents_busy": len(self._roster.runs),
             "draining": self.draining,
         }
@@ -277,13 +278,16 @@ class Lending(Service):
             window = self._calendar.offer(peer, pool, 1, 0, SHORTEST_MS, longest_s * 1000, now)
             return refusal(busy, reason, resumes_ms, entitlement.cost_milli(peer, pool), window=window)
 
-        if room <= 0 and not booked:
+        self._roster.shared.resume_stalled(pool.type, borrower := self._roster.swarm_key(peer), now)
+        most = min(request.count, MAX_GRANTED, room if decided else MAX_GRANTED)
+        agents = [*booked, *islice(self._roster.leasable(pool, peer, request.conversation, room, now), most)]
+        if room <= 0 and not agents:
             return later(busy=False, reason=entitlement.why_no_room(peer))
         if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
             return later(busy=False, reason=pause.reason, resumes_ms=pause.resumes_ms)
-        agents = booked + self._roster.free(request.type, peer, request.conversation)[: max(0, room)]
         if not agents or self.draining:
             self._offers.waits(peer, request)
+            self._roster.shared.waits(pool.type, borrower, now)
             state = "failing" if all(agent.failing for agent in self._roster.of_type(pool.type)) else "busy"
             reason = DRAINING_REASON if self.draining else f"all agents of type {pool.type} are {state}"
             return later(busy=True, reason=reason)
@@ -339,7 +343,7 @@ class Lending(Service):
         if booking is not None:
             lent.booking = booking.id
             out.notify(BookingUsed(booking.id))
-        self._roster.open(lent, LentState.IDLE, out)
+        self._roster.open(lent, LentState.IDLE, out, now)
         self._watch(lent, now)
         return msgspec.structs.replace(lease, duration_s=(lent.promised - now) // SECOND)
 
@@ -465,7 +469,7 @@ class Lending(Service):
             duration_s=self._entitlement.longest_s(borrower, lease.duration_s),
         )
         lent = self._lent(own, agent, borrower, now)
-        self._roster.open(lent, LentState.RESERVED, out)
+        self._roster.open(lent, LentState.RESERVED, out, now)
         self._publish(now, out)
         return lent
 
@@ -508,6 +512,7 @@ class Lending(Service):
         if agent is None or agent.retired:
             return
         agent.ready, agent.worked, agent.problem = True, False, ""
+        self._roster.shared.update(agent)
         agent.release = notice.release
         is_new_schema = self._roster.schemas.get(agent.pool.type, b"") != notice.schema
         self._roster.schemas[agent.pool.type] = notice.schema
@@ -525,6 +530,7 @@ class Lending(Service):
         if agent is None:
             return
         agent.ready, agent.problem, agent.problem_code = False, notice.reason, notice.code
+        self._roster.shared.update(agent)
         if agent.run is not None and not agent.run.started:
             self._runs.lose(agent.run, notice.reason, now, out)
         self._publish(now, out)

@@ -17,7 +17,7 @@ from lending.protocol.agent_io import Pool, abilities_of, efforts_of, models_of
 from lending.protocol.commands import PRIORITIES
 from lending.protocol.lender.availability import Availability
 from lending.protocol.lender.entitlement import Entitlement
-from lending.protocol.lender.roster import Roster
+from lending.protocol.lender.roster import LentLease, Roster
 from lending.protocol.messages import MAX_ABOUT, MAX_ATTACHED, AgentOffers, LeaseRequest, Offer, TaskOrder
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
@@ -91,9 +91,12 @@ class OwnOffers:
         self._passed_over.update((other, type_) for other in others)
         self._passed_over.pop((peer, type_), None)
 
-    def others_wait(self, peer: PeerId, type_: str) -> bool:
-        """Return True if another borrower waits for an agent of this type."""
-        return any(other != peer for other in self._waiters(type_))
+    def others_wait(self, lent: LentLease, now: Instant) -> bool:
+        """Return True if another borrower waits for the agent of this lease."""
+        roster, agent = self._roster, lent.agent
+        if roster.shared.process_of(agent) is not None:
+            return roster.shared.is_wanted_back(agent, roster.swarm_key(lent.borrower), now)
+        return any(other != lent.borrower for other in self._waiters(agent.pool.type))
 
     def publish(self, now: Instant, out: Outbox) -> None:
         """Send changed offers to the members.
@@ -128,19 +131,26 @@ class OwnOffers:
         self.publish(now, out)
 
     def _offer(self, peer: PeerId, pool: Pool, now: Instant) -> Offer:
-        agents = [] if self._availability.draining else self._roster.of_type(pool.type)
+        total, free, failing = (0, 0, 0) if self._availability.draining else self._counts(peer, pool, now)
         pause = self._availability.pause(peer, pool, now)
         return replace(
             self._description(pool),
-            total=len(agents),
-            free=0 if pause else sum(agent.free for agent in agents),
+            total=total,
+            free=0 if pause else free,
             cost_milli=self._entitlement.cost_milli(peer, pool),
             paused=pause.reason if pause else "",
             resumes_ms=pause.resumes_ms if pause else 0,
             commit=self._roster.commit_of(pool),
             schema=self._roster.schema_hash(pool),
-            failing=sum(agent.failing for agent in agents),
+            failing=failing,
         )
+
+    def _counts(self, peer: PeerId, pool: Pool, now: Instant) -> tuple[int, int, int]:
+        """Return the number of a pool's agents, of those that are free for `peer`, and of those that are failing."""
+        if pool.concurrency > 1:
+            return pool.slots, *self._roster.shared.count(pool.type, self._roster.swarm_key(peer), now)
+        agents = self._roster.of_type(pool.type)
+        return len(agents), sum(agent.free for agent in agents), sum(agent.failing for agent in agents)
 
     def _description(self, pool: Pool) -> Offer:
         """Return the part of a pool's offer that depends only on the configuration.

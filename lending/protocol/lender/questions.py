@@ -78,6 +78,10 @@ class Questions:
         else:
             self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
 
+    def is_calling(self, run: Run) -> bool:
+        """Return True if the run is waiting for the answer to a call."""
+        return any(one.kind is MessageType.TASK_CALL for one in self._open.get(run.name, {}).values())
+
     def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
         """Forward the borrower's answer to an effect request to the agent, ignoring duplicates.
 

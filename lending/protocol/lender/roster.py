@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from lending.protocol.agent_io import Mode, Pool
 from lending.protocol.config import config_of
+from lending.protocol.lender.shared_processes import Borrower, SharedProcesses
 from lending.protocol.messages import Checkpoint, Lease, TaskMoved, TaskOrder
 from lending.protocol.schemas import hash_schema
 from lending.protocol.spending import NO_USAGE, Allowance, Limits, Usage
@@ -216,6 +217,10 @@ class Roster:
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
         self.commits: dict[str, str] = {}  # of the pools' projects, by type
         self.schemas: dict[str, bytes] = {}  # by type: the schema of the agent that was ready last; empty if none
+        self.booked: list[Agent] = []  # the agents that are set aside for bookings
+        self.shared = SharedProcesses(self.booked)
+        self.unshared_leases: dict[bytes, LentLease] = {}  # the leases on agents that have their own process
+        self._retired: list[Agent] = []
         self._runs_begun = 0
         self.configure(config_of(context).agents, config_of(context).blocked)
 
@@ -230,6 +235,15 @@ class Roster:
         for agent in self.agents.values():
             agent.retired = agent.name not in wanted
             agent.ready &= not agent.retired
+        self._retired = [agent for agent in self.agents.values() if agent.retired]
+        self.shared.configure(
+            map(self.agents.__getitem__, wanted), lambda agent: agent.lent and self.swarm_key(agent.lent.borrower)
+        )
+        self.unshared_leases = {id_: one for id_, one in self.leases.items() if not self.shared.process_of(one.agent)}
+
+    def swarm_key(self, peer: PeerId) -> Borrower:
+        """Return what identifies a borrower to a shared process: its swarm, or the node if it is not a member."""
+        return self._context.swarm_behind(peer) or peer
 
     def commit_of(self, pool: Pool) -> str:
         """Return the last known commit of a pool's project, or "" if the pool has no project."""
@@ -245,6 +259,10 @@ class Roster:
         """Return the configured agents, and retired ones that are still finishing a run."""
         return [agent for agent in self.agents.values() if not agent.retired or agent.run is not None]
 
+    def count_present(self) -> int:
+        """Return the length of `present` without listing the agents."""
+        return len(self.agents) - sum(agent.run is None for agent in self._retired)
+
     def of_type(self, type_: str) -> list[Agent]:
         """Return a pool's configured agents."""
         return [agent for agent in self.agents.values() if agent.pool.type == type_ and not agent.retired]
@@ -257,6 +275,12 @@ class Roster:
         """
         free = (agent for agent in self.of_type(type_) if agent.free)
         return sorted(free, key=lambda agent: (agent.conversation != (borrower, conversation), agent.used))
+
+    def leasable(self, pool: Pool, borrower: PeerId, conversation: str, room: int, now: Instant) -> Iterable[Agent]:
+        """Return the free agents that a borrower may lease if it has `room` for that many more processes."""
+        if pool.concurrency > 1:
+            return self.shared.free(pool.type, self.swarm_key(borrower), now, room)
+        return self.free(pool.type, borrower, conversation)[: max(0, room)]
 
     def disk_limit(self, type_: str) -> int:
         """Return the size limit, in bytes, for a directory that is sent to a pool."""
@@ -281,8 +305,11 @@ class Roster:
     def _same(self, borrower: PeerId, other: PeerId) -> bool:
         return self._context.successor_of(borrower) == self._context.successor_of(other)
 
-    def open(self, lent: LentLease, state: LentState, out: Outbox) -> None:
+    def open(self, lent: LentLease, state: LentState, out: Outbox, now: Instant = 0) -> None:
         lent.agent.lent = self.leases[lent.lease.id] = lent
+        if self.shared.process_of(lent.agent) is None:
+            self.unshared_leases[lent.lease.id] = lent
+        self.shared.occupy(lent.agent, self.swarm_key(lent.borrower), now)
         self._step(lent, state, "", out)
 
     def occupy(self, run: Run, out: Outbox) -> None:
@@ -307,6 +334,8 @@ class Roster:
         if lent.run is not None:
             del self.runs[lent.run.name]
         lent.run = lent.agent.lent = None
+        self.unshared_leases.pop(lent.lease.id, None)
+        self.shared.update(lent.agent)
 
     def _step(self, lent: LentLease, state: LentState, why: str, out: Outbox) -> None:
         lent.state = LEASES.step(

@@ -123,6 +123,7 @@ class Runs(Service):
         self._output = LiveOutput(context, direct)
         self._questions = Questions(context, direct)
         self._grants = self._questions.grants
+        parts.roster.shared.is_calling = self._questions.is_calling
         self._steering = Steering(context, parts.files)
         self._fetching: list[Run] = []  # one entry per directory being fetched, even after the run has ended
         self._recent: deque[results.RecentRun] = deque(maxlen=RECENT)
@@ -850,7 +851,7 @@ class Runs(Service):
         """
         lender, pool = self._lender, lent.agent.pool
         return (
-            lender.offers.others_wait(lent.borrower, pool.type)
+            lender.offers.others_wait(lent, now)
             or lender.availability.draining
             or lender.availability.pause(lent.borrower, pool, now) is not None
             or not lender.entitlement.may_keep(lent)

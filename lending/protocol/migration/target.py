@@ -311,10 +311,16 @@ class Arrivals(Service):
         """Return an agent that can resume the work, or the reason why there is none."""
         if why := self._refusal(request, now):
             return why
-        agents = [agent for agent in self._roster.of_type(request.type) if agent.free or request.idle_s]
+        agents = self._roster.of_type(request.type) if request.idle_s else self._leasable(request, now)
         other = f"running a version other than {request.version!r}" if agents else "busy"
         fitting = [agent for agent in agents if agent.version == request.version]
         return fitting[0] if fitting else f"all agents of type {request.type} are {other}"
+
+    def _leasable(self, request: MoveRequest, now: Instant) -> list[Agent]:
+        borrower, pool = PeerId(request.borrower), self._roster.pools[request.type]
+        if pool.concurrency == 1:
+            return [agent for agent in self._roster.of_type(pool.type) if agent.free]
+        return list(self._roster.leasable(pool, borrower, "", self._lender.entitlement.room(borrower), now))
 
     def _refusal(self, request: MoveRequest, now: Instant) -> str:
         """Return why the borrower's permit or this node's lease rules forbid the move, or an empty string."""
@@ -337,7 +343,8 @@ class Arrivals(Service):
             return f"its agents of type {pool.type} use a different preset"
         if availability.draining:
             return DRAINING_REASON
-        if not request.idle_s and entitlement.room(borrower) <= 0:
+        has_slot = pool.concurrency > 1 and self._leasable(request, now)
+        if not (request.idle_s or has_slot) and entitlement.room(borrower) <= 0:
             return "the borrower has reached the destination's per-member limit on agents"
         pause = availability.pause(borrower, pool, now)
         return "" if pause is None else pause.reason

@@ -72,7 +72,7 @@ class Calendar:
         self._roster = roster
         self._entitlement = entitlement
         self._availability = availability
-        self._aside: list[Agent] = []
+        self._aside = roster.booked
         self.bookings: dict[bytes, Booking] = {}  # the oldest first
 
     def live(self, type_: str) -> list[Booking]:

@@ -1,0 +1,103 @@
+"""A shared process serves one borrower at a time, and borrowers take turns."""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+import pytest
+
+from lending.protocol.agent_io import Mode, RunCall
+from lending.protocol.call_io import ForTask
+from lending.protocol.commands import TaskShow, TaskStop, TaskSubmit
+from tests.support.borrower import ask, batch, pool, running, show, sim_of, submit, wait
+from tests.support.lenders import tell
+from wire.time import SECOND
+
+
+def shared(count: int, concurrency: int):
+    return sim_of({"beta": (pool(count=count, concurrency=concurrency, mode=Mode.LINES),)})
+
+
+def process_of(run, concurrency: int) -> int:
+    return (int(run.order.agent.rpartition("-")[2]) - 1) // concurrency
+
+
+def assert_never_shared(runs, concurrency: int) -> None:
+    for one, other in combinations(runs, 2):
+        if (
+            process_of(one, concurrency) == process_of(other, concurrency)
+            and one.order.borrower != other.order.borrower
+        ):
+            assert one.ended <= other.began
+
+
+def test_the_limit_on_agents_counts_processes() -> None:
+    sim, agents = shared(count=6, concurrency=4)
+    agents.takes = 100 * SECOND
+    ask(sim, "alpha", batch(24))
+    sim.world.run(5 * SECOND)
+    assert len(agents.runs) == 5 * 4  # the default limit is 5
+
+
+def test_a_borrower_fills_its_process_before_it_takes_another() -> None:
+    sim, agents = shared(count=2, concurrency=4)
+    agents.takes = 100 * SECOND
+    for name in ("alpha", "gamma", "alpha", "gamma", "alpha"):
+        submit(sim, name)
+        sim.world.run(SECOND)
+    assert [process_of(run, 4) for run in agents.runs] == [0, 1, 0, 1, 0]
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_busy_borrowers_take_turns(count: int) -> None:
+    sim, agents = shared(count, concurrency=4)
+    agents.takes = SECOND
+    for name in ("alpha", "gamma", "beta"):
+        ask(sim, name, batch(60))
+        sim.world.run(SECOND)
+    sim.world.run(9 * SECOND)
+    assert len({run.order.borrower for run in agents.runs}) == 3
+    sim.world.run(60 * SECOND)
+    assert sum(run.ended is not None for run in agents.runs) == 180
+    assert_never_shared(agents.runs, 4)
+
+
+def test_a_process_stops_draining_if_the_other_borrower_gives_up() -> None:
+    sim, agents = shared(count=1, concurrency=4)
+    agents.takes = 1000 * SECOND
+    submit(sim)
+    sim.world.run(3 * SECOND)
+    other = submit(sim, "gamma")
+    sim.world.run(SECOND)
+    second = submit(sim)
+    sim.world.run(20 * SECOND)
+    assert (show(sim, second)["state"], ask(sim, "gamma", TaskShow(task=other["id"]))["state"]) == ("QUEUED",) * 2
+    ask(sim, "gamma", TaskStop(task=other["id"]))
+    sim.world.run(10 * SECOND)
+    assert show(sim, second)["state"] == "RUNNING"
+
+
+def test_a_draining_process_runs_the_subtask_that_its_last_task_waits_for() -> None:
+    sim, agents = shared(count=1, concurrency=4)
+    _, run = running(sim, agents, takes_s=1000, subtask_depth=1)
+    sim.world.run(3 * SECOND)
+    submit(sim, "gamma")
+    sim.world.run(SECOND)
+    agents.takes = SECOND
+    subtask = ask(sim, "alpha", ForTask(run=run, operation=TaskSubmit(type="indexer")))
+    sim.world.run(10 * SECOND)
+    assert show(sim, subtask)["state"] == "QUEUED"
+    tell(sim, "beta", RunCall(run=agents.runs[0].order.run, call=1, operation="task/wait", body=b"{}"))
+    assert wait(sim, subtask)["state"] == "DONE"
+
+
+def test_an_interrupted_task_uses_no_retry() -> None:
+    sim, agents = shared(count=1, concurrency=4)
+    agents.ends = lambda run: {"value": None, "error": "x", "lost": True, "interrupted": True} if is_early() else {}
+
+    def is_early() -> bool:
+        return len(agents.runs) <= 6
+
+    task = submit(sim)
+    sim.world.run(300 * SECOND)
+    assert (show(sim, task)["state"], show(sim, task)["attempt"]) == ("DONE", 7)
