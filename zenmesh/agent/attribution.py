@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import cache, wraps
-from typing import Any
+from typing import Any, cast
 from weakref import WeakValueDictionary
 
 from zenmesh.agent import tagging
@@ -68,14 +68,14 @@ def _follow_threads() -> None:
             thread.run = _bind(thread.run, task)
         start(thread)
 
-    @wraps(submit)
+    @wraps(cast(Any, submit))
     def submit_for_task(executor: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         job = _bind(function, CURRENT_TASK.get())
         with on_behalf_of(None):  # a thread that this starts will also serve other tasks
             return submit(executor, job, *args, **kwargs)
 
     threading.Thread.start = start_for_task  # type: ignore[method-assign, assignment]
-    ThreadPoolExecutor.submit = submit_for_task  # type: ignore[method-assign, assignment]
+    ThreadPoolExecutor.submit = submit_for_task  # type: ignore[method-assign]
 
 
 def _follow_log_records() -> None:

@@ -6,10 +6,11 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, cast
 
 from zenmesh.agent import attribution
 from zenmesh.agent.activity import ACTIVITY
+from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
 from zenmesh.agent.failures import reporting_errors
 from zenmesh.agent.runner import run_asyncio, run_cancellable
@@ -91,5 +92,5 @@ async def _perform(task: Task, work: Work) -> None:
         kill_subprocesses(task, channel)
     if channel.open_pipes:
         await task._changes.wait_async(lambda: not channel.open_pipes, _LAST_OUTPUT_S)
-    with reporting_errors(task._node, task):
+    with reporting_errors(cast(Connection, channel), task):
         task._node.send("result", task=task.id, value=get_result())

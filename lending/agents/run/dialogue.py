@@ -242,7 +242,7 @@ class Dialogue:
         """Tell the agent whether its effect is granted."""
         if self._run is not None:
             before = {"before": answer.before} if answer.before else {}
-            self.say("effect", key=answer.key, granted=answer.granted, **before)
+            self.say("effect", task=self._run.order.task, key=answer.key, granted=answer.granted, **before)
         if answer.key in self.asked:
             self.asked.remove(answer.key)
             self._dones_left += 1

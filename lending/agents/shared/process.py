@@ -152,7 +152,7 @@ class SharedProcess:
                     process.kill()
                     await context.changes.until(lambda: dialogue.ended)
                     nursery.cancel_scope.cancel()
-            except trio.Cancelled:
+            except* trio.Cancelled:
                 with trio.CancelScope(shield=True, deadline=trio.current_time() + DRAIN_S):
                     dialogue.drain(DRAIN_S)
                     await process.pump()

@@ -160,13 +160,10 @@ class Slot(LinesAgent):
                     await self._settle(run, "")
                 else:
                     await self._finish(run)
-        except trio.Cancelled:
-            has_joined = False  # the node is stopping, and keeps the task's saved progress when it starts again
-            raise
-        finally:
-            if has_joined:
+            if has_joined:  # if the node stops instead, it keeps the task's saved progress when it starts again
                 space.remove()
-                process.leave(run)
+        finally:
+            process.leave(run)
 
     async def _await_process(self, run: Run) -> bool:
         process, changes = self._process, self.context.changes

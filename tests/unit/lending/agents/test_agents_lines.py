@@ -76,6 +76,7 @@ for line in heard():
     assert ended.value is not None
     assert msgspec.json.decode(ended.value) == {
         "op": "effect",
+        "task": "t1",
         "key": "mail-17",
         "granted": False,
         "before": "unknown",

@@ -1,0 +1,247 @@
+"""Many tasks in one process: each keeps its own output, files and socket, and survives its neighbours."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from bootstrap.home.config import check_config
+from lending.agents import pacing
+from lending.agents.shared import process
+from lending.protocol.agent_io import (
+    After,
+    AgentGone,
+    AgentReady,
+    AnswerCall,
+    AnswerEffect,
+    Earlier,
+    EffectAsked,
+    Mode,
+    Pool,
+    RunCall,
+    RunEnded,
+    RunProgress,
+    StopRun,
+    ThawRun,
+)
+from tests.support.agents import AgentDriver, eventually, python, speaker, working
+from wire.errors import ConfigError
+from zenmesh.agent import agent
+
+# A task's input is the body of an async function.
+WORKER = """
+import asyncio, logging, logging.handlers, os, queue, subprocess, sys, threading, time, textwrap
+from concurrent.futures import ThreadPoolExecutor
+from zenmesh.agent import agent
+executor, records, shared = ThreadPoolExecutor(1), queue.Queue(), {}
+logging.handlers.QueueListener(records, logging.StreamHandler()).start()
+logging.root.addHandler(logging.handlers.QueueHandler(records))
+async def until(condition, task):
+    while not condition(): await task.sleep_async(0.01)
+@agent(loop=sys.argv[1])
+async def work(task):
+    exec("async def body(task):\\n" + textwrap.indent(task.input, " "), globals(), found := {})
+    return await found["body"](task)
+work.run()
+"""
+WAIT = "task.save(7); task.progress(0.5); await until(lambda: 'go' in shared, task); return os.getpid()"
+GO = "shared['go'] = True; return os.getpid()"
+
+
+def pool_of(loop: str = "asyncio", **settings: object) -> Pool:
+    return Pool(type="test", command=(sys.executable, "-c", WORKER, loop), mode=Mode.LINES, concurrency=3, **settings)
+
+
+async def waiting(driver: AgentDriver, slot: str, code: str = WAIT, **fields: object) -> str:
+    """Start a task, and wait until it has reported progress."""
+    run = await driver.start(slot, code, **fields)
+    await driver.heard(RunProgress, run=run)
+    return run
+
+
+async def end_of(driver: AgentDriver, run: str) -> RunEnded:
+    def found() -> list[RunEnded]:
+        return [one for one in driver.history if isinstance(one, RunEnded) and one.run == run]
+
+    await eventually(found)
+    return found()[0]
+
+
+async def result_of(driver: AgentDriver, slot: str, code: str, **fields: object) -> object:
+    ended = await end_of(driver, await driver.start(slot, code, **fields))
+    assert ended.value is not None, ended
+    return json.loads(ended.value)
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+async def test_output_reaches_the_task_that_caused_it(tmp_path: Path, loop: str) -> None:
+    code = """
+name = task.id
+print(name, end=" ")
+shared[name] = True
+await until(lambda: len(shared) == 2, task)
+print("print")
+executor.submit(print, name, "pool").result()
+(thread := threading.Thread(target=print, args=(name, "thread"))).start(); thread.join()
+logging.warning("%s queue", name); records.join()
+subprocess.run("echo $ZENMESH_TASK child", shell=True)
+"""
+    async with working(tmp_path, pool_of(loop)) as driver:
+        runs = {name: await driver.start(f"test-{slot}", code, task=name) for slot, name in enumerate("ab", 1)}
+        for name, run in runs.items():
+            lines = (await end_of(driver, run)).log.splitlines()
+            assert lines == [f"{name} {source}" for source in ("print", "pool", "thread", "queue", "child")]
+
+
+async def test_each_task_has_its_own_socket_and_dependencies(tmp_path: Path) -> None:
+    code = """
+import zenmesh
+client = shared.setdefault("client", zenmesh.connect())
+return task.after[0]["answer"], await asyncio.to_thread(client.call, "memory/get", {"key": task.id})
+"""
+    async with working(tmp_path, pool_of()) as driver:
+        runs = {}
+        for slot, name in enumerate("ab", 1):
+            run = await driver.start(
+                f"test-{slot}", code, task=name, calls=True, after=After((Earlier("x", answer=name),))
+            )
+            runs[name] = await driver.heard(RunCall, run=run)
+        for name, call in runs.items():
+            assert json.loads(call.body) == {"key": name}
+            driver.order(AnswerCall(run=call.run, call=call.call, result=call.body))
+            assert json.loads((await end_of(driver, call.run)).value) == [name, {"key": name}]
+
+
+async def test_cancelling_or_moving_a_task_leaves_its_neighbour_running(tmp_path: Path) -> None:
+    async with working(tmp_path, pool_of()) as driver:
+        neighbour = await waiting(driver, "test-1")
+        driver.stop(cancelled := await waiting(driver, "test-2"))
+        assert not (await end_of(driver, cancelled)).lost
+        moving = await waiting(driver, "test-2", code := f"if task.resumed: return task.saved\n{WAIT}")
+        checkpoint = await driver.freeze(moving)
+        assert await result_of(driver, "test-3", code, checkpoint=checkpoint) == 7
+        driver.order(ThawRun(run=moving))
+        assert (await end_of(driver, moving)).value == b"7"
+        pid = await result_of(driver, "test-3", GO)
+        assert json.loads((await end_of(driver, neighbour)).value) == pid
+        await eventually(lambda: not list(tmp_path.glob("agents/test@process-1/*/test-*")))
+
+
+async def test_another_borrower_waits_until_the_process_is_empty(tmp_path: Path) -> None:
+    async with working(tmp_path, pool_of()) as driver:
+        await waiting(driver, "test-1", borrower="aa")
+        other = await driver.start("test-2", "return 'go' in shared", borrower="bb")
+        await result_of(driver, "test-3", GO, borrower="aa")
+        assert (await end_of(driver, other)).value == b"true"
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("code", "crashes"),
+    [("os._exit(1)", 1), ("time.sleep(600)", 1), ("executor.submit(lambda: (time.sleep(0.2), os._exit(1)))", 2)],
+    ids=["in the loop", "blocked", "in a thread"],
+)
+async def test_a_task_that_ends_the_process_runs_alone(tmp_path: Path, monkeypatch, code: str, crashes: int) -> None:
+    monkeypatch.setattr(process, "BLOCKED_S", 2)
+    code = f"if 'ZENMESH_CONCURRENCY' not in os.environ: return 'alone'\n{code}\nawait task.sleep_async(600)"
+    async with working(tmp_path, pool_of()) as driver:
+        for number in range(crashes):
+            neighbour = await waiting(driver, "test-1", task=f"neighbour{number}", key=f"n{number}")
+            await end_of(driver, await driver.start("test-2", code, task="bad"))
+            ended = await end_of(driver, neighbour)
+            assert (ended.lost, ended.interrupted) == (True, True)
+        resumed = await waiting(driver, "test-1", task="neighbour0", key="n0")
+        assert await result_of(driver, "test-2", code, task="bad") == "alone"
+        assert await result_of(driver, "test-3", GO) == json.loads((await end_of(driver, resumed)).value)
+
+
+async def test_the_timeout_of_an_action_kills_the_process_and_neighbours_resume(tmp_path: Path) -> None:
+    async with working(tmp_path, pool_of()) as driver:
+        neighbour = await waiting(driver, "test-1", code := f"if task.resumed: return task.saved\n{WAIT}", key="n")
+        slow = await driver.start("test-2", "await task.once_async('pay', lambda: asyncio.sleep(600))")
+        await driver.heard(EffectAsked, run=slow)
+        driver.order(AnswerEffect(run=slow, key="pay", granted=True))
+        driver.order(StopRun(run=slow, kill_reason="too slow"))
+        ended = await end_of(driver, slow)
+        assert (ended.error, ended.lost, ended.interrupted) == ("too slow", True, False)
+        assert (await end_of(driver, neighbour)).interrupted
+        assert await result_of(driver, "test-3", code, key="n") == 7
+
+
+async def test_an_oversized_result_fails_only_its_task(tmp_path: Path) -> None:
+    async with working(tmp_path, pool_of()) as driver:
+        neighbour = await waiting(driver, "test-1")
+        assert (
+            "large results" in (await end_of(driver, await driver.start("test-2", "return 'x' * (17 << 20)"))).error
+        )
+        assert await result_of(driver, "test-2", GO) == json.loads((await end_of(driver, neighbour)).value)
+
+
+async def test_saved_progress_survives_a_restart_of_the_node(tmp_path: Path) -> None:
+    code = f"if task.resumed: return task.saved\n{WAIT}"
+    async with working(tmp_path, pool_of()) as driver:
+        await waiting(driver, "test-2", code, key="n")
+    async with working(tmp_path, pool_of()) as driver:
+        assert await result_of(driver, "test-1", code, key="n") == 7
+
+
+async def test_new_code_serves_while_the_old_process_finishes_its_task(tmp_path: Path) -> None:
+    async with working(tmp_path, pool_of()) as driver:
+        old = await waiting(driver, "test-1")
+        driver.agents.change([replace(pool_of(), code_version="2")], driver.agents.sandbox)
+        assert await result_of(driver, "test-2", "return os.getcwd()") == str(tmp_path / "agents/test@process-2/work")
+        assert not any(isinstance(one, RunEnded) and one.run == old for one in driver.history)
+
+
+async def test_a_program_that_does_not_declare_concurrency_is_refused(tmp_path: Path) -> None:
+    async with working(tmp_path, speaker("list(heard())", concurrency=2)) as driver:
+        assert "requires an async Python function" in (await driver.heard(AgentGone, agent="test-2")).reason
+
+
+def test_a_plain_function_cannot_declare_concurrency() -> None:
+    with pytest.raises(TypeError, match="async function"):
+        agent(concurrency=2)(lambda task: None)
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"mode": "once"}, "lines"),
+        ({"mode": "acp"}, "coding agent"),
+        ({"runs_code": True}, "runs_code"),
+        ({"knows": "/project"}, "knows"),
+        ({"standby": 1}, "standby"),
+        ({"engine": "ray", "address": "auto"}, "ray"),
+        ({"count": 5, "concurrency": 1000}, "4,000"),
+    ],
+)
+def test_unsafe_combinations_are_refused(settings: dict, reason: str) -> None:
+    table = {"type": "test", "command": ["work"], "mode": "lines", "concurrency": 2, **settings}
+    with pytest.raises(ConfigError, match=f"concurrency.*{reason}"):
+        check_config({"swarm": "a", "project": "a", "agents": [table]})
+
+
+async def test_processes_start_in_turns(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(pacing, "_cores", lambda: 2)
+    code = f"""
+import os, sys, time
+open(os.path.join({str(tmp_path)!r}, "started-" + os.environ["ZENMESH_AGENT"]), "w").close()
+while not os.path.exists(os.path.join({str(tmp_path)!r}, "load-" + os.environ["ZENMESH_AGENT"])): time.sleep(0.01)
+print('{{"op": "ready"}}', flush=True)
+sys.stdin.read()
+"""
+
+    def started() -> list[str]:
+        return [path.name.removeprefix("started-") for path in tmp_path.glob("started-*")]
+
+    async with working(tmp_path, python(code, mode=Mode.LINES, count=6)) as driver:
+        await eventually(lambda: len(started()) >= 2)
+        (tmp_path / f"load-{(first := started()[0])}").touch()
+        await driver.heard(AgentReady, agent=first)
+        await eventually(lambda: len(started()) >= 3)
+        assert len(started()) == 3
