@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import socket
 import subprocess
 import sys
@@ -172,3 +173,23 @@ def test_worker_tags_only_a_tasks_requests_to_the_gateway(model):
         subprocess.run(command, env=os.environ | {"ZENMESH_MODEL_URL": model.url}, check=True)
     tags = [request.headers.get("zenmesh-task") for request in (*model.requests, *other.requests)]
     assert tags == ["sync", None, "async", None, "urllib", None, None, None]
+
+
+def test_bridge_tunnels_more_data_than_fits_in_the_sockets_buffers(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    data, loop = random.Random(1).randbytes(8 << 20), bridge._Loop()
+    with (
+        socket.create_server("socket", family=socket.AF_UNIX) as unix,
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname(), timeout=20) as agent,
+        ThreadPoolExecutor() as threads,
+    ):
+        loop.advance(bridge._connect(loop, listener.accept()[0], "socket", "localhost:5432"))
+        relaying = threads.submit(loop.run)
+        with unix.accept()[0] as far, far.makefile("rb") as requests, agent.makefile("rb") as answers:
+            assert far.recv(999).startswith(b"CONNECT localhost:5432 ")
+            threads.submit(far.sendall, b"HTTP/1.1 200 OK\r\n\r\n" + data)
+            threads.submit(lambda: (agent.sendall(data), agent.shutdown(socket.SHUT_WR)))
+            assert requests.read() == data
+            assert answers.read(len(data)) == data
+        relaying.result(20)
