@@ -23,7 +23,7 @@ QUICK = (
 LONG = (
     *("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters"),
     *("world", "month", "web_page", "review_page", "detection", "relay", "images", "large_turns"),
-    *("founding", "churn", "targets"),
+    *("founding", "churn", "targets", "durable_engines"),
 )
 MODULES = (*QUICK, *LONG)
 

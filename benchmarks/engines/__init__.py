@@ -1,0 +1,43 @@
+"""The same two workloads on zenmesh, DBOS and Temporal. `durable_engines` runs each module as a program.
+
+`waiting N` runs `TASKS_PER_SLOT * N` tasks, N at a time, in a worker that imports pydantic-ai. Each task sleeps for
+`SLEEP_S`, as if it waited for a model. `steps` runs tasks of `STEPS` empty steps, one after another.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from statistics import median
+
+SLEEP_S, TASKS_PER_SLOT = 2.0, 5
+STEPS, ROUNDS = 20, 30
+RESULT_FILE = "seconds"
+
+
+async def time_steps(run_task: Callable[[int], Awaitable[object]]) -> float:
+    """Return the median time of a task that adds 1 to its input in each step. The first task is not counted."""
+    times = []
+    for number in range(1 + ROUNDS):
+        began = time.perf_counter()
+        assert await run_task(number) == number + STEPS
+        times.append(time.perf_counter() - began)
+    return median(times[1:])
+
+
+def main(waiting: Callable[[int], Awaitable[float]], steps: Callable[[], Awaitable[float]]) -> None:
+    """Run the workload that the command line names, and write its time to `RESULT_FILE`."""
+    import asyncio
+
+    if os.getppid() != 1 or Path.home() != Path.cwd():
+        sys.exit("run `python -m benchmarks durable_engines`, which keeps these programs off the network")
+
+    async def measure() -> None:
+        seconds = await (waiting(int(sys.argv[2])) if sys.argv[1] == "waiting" else steps())
+        Path(RESULT_FILE).write_text(str(seconds))  # noqa: ASYNC240  the measurement is over
+        os._exit(0)  # the end of the namespace stops the servers and workers
+
+    asyncio.run(measure())
