@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import zenmesh
 from benchmarks.report import Figure, milliseconds, percentile
-from tests.support.processes import Federation
+from tests.support.surroundings import ROOT
 
 PATIENCE_S = 300
 CASES = ((1, 500, 50), (100, 200, 20))  # tasks, tokens per task, tokens per second and task
@@ -32,14 +32,13 @@ async def write(task):
 
 
 def run() -> Iterator[Figure]:
-    with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
-        borrower, lender = federation.form("alpha", "beta")
-        (project := Path(directory, "project")).mkdir()
-        (project / "tokens.py").write_text(WORKER)
-        with patch.object(sys, "path", [str(project), *sys.path]), zenmesh.connect(lender.directory) as node:
-            node.lend("tokens", worker="tokens:write")
+    with tempfile.TemporaryDirectory() as project, zenmesh.LocalFederation(("alpha", "beta")) as federation:
+        Path(project, "tokens.py").write_text(WORKER)
+        # Without the repository on the path, the worker's release contains only its own module.
+        with patch.object(sys, "path", [project, *(one for one in sys.path if Path(one).resolve() != ROOT)]):
+            federation["beta"].lend("tokens", worker="tokens:write")
         for tasks, count, rate in CASES:
-            took = asyncio.run(_delays(borrower.directory, tasks, count, rate))
+            took = asyncio.run(_delays(federation.directory / "alpha", tasks, count, rate))
             name = f"write to reader, {tasks} × {rate} tokens a second"
             yield Figure(name=f"{name}, p50", value=milliseconds(median(took)))
             yield Figure(name=f"{name}, p99", value=milliseconds(percentile(took, 0.99)), aim="< 50 ms")

@@ -18,7 +18,8 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MessageType
 
-SAVE_WITHIN = seconds(0.25)  # readers do not wait for this, because the lender can send the same lines again
+SHOW_WITHIN = seconds(0.25)  # as events
+SAVE_WITHIN = seconds(5)  # an fsync delays every reader, and the lender can send unsaved lines again
 
 
 class Streams(Service):
@@ -62,25 +63,30 @@ class Streams(Service):
         except ValueError as error:
             return replace(result, value=None, output=None, lost=False, error=_invalid(error))
         self._changed(task, now, out)
-        self._save(now, out)  # the lender forgets the stream when the result is acknowledged
+        self._show(now, out)  # so that it is saved before the result is acknowledged
         return result
 
     def _changed(self, task: Task, now: Instant, out: Outbox) -> None:
         self._unsaved[task.id] = None
         if self._store.live(task).stream.has_unsaved_restart:  # after a crash, its cursors would look like a gap
             self._save(now, out)
-        elif self._context.timers.when("save streams") is None:
-            self._context.timers.set("save streams", now + SAVE_WITHIN, self._save)
+        elif self._context.timers.when("show streams") is None:
+            self._context.timers.set("show streams", now + SHOW_WITHIN, self._show)
 
-    def _save(self, now: Instant, out: Outbox) -> None:
-        self._context.timers.cancel("save streams")
+    def _show(self, now: Instant, out: Outbox) -> None:
+        """Add the new lines to their tasks' events, and to the store's next commit."""
+        self._context.timers.cancel("show streams")
         tasks, self._unsaved = list(filter(None, map(self._store.active, self._unsaved))), {}
         for task in tasks:
             self._store.save_stream(task)
-        if tasks:
-            self._store.commit(now, out)
         for task in tasks:
             self._tasks.waiters.changed(task, now, out)
+        if tasks and self._context.timers.when("save streams") is None:
+            self._context.timers.set("save streams", now + SAVE_WITHIN, self._store.commit)
+
+    def _save(self, now: Instant, out: Outbox) -> None:
+        self._show(now, out)
+        self._store.commit(now, out)
 
 
 def _invalid(error: ValueError) -> str:

@@ -71,7 +71,7 @@ def test_the_result_completes_the_stream_and_the_archive_keeps_it():
 def test_a_cursor_survives_a_crash_that_loses_acknowledged_values():
     one = Streaming()
     one.write("saved")
-    one.sim.world.run(SECOND)
+    one.sim.world.run(6 * SECOND)
     says(one.sim, "beta", MessageType.TASK_OUTPUT, TaskOutput(one.run, 1, len(one.data), (), lines("unsaved")))
     assert one.read() == ["saved", "unsaved"]
     one.sim.world.crash(one.sim["alpha"])
