@@ -32,7 +32,7 @@ async def write(task):
 
 
 def run() -> Iterator[Figure]:
-    with tempfile.TemporaryDirectory() as project, zenmesh.LocalFederation(("alpha", "beta")) as federation:
+    with tempfile.TemporaryDirectory() as project, zenmesh.LocalFederation("alpha", "beta") as federation:
         Path(project, "tokens.py").write_text(WORKER)
         # Without the repository on the path, the worker's release contains only its own module.
         with patch.object(sys, "path", [project, *(one for one in sys.path if Path(one).resolve() != ROOT)]):
