@@ -23,6 +23,7 @@ from chaos.canaries.lending import (
     LateCheckpointWins,
     RetryIgnoresHolder,
     RunningTasksLost,
+    StepNotPersisted,
     WaitsForDeadLender,
 )
 from chaos.canaries.limits import NothingReserved, TurnForgetsLenders
@@ -84,6 +85,7 @@ from chaos.scenarios.actions import (
     Turn,
     Twin,
     Verdict,
+    Workflow,
     Write,
 )
 from chaos.scenarios.generator import generate
@@ -165,6 +167,13 @@ PAID_UNSEEN: tuple[AnyAction, ...] = (
     Pay(at_ms=4_000, host="s1", takes_ms=45_000),
     Cut(at_ms=7_000, sources=("s2",), targets=("s1", "s3"), for_ms=50_000),
     Start(at_ms=7_000, host="s3"),
+)
+RESUMED: tuple[AnyAction, ...] = (  # the borrower is killed during a workflow, and then the lender is
+    Workflow(at_ms=4_000, host="s1", targets=("s2",), steps=20),
+    Crash(at_ms=8_000, host="s1"),
+    Start(at_ms=8_500, host="s1"),
+    Crash(at_ms=12_000, host="s2"),
+    Start(at_ms=12_500, host="s2"),
 )
 # A lender is killed after its agent has asked a question, and the turn is retried.
 ASKED_AGAIN: tuple[AnyAction, ...] = (
@@ -436,6 +445,15 @@ CANARIES: dict[str, Canary] = {
             agents=False,
             lenders=("s2", "s3"),
             plot=PAID_UNSEEN,
+            plain=True,
+        ),
+        Canary(
+            name="step-not-persisted",
+            what="a step is acknowledged before it is durable",
+            rules=StepNotPersisted,
+            agents=False,
+            lenders=("s2",),
+            plot=RESUMED,
             plain=True,
         ),
         Canary(

@@ -11,7 +11,7 @@ from lending.protocol.borrower.attempt import Attempt
 from lending.protocol.borrower.borrowing import Borrowing
 from lending.protocol.borrower.reports import Reports
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.task import Effect, Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskState
 from lending.protocol.lender.lending import Lending
@@ -37,6 +37,19 @@ class GrantedAgain(Rules):
 
     def booted(self, process: Running) -> None:
         process.node.services.find(TaskStore)._effects.clear()
+
+
+class StepNotPersisted(Rules):
+    """Injected bug: a borrower acknowledges a step that it has stored only in memory."""
+
+    def booted(self, process: Running) -> None:
+        def save_effect(store: TaskStore, effect: Effect, now: Instant, out: Outbox) -> None:
+            if effect.step is None:
+                TaskStore.save_effect(store, effect, now, out)
+            else:
+                store._effects[effect.task_key, effect.key] = effect
+
+        plant(process.node.services.find(TaskStore).save_effect, save_effect)
 
 
 class RetryIgnoresHolder(Rules):

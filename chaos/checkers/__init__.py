@@ -70,6 +70,7 @@ from chaos.checkers.relay_places import RelayPlaces
 from chaos.checkers.requests import RequestsAgree
 from chaos.checkers.reviews import Reviewed
 from chaos.checkers.steering import Heard
+from chaos.checkers.steps import StepsKept
 from chaos.checkers.succession import Succession
 from chaos.checkers.takeovers import Inherited
 from chaos.checkers.tallied import Tallied
@@ -102,6 +103,7 @@ ALL: tuple[type[Checker], ...] = (
     Acknowledged,
     Lent,
     ChargedOnce,
+    StepsKept,
     Booked,
     Moved,
     Authorized,

@@ -39,7 +39,7 @@ class ChargedOnce(Checker):
         task = task_in(answer.run)
         for host in world.hosts.values():
             runs = host.process.workers.paying() if host.process is not None and host.honest else []
-            if task in map(task_in, runs) and process.host.honest and _is_covered(world, answer.run):
+            if task in map(task_in, runs) and process.host.honest and is_covered(world, answer.run):
                 yield (
                     f"the node let an agent start a payment for task {task[:8]} while an agent on {host.name} was"
                     " still making that payment"
@@ -48,12 +48,13 @@ class ChargedOnce(Checker):
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         while self._seen < len(world.charges):
             charge, self._seen = world.charges[self._seen], self._seen + 1
-            if world.hosts[charge.host].honest and _is_covered(world, charge.run):
+            if world.hosts[charge.host].honest and is_covered(world, charge.run):
                 if (task := task_in(charge.run)) in self._first:
                     yield f"task {task[:8]} was charged twice: first on {self._first[task]}, then on {charge.host}"
                 self._first[task] = charge.host
 
 
-def _is_covered(world: World, run: str) -> bool:
+def is_covered(world: World, run: str) -> bool:
+    """Return True if the run's borrower is expected to keep its records."""
     borrower = world.host_of(borrower_of(run))
     return borrower is not None and is_sound(world, borrower) and not was_replaced(world, borrower)

@@ -34,6 +34,7 @@ from chaos.scenarios.actions import (
     Start,
     Stop,
     Task,
+    Workflow,
     Write,
 )
 from chaos.scenarios.roles import LEADER, PATIENCE_MS, ROLES, Vacant, aim
@@ -334,6 +335,7 @@ ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
     Batch: _batch,
     Pay: _task,
     Ask: _ask,
+    Workflow: _task,
     Move: _move,
     **CONVERSING,
     **REVIEWING,

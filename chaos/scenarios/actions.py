@@ -323,6 +323,13 @@ class Ask(Task, frozen=True, kw_only=True, tag="ask"):
     timeout_ms: Millis = 20_000  # of the question; 0: none
 
 
+class Workflow(Task, frozen=True, kw_only=True, tag="workflow"):
+    """A user submits a task whose agent stores each of its steps with `task.step`. The last step is once-only."""
+
+    steps: Annotated[int, Meta(ge=1, le=100)] = 5
+    step_ms: Millis = 1_000  # the time to compute a step that is not stored yet
+
+
 class Turn(Task, frozen=True, kw_only=True, tag="turn"):
     """A user sends the next turn of a conversation to a coding agent, as soon as the previous turn has ended."""
 
@@ -502,6 +509,7 @@ AnyAction = (
     | Batch
     | Pay
     | Ask
+    | Workflow
     | Turn
     | Say
     | Cancel

@@ -43,6 +43,7 @@ from chaos.scenarios.actions import (
     Trick,
     Turn,
     Twin,
+    Workflow,
     Write,
 )
 from chaos.scenarios.fault_schedule import lies, moments, restarts, successions, work_in_flight
@@ -69,6 +70,7 @@ TASKS_PER_S = 0.5
 DEMANDING_PER_S = 0.2  # tasks that name their lenders, or a budget
 BATCHES_PER_S = 0.05  # at most
 BATCH_LEAD_MS = 400  # the longest time by which a batch precedes a fault
+MAX_WORKFLOWS = 2
 MAX_PAYMENTS = 2
 MAX_PAYMENT_MS = 20_000
 COSTLY = 0.3  # the share of lenders whose agents have a cost
@@ -153,6 +155,7 @@ def generate(
         actions += demanding_tasks(lending.split("demands"), hosts, lenders, faults_s)
         actions += batches(lending.split("batches"), hosts, lenders, faults, faults_s)
         actions += payments(Rng(seed).split("payments"), hosts, faults)
+        actions += workflows(Rng(seed).split("workflows"), hosts, faults)
         actions += cheats(lending.split("cheats"), groups["hostile"], faults_s)
         if len(lenders) > 1:
             actions += moves(lending.split("moves"), lenders, faults_s)
@@ -300,6 +303,16 @@ def payments(rng: Rng, hosts: list[str], faults: Sequence[AnyAction]) -> list[An
             timeout_ms=takes_ms + 1_000,
         )
         for fault in rng.sample(list(faults), min(len(faults), rng.randbelow(MAX_PAYMENTS + 1)))
+    ]
+
+
+def workflows(rng: Rng, hosts: list[str], faults: Sequence[AnyAction]) -> list[AnyAction]:
+    """Generate tasks with durable steps that start shortly before faults."""
+    return [
+        Workflow(
+            at_ms=max(0, fault.at_ms - rng.randbelow(3_000)), host=rng.choice(hosts), step_ms=rng.randbelow(1_500)
+        )
+        for fault in rng.sample(list(faults), min(len(faults), rng.randbelow(MAX_WORKFLOWS + 1)))
     ]
 
 

@@ -28,6 +28,7 @@ from chaos.workloads.approvals import LOOKUPS, NAME, Questioner
 from chaos.workloads.coding import STEP_TOKENS, Work, Workspaces, step_at
 from chaos.workloads.dialogue import Listener, heard_in
 from chaos.workloads.project_calls import PATIENCE, Caller
+from chaos.workloads.steps import Stepper, workflow_in
 from lending.protocol.agent_io import (
     AgentGone,
     AgentReady,
@@ -74,6 +75,7 @@ from wire.time import MILLISECOND, SECOND
 POOL = Pool(type="coder", command=("simulated",), count=2, mode=Mode.LINES)
 ONCE = "once"  # the key of the effect in scenarios
 _BREAKS = 0.05  # the share of runs that crash
+_WORKFLOW_BREAKS = 0.2
 _BATCH = b'{"do":"batch"'  # the prefix of the input of every task in a batch
 _PAY = b'{"do":"pay"'
 _POLL = SECOND
@@ -129,6 +131,7 @@ class Run:
     spends: bool = False  # its steps cost tokens, if its task has a limit
     meter: int | None = None  # its index in `Workspaces.spent`, if its task has a limit
     caller: Caller | None = None  # of a coding agent that asks another project
+    stepper: Stepper | None = None  # if its task is a `Workflow`
     payment: Payment | None = None  # None: its effects take no time, and it never repeats one
     pays: bool = False  # a payment is in progress
     questioner: Questioner | None = None  # of an agent that calls `task.ask` before it works
@@ -205,7 +208,9 @@ class Seeded:
                 run.payment = Payment(pay.takes_ms * MILLISECOND, pay.timeout_ms)
         if run.order.checkpoint is not None:
             return
-        if run.order.saves:
+        if run.stepper is not None:
+            run.takes, run.breaks = 2 + self.rng.randbelow(8 * SECOND), self.rng.random() < _WORKFLOW_BREAKS
+        elif run.order.saves:
             turn = _turn_in(run.order.input)
             run.takes, run.asks = 2 + 1000 * turn.takes_ms, turn.asks
             run.breaks = self.rng.random() < _BREAKS
@@ -273,6 +278,7 @@ class Workers:
                 run.listener = Listener(order, site.tell) if order.saves else None
                 run.caller = Caller.of(order, site.tell)
                 run.questioner = Questioner.of(order, site.tell)
+                run.stepper = self._stepper(run)
                 self._behaviour.plan(run)
                 if checkpoint is None and order.saves:
                     self._after(_DISK, run, partial(self._open, run))
@@ -287,6 +293,10 @@ class Workers:
             case AnswerStep(run=name) if any(run.awaits_answer for run in self._of(name)):
                 for run in self._movable(name):
                     self._looked_up(run, order)
+            case AnswerStep(run=name):
+                for run in self._of(name):
+                    if run.stepper is not None and run.works:
+                        run.stepper.take(order)
             case AnswerCall(run=name):
                 for run in self._of(name):
                     if run.caller is not None and run.works:
@@ -364,10 +374,14 @@ class Workers:
             self._step(run, run.work, saves=False)
         if run.caller is not None:
             run.caller.begin()
+        if run.stepper is not None:
+            run.stepper.begin()
         if run.breaks:
             ended = RunEnded(run=name, error="it ended with exit status 1", lost=True)
             gone = AgentGone(agent=run.order.agent, reason="it ended")
             self._after(half, run, lambda: self._end(run, ended, gone, pause=_RESTART))
+            return
+        if run.stepper is not None:
             return
         if run.done < half:
             self._after(half - run.done, run, lambda: tell(RunProgress(run=name, permille=500, note="half")))
@@ -383,6 +397,19 @@ class Workers:
             self._end(run, RunEnded(run=answer.run, error="waiting", lost=True, suspended=Awaited((NAME,))))
         else:
             self._after(_POLL // 2 if run.awaits_answer else _DISK, run, partial(self._work, run))
+
+    def _stepper(self, run: Run) -> Stepper | None:
+        if (workflow := workflow_in(run.order)) is None:
+            return None
+        site = self._site
+        return Stepper(
+            run.order,
+            workflow,
+            site.tell,
+            after=lambda delay, act: self._after(delay, run, act),
+            compute=lambda: msgspec.json.encode([site.host, site.now()]),
+            finish=partial(self._answer, run),
+        )
 
     def _answer(self, run: Run) -> None:
         if run.caller is not None and not run.caller.is_done and self._site.now() < run.began + PATIENCE:
@@ -412,7 +439,9 @@ class Workers:
             self._after(self._behaviour.last_step(), run, partial(self._end, run, stopped))
 
     def _answered(self, run: Run, answer: AnswerEffect) -> None:
-        if run.works and answer.key in run.effects[:1]:
+        if run.works and run.stepper is not None:
+            run.stepper.take_effect(answer)
+        elif run.works and answer.key in run.effects[:1]:
             run.granted.append((answer.key, answer.granted, answer.before))
             if run.payment is not None and answer.before != Before.DONE:
                 self._pay_once(run, run.payment, answer)

@@ -45,6 +45,7 @@ from chaos.scenarios.actions import (
     Twin,
     Unbook,
     Vote,
+    Workflow,
     Write,
 )
 from chaos.scenarios.fault_schedule import successions
@@ -124,7 +125,7 @@ def test_every_disk_fault_is_generated() -> None:
 
 def test_every_action_is_generated() -> None:
     drawn = {type(action) for scenario in scenarios() for action in scenario.actions}
-    work = {Task, Batch, Pay, Move, Turn, Say, Cancel, MoveConversations, Step, Amend, Judge, Book, Unbook}
+    work = {Task, Batch, Pay, Move, Turn, Say, Cancel, MoveConversations, Step, Amend, Judge, Book, Unbook, Workflow}
     assert drawn == {*FAULTS.values(), Start, Write, Remove, *work, Propose, Vote, Leave, Deceive, Cheat}
 
 
