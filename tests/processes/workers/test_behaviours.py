@@ -346,3 +346,20 @@ def test_another_client_resumes_the_stream_of_a_running_task(node, project: Path
             return [item async for item in stream]
 
     assert anyio.run(resume) == ["after"]
+
+
+# steps
+
+
+def test_a_step_stores_a_result_up_to_its_limit(runner) -> None:
+    size = (1 << 20) - len('""')
+    assert runner.run("store_steps", size) == Outcome([size, size])
+    assert_failed_once(runner.run("store_steps", size + 1), "1 MiB")
+
+
+def test_a_retry_repeats_neither_a_step_nor_a_call(node) -> None:
+    messages = node.lend("asyncio").subscribe("alerts/")
+    task = node.submit("call_after_a_crash", subtask_depth=1, topic_prefix="alerts/")
+    assert node.outcome(task) == Outcome(True, attempts=2)
+    assert [row["type"] for row in node.client.tasks() if row["parent"] == task.id] == ["asyncio"]
+    assert next(iter(messages)).topic == "alerts/resumed"

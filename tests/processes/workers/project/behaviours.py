@@ -16,6 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
+import zenmesh
 from zenmesh.agent import Failed, agent
 
 
@@ -276,3 +277,18 @@ def write_and_wait(task, path):
     task.write("before")
     wait_for_file(task, path)
     task.write("after")
+
+
+def store_steps(task, size):
+    return [len(task.step(name, lambda: "x" * size, once=name == "once")) for name in ("plain", "once")]
+
+
+def call_after_a_crash(task):
+    token = task.step("token", lambda: os.urandom(8).hex())
+    echoed = task.call_sync("asyncio", ["echo", token])
+    if not task.resumed:
+        task.save(token)
+        os._exit(1)
+    with zenmesh.connect() as node:
+        node.publish("alerts/resumed", token)
+    return task.saved == token == echoed

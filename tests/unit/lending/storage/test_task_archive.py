@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.archive_io import ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
+from lending.protocol.archive_io import STEP_PREFIX, ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
 from lending.storage.task_archive import ROW_BYTES, MemoryArchive, SqliteArchive
 from wire.errors import StoreError
 
@@ -67,6 +67,16 @@ def test_effects_survive_a_full_archive_until_they_expire() -> None:
     assert (archive.write(order(max_bytes=1)).evicted, archive.effect("k1", "mail")) == (1, b"granted")
     archive.write(order(oldest_ms=2))
     assert archive.effect("k1", "mail") is None
+
+
+def test_steps_count_towards_their_task_and_are_evicted_with_it() -> None:
+    archive, name = MemoryArchive(), f"{STEP_PREFIX}a"
+    steps = tuple(ArchivedEffect(key, name, 1, bytes(5000)) for key in ("k1", "open"))
+    assert 5000 < sum(archive.write(order(task(1), effects=steps)).totals.sizes) < 6000
+    archive.write(order(max_bytes=5000))
+    assert archive.effect("k1", name) is None
+    archive.write(order(oldest_ms=2, busy_keys=("open",)))
+    assert archive.effect("open", name) == bytes(5000)
 
 
 @pytest.mark.matrix

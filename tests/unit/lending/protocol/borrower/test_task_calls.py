@@ -29,6 +29,7 @@ from mesh.protocol.events import Command, Notice
 from mesh.protocol.features import Feature
 from mesh.protocol.replication import call_receipts
 from mesh.protocol.replication.own_log_check import OwnLogCheck
+from mesh.protocol.replication.publishing import PublishMessage, PublishMessages
 from mesh.protocol.replication.shared import SharedGet, SharedIncrement, SharedList, SharedPut, SharedRemove
 from tests.support.backed import SPARE, backed, lose_copies, take_over
 from tests.support.borrower import (
@@ -101,6 +102,18 @@ def test_task_warns_if_the_lenders_coding_agent_has_no_memory_tools() -> None:
     link.features = frozenset(link.features) - {Feature.MEMORY_TOOLS}
     assert submit(sim, memory_prefix="job/")["warnings"] == submit(sim, type="coder")["warnings"] == []
     assert warns(submit(sim, type="coder", memory_prefix="job/"), "lender_too_old", "beta", "shared memory")
+
+
+def test_task_can_publish_only_under_its_topic_prefix() -> None:
+    sim, agents = sim_of({"beta": (pool(count=3),)})
+    _, run = running(sim, agents, topic_prefix="alerts/", subtask_depth=1)
+    assert agents.runs[0].order.calls
+    assert call(sim, run, PublishMessage(topic="alerts/disk", value=b"1"))["swarm"] == "alpha"
+    for operation in (PublishMessage(topic="alerts", value=b"1"), PublishMessages(topic="orders/", values=b"[1]")):
+        assert "begin with 'alerts/'" in denied(sim, run, operation)
+    assert "topic_prefix" in denied(sim, run, subtask(topic_prefix="a"))
+    _, run = running(sim, agents, memory_prefix="alerts/")
+    assert "not allowed to publish" in denied(sim, run, PublishMessage(topic="alerts/disk", value=b"1"))
 
 
 def test_a_subtask_gets_no_more_than_its_parent() -> None:

@@ -1,0 +1,77 @@
+"""A worker's process and its node exchange the messages for steps and calls."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from lending.protocol.agent_io import AnswerStep, FreezeRun, RunCopied, RunProgress, StepAsked, StepResult, StopRun
+from tests.support.agents import working
+from tests.unit.lending.agents.test_agent_helper import helped
+
+
+async def answer(driver, run: str, call: int, **fields) -> StepAsked:
+    asked = await driver.heard(StepAsked, run=run, call=call)
+    driver.order(AnswerStep(run=run, call=call, **fields))
+    return asked
+
+
+async def test_a_new_step_needs_one_request_once_the_stored_steps_have_been_read(tmp_path: Path) -> None:
+    async with working(tmp_path, helped("return [task.step(name, lambda: name) for name in 'abcd']")) as driver:
+        run = await driver.start("test-1")
+        answers = [{}, {}, {"result": StepResult(b'[\n"stored"]')}, {}, {"result": StepResult(b"4"), "index": 3}]
+        asked = [await answer(driver, run, call, count=1, **fields) for call, fields in enumerate(answers, 1)]
+        assert [one.name + ("!" if one.result else "?") for one in asked] == ["a?", "a!", "b?", "c!", "d!"]
+        assert (await driver.ended(run)).value == b'["a", ["stored"], "c", 4]'
+
+        for fields, reason in ({"error": "too old"}, "too old"), ({"result": StepResult(b"{")}, "not valid JSON"):
+            run = await driver.start("test-1")
+            await answer(driver, run, 1, **fields)
+            assert reason in (await driver.ended(run)).error
+
+
+@pytest.mark.long
+async def test_the_node_refuses_invalid_requests(tmp_path: Path) -> None:
+    body = """fields = {"name": "a", "value": 1, **eval(task.input)}
+    task._steps._open[0], task._steps._answers[0] = None, None
+    task._node.send("put_step", task=task.id, id=0, **fields)
+    task._changes.wait(lambda: task._steps._answers[0])
+    return task._steps._answers[0]["error"]"""
+    cases = {"$.name": "{'name': ''}", "$.once": "{'once': 3}", "1 MiB": "{'value': 'x' * 2**20}"}
+    cases["nested"] = "{'value': __import__('json').loads('[' * 500 + ']' * 500)}"
+    async with working(tmp_path, helped(body)) as driver:
+        for reason, fields in cases.items():
+            assert reason in await driver.result("test-1", fields, exact_output=True)
+    assert not any(isinstance(report, StepAsked) for report in driver.history)
+
+
+@pytest.mark.long
+async def test_a_step_that_finishes_during_a_move_is_sent_before_the_process_exits(tmp_path: Path) -> None:
+    body = """def slow(): task.progress(0.5); task._changes.wait(lambda: task._interrupted); return 7
+    task.step("a", slow); task.step("b", list)"""
+    async with working(tmp_path, helped(body)) as driver:
+        run = await driver.start("test-1")
+        await answer(driver, run, 1)
+        await driver.heard(RunProgress)
+        driver.order(FreezeRun(run=run))
+        await driver.heard(RunCopied, final=True, error="")
+    assert [one.result.value for one in driver.history if isinstance(one, StepAsked) and one.result] == [b"7"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_stopped", [False, True])
+async def test_only_the_workers_own_cancellation_cancels_a_subtask(tmp_path: Path, is_stopped: bool) -> None:
+    body = """call = asyncio.ensure_future(task.call("other"))
+    await task.step_async("pause", list); call.cancel(); await asyncio.wait([call])"""
+    async with working(tmp_path, helped(body, kind="async def", prelude="import asyncio")) as driver:
+        run = await driver.start("test-1")
+        await answer(driver, run, 2, subtask="ab")
+        await driver.heard(StepAsked, call=3)
+        if is_stopped:
+            driver.order(StopRun(run=run))
+        else:
+            driver.order(AnswerStep(run=run, call=1, result=StepResult(b"[]")))
+        await driver.ended(run)
+    actions = [one.subtask.action for one in driver.history if isinstance(one, StepAsked) and one.subtask]
+    assert actions == ["start", "wait", *([] if is_stopped else ["cancel"])]

@@ -1,0 +1,269 @@
+"""The borrower keeps a task's steps through every fault, and runs a `task.call` as a subtask."""
+
+from __future__ import annotations
+
+import itertools
+import json
+
+import pytest
+
+from lending.protocol.agent_io import AnswerStep, EffectAsked, Mode, RunEnded, StepAsked, StepResult, SubtaskRequest
+from lending.protocol.borrower import durable_steps
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.commands import MoveAgent, TaskList, TaskRemove, TaskStop
+from lending.protocol.step_messages import StepRequest
+from mesh.protocol.events import Notice
+from mesh.protocol.features import Feature
+from tests.support.backed import DECOY, SPARE, backed, copy_of, has_decoy, take_over
+from tests.support.borrower import ask, name_of, pool, running, says, show, sim_of, wait
+from tests.support.lenders import Tap, forget_feature, tell
+from wire.frame import code_of
+from wire.time import SECOND
+from wire.types import MessageType
+
+
+class Worker:
+    """Sends step requests on behalf of a simulated agent, and collects the answers."""
+
+    def __init__(self, sim, agents, **fields) -> None:
+        self.sim, self.agents, self.answers, self._calls = sim, agents, {}, itertools.count(1)
+        take = sim.world.instruct
+
+        def instruct(host, order) -> None:
+            if isinstance(order, AnswerStep):
+                self.answers[order.call] = order
+            take(host, order)
+
+        sim.world.instruct = instruct
+        self.submit(**fields)
+
+    def submit(self, **fields) -> None:
+        self.task, _ = running(self.sim, self.agents, 1000, **{"key": "order", **fields})
+        self.run = self.agents.runs[-1]
+
+    def send(self, name: str, value: bytes | None = None, **fields) -> int:
+        result, call = None if value is None else StepResult(value), next(self._calls)
+        asked = StepAsked(run=self.run.order.run, call=call, name=name, result=result, **fields)
+        self.sim.world.deliver(self.sim[self.run.host], Notice(body=asked))
+        return call
+
+    def answer(self, call: int) -> AnswerStep:
+        self.sim.world.run_until(lambda: call in self.answers)
+        return self.answers[call]
+
+    def put(self, name: str, value: bytes, **fields) -> AnswerStep:
+        return self.answer(self.send(name, value, **fields))
+
+    def get(self, name: str, **fields) -> bytes | None:
+        result = self.answer(self.send(name, **fields)).result
+        return result and result.value
+
+    def call(self, action: str, **options) -> int:
+        request = SubtaskRequest(action, "hash", json.dumps({"type": "other", **options}).encode(), b"7")
+        return self.send("call", subtask=request)
+
+    def lose_lender(self) -> None:
+        """Cut the lender off, and continue as the retry."""
+        lost, before = self.sim[self.run.host], len(self.agents.runs)
+        self.sim.world.partition([lost], [host for host in self.sim.hosts.values() if host is not lost])
+        self.sim.world.run_until(lambda: len(self.agents.runs) > before)
+        self.run = self.agents.runs[-1]
+
+    def cancel(self) -> None:
+        ask(self.sim, "alpha", TaskStop(task=self.task["id"]))
+        self.sim.world.run(SECOND)
+
+
+@pytest.fixture
+def worker() -> Worker:
+    """A task that is running at beta. gamma is more expensive, and gets the retry."""
+    return Worker(*sim_of({"beta": (pool(mode=Mode.LINES),), "gamma": (pool(mode=Mode.LINES, cost_milli=1),)}))
+
+
+@pytest.fixture
+def caller() -> Worker:
+    """A task that may call gamma's agent "other", which takes 5 s."""
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool("other", model_api="openai"),)})
+    worker = Worker(sim, agents, subtask_depth=2, max_tokens=1000)
+    agents.takes = 5 * SECOND
+    return worker
+
+
+def drop(sim, kind: MessageType) -> None:
+    sim.world.tamper = lambda host, peer, effect: None if code_of(effect.message) == kind else effect.message
+
+
+def test_the_first_result_is_final_and_survives_a_restart_of_the_borrower(worker: Worker) -> None:
+    assert worker.get("a") is None
+    assert (worker.put("a", b"1").result, worker.put("b", b"2").count) == (None, 2)
+    worker.sim.restart("alpha")
+    second = worker.put("b", b"3")
+    assert (worker.get("a"), second.result.value, second.index, second.count) == (b"1", b"2", 1, 2)
+
+
+@pytest.mark.long
+def test_a_retry_reads_archived_steps_and_the_lost_attempt_stores_nothing(worker: Worker) -> None:
+    sim, stale = worker.sim, name_of(worker.run)
+    worker.put("a", b"1")
+    worker.lose_lender()
+    sim.world.run_until(lambda: not sim.node("alpha").services.find(TaskStore)._effects)
+    for run in (stale, name_of(worker.run)):
+        says(sim, "beta", MessageType.STEP, StepRequest(run, 1, "b", result=StepResult(b"2")))
+    assert (worker.run.host, worker.get("a"), worker.get("b")) == ("gamma", b"1", None)
+
+
+def test_a_reused_key_inherits_steps_only_with_the_same_input(worker: Worker) -> None:
+    worker.put("a", b"1")
+    tell(worker.sim, "beta", EffectAsked(run=worker.run.order.run, key="pay"))
+    worker.put("pay", b"2", once=True)
+    for input_, expected in ((b'"other"', None), (b"null", b"1")):
+        worker.cancel()
+        worker.submit(input=input_)
+        assert (worker.get("a"), worker.get("pay", once=True)) == (expected, b"2")
+
+
+def test_removing_a_task_erases_its_steps(worker: Worker) -> None:
+    worker.put("a", DECOY)
+    worker.cancel()
+    assert has_decoy(worker.sim, "alpha")
+    ask(worker.sim, "alpha", TaskRemove(tasks=(worker.task["id"],)))
+    worker.sim.world.run(5 * SECOND)
+    assert not has_decoy(worker.sim, "alpha")
+
+
+@pytest.mark.long
+def test_a_lost_attempt_still_delivers_the_result_of_its_once_only_step(worker: Worker) -> None:
+    sim = worker.sim
+    tell(sim, "beta", EffectAsked(run=worker.run.order.run, key="pay"))
+    drop(sim, MessageType.STEP)
+    worker.send("pay", b'"receipt"', once=True)
+    first = worker.run
+    worker.lose_lender()
+    tell(sim, "beta", RunEnded(run=first.order.run, error="it was killed", lost=True))
+    sim.world.tamper = lambda host, peer, effect: effect.message
+    assert worker.get("pay", once=True) is None
+    sim.world.heal()
+    sim.world.run(30 * SECOND)
+    assert worker.get("pay", once=True) == b'"receipt"'
+
+
+@pytest.mark.parametrize(("limit", "value", "text"), [("MAX_STEPS", 2, "2 steps"), ("MAX_STEP_BYTES", 2600, "MiB")])
+def test_a_step_past_a_limit_is_refused(worker: Worker, monkeypatch, limit: str, value: int, text: str) -> None:
+    monkeypatch.setattr(durable_steps, limit, value)
+    assert [worker.put(name, b"1" * 1000).error for name in "ab"] == ["", ""]
+    worker.sim.restart("alpha")
+    assert text in worker.put("c", b"1" * 1000).error
+    assert (worker.get("b"), worker.get("c")) == (b"1" * 1000, None)
+
+
+@pytest.mark.long
+def test_a_burst_of_large_results_is_sent_a_few_at_a_time(worker: Worker) -> None:
+    tap = Tap(worker.sim)
+    calls = [worker.send(str(number), b"1" * 1_000_000) for number in range(10)]
+    worker.answer(calls[0])
+    assert len(tap.to("alpha", MessageType.STEP, StepRequest)) < 10
+    assert [worker.answer(call).error for call in calls] == [""] * 10
+
+
+def test_an_old_borrower_causes_an_immediate_error(worker: Worker) -> None:
+    link = worker.sim.node("beta").context.links.get(worker.sim["alpha"].peer)
+    link.features = frozenset(link.features) - {Feature.STEPS}
+    call = worker.send("a")
+    worker.sim.world.run(SECOND // 100)
+    assert "zenmesh 0.9 or newer" in worker.answers[call].error
+
+
+@pytest.mark.long
+def test_a_task_with_steps_avoids_old_lenders(worker: Worker) -> None:
+    sim = worker.sim
+    worker.put("a", b"1")
+    link = sim.node("beta").context.links.get(sim["gamma"].peer)
+    link.features = frozenset(link.features) - {Feature.STEPS}
+    assert "steps" in str(sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND))
+    forget_feature(sim, "gamma", Feature.STEPS)
+    sim.world.crash(sim["beta"])
+    sim.world.run(60 * SECOND)
+    assert (show(sim, worker.task)["state"], len(worker.agents.runs)) == ("QUEUED", 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_away", [False, True], ids=["", "backup catches up from the archive"])
+def test_a_backup_takes_over_the_steps(is_away: bool) -> None:
+    worker = Worker(*backed())
+    sim, values = worker.sim, {str(number): b"%d" % number * 900_000 for number in range(1, 7 if is_away else 2)}
+    if is_away:
+        sim.world.crash(sim[SPARE])
+    for name, value in values.items():
+        worker.put(name, value)
+    if is_away:
+        sim.world.run(15 * SECOND)
+        sim.world.start(sim[SPARE])
+        sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
+    take_over(sim)
+    assert {name: worker.get(name) for name in values} == values
+
+
+# calls
+
+
+def subtasks(sim) -> list[dict]:
+    return [row for row in ask(sim, "alpha", TaskList())["tasks"] if row["type"] == "other"]
+
+
+def test_a_call_runs_one_subtask_and_stores_its_result(caller: Worker) -> None:
+    sim = caller.sim
+    started = caller.answer(caller.call("start")).subtask
+    assert caller.answer(caller.call("start")).subtask == started
+    waiting = caller.call("wait")
+    sim.world.run(SECOND)
+    assert caller.agents.runs[-1].order.max_tokens <= 1000
+    sim.restart("alpha")
+    assert caller.answer(waiting).result.value == b'{"by": "gamma"}'
+    assert [(row["id"], row["parent"]) for row in subtasks(sim)] == [(started, caller.task["id"])]
+    ask(sim, "alpha", TaskRemove(tasks=(started,)))
+    assert caller.answer(caller.call("start")).result.value == b'{"by": "gamma"}'
+
+
+def test_a_failure_is_final_for_the_task_but_not_for_its_key(caller: Worker) -> None:
+    caller.agents.fails = lambda run: "no such order"
+    started = caller.answer(caller.call("start")).subtask
+    wait(caller.sim, {"id": started})
+    result = caller.answer(caller.call("start")).result
+    assert (result.failed, json.loads(result.value)["error"]) == (True, "no such order")
+    caller.cancel()
+    caller.submit(subtask_depth=2)
+    assert caller.answer(caller.call("start")).subtask not in ("", None, started)
+
+
+def test_a_cancelled_call_can_start_again_but_a_users_cancellation_is_its_outcome(caller: Worker) -> None:
+    sim = caller.sim
+    first = caller.answer(caller.call("start")).subtask
+    waiting = caller.call("wait")
+    caller.answer(caller.call("cancel"))
+    assert "replaced" in caller.answer(waiting).error
+    assert show(sim, {"id": first})["error_code"] == "call_cancelled"
+    second = caller.answer(caller.call("start")).subtask
+    waiting = caller.call("wait")
+    ask(sim, "alpha", TaskStop(task=second))
+    failure = json.loads(caller.answer(waiting).result.value)
+    assert (failure["task"], failure["cancelled"]) == (second, True)
+
+
+def test_a_call_that_can_never_start_fails_with_deadlock(caller: Worker) -> None:
+    caller.answer(caller.call("start", type="indexer"))
+    assert json.loads(caller.answer(caller.call("wait")).result.value)["error_code"] == "deadlock"
+
+
+def test_a_call_gets_no_more_than_its_task(caller: Worker) -> None:
+    cases = {
+        "less than 2": {"subtask_depth": 2},
+        "unknown option": {"memory_prefix": "a"},
+        "$.retries": {"retries": -1},
+        "nobody offers": {"type": "missing"},
+    }
+    for reason, options in cases.items():
+        assert reason in caller.answer(caller.call("start", **options)).error
+    caller.cancel()
+    caller.submit()
+    assert "--subtask-depth" in caller.answer(caller.call("start")).error
+    assert subtasks(caller.sim) == []

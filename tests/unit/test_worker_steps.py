@@ -1,0 +1,171 @@
+"""`task.step` and `task.call` return the same value in every attempt, and repeat only unfinished work."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import anyio
+import pydantic
+import pytest
+
+from zenmesh import TaskFailed
+from zenmesh.agent import Failed, Task, UnknownOutcome, agent
+from zenmesh.agent.step_signatures import hash_arguments
+from zenmesh.testing import Crash, run_with_crashes, run_worker
+
+
+class Receipt(pydantic.BaseModel):
+    amount: Decimal
+    day: date = date(2030, 1, 2)
+
+
+@dataclass
+class Order:
+    tags: set[str]
+
+
+def issue(amount: int) -> Receipt:
+    return Receipt(amount=amount)
+
+
+async def issue_async(amount: int) -> list[Receipt]:
+    return [issue(amount)]
+
+
+def test_a_crash_repeats_only_the_step_that_was_not_stored() -> None:
+    runs = run_with_crashes(lambda task: [task.step(name, str.upper, name) for name in "ab"])
+    assert {run.crash: "".join(run.step_calls) for run in runs} == {
+        None: "ab",
+        Crash("before_step", "a"): "aab",
+        Crash("after_step", "a"): "ab",
+        Crash("before_step", "b"): "abb",
+        Crash("after_step", "b"): "ab",
+        Crash("before_result", ""): "ab",
+    }
+    assert all(run.steps == {"a": "A", "b": "B"} for run in runs)
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+def test_every_attempt_receives_the_same_type(loop: Any) -> None:
+    receipt, data = Receipt(amount=Decimal(5)), {"amount": "5", "day": "2030-01-02"}
+
+    @agent(loop=loop)
+    async def worker(task: Task) -> None:
+        assert task.step("annotated", issue, 5) == receipt
+        assert await task.step_async("async", partial(issue_async, amount=5)) == [receipt]
+        assert await task.step_async("given", lambda: issue_async(5), result_type=tuple[Receipt]) == (receipt,)
+        assert task.step("untyped", lambda: (issue(5), 1)) == [data, 1]
+
+    assert len(run_with_crashes(worker)) == 10
+
+
+def test_a_once_only_step_returns_its_result_after_any_crash() -> None:
+    bank: list[Receipt] = []
+
+    def pay(amount: int) -> Receipt:
+        bank.append(issue(amount))
+        return bank[-1]
+
+    def worker(task: Task, **options: Any) -> str:
+        return str(task.step("pay", pay, 5, once=True, timeout=9, **options).amount)
+
+    for find in (lambda amount: next(iter(bank), None), lambda: bool(bank) and bank[0]):
+        runs = run_with_crashes(partial(worker, happened=find), reset=bank.clear)
+        assert [(run.result, run.actions, run.action_timeouts) for run in runs] == [("5", ["pay"], {"pay": 9})] * 5
+    runs = run_with_crashes(worker, reset=bank.clear, allow=UnknownOutcome)
+    assert [run.crash.point for run in runs if run.error] == ["before_action", "after_action"]
+
+
+def test_an_action_whose_result_cannot_be_stored_is_not_repeated() -> None:
+    def worker(task: Task) -> object:
+        with pytest.raises(TypeError, match="step 'pay'"):
+            task.step("pay", lambda: object(), once=True)
+        with pytest.raises(UnknownOutcome, match="without storing a result"):
+            task.step("pay", lambda: 1, once=True)
+        return task.step("pay", lambda: 1, once=True, happened=lambda: 2)
+
+    run = run_worker(worker)
+    assert (run.result, run.actions) == (2, ["pay"])
+
+
+def test_an_exception_is_not_stored_and_frees_the_name() -> None:
+    def worker(task: Task) -> object:
+        with pytest.raises(ZeroDivisionError):
+            task.step("a", lambda: 1 / 0)
+        task.step("a", lambda: 1)
+        return task.step("a", lambda: 2)
+
+    run = run_worker(worker, allow=ValueError)
+    assert (run.steps, "already used" in str(run.error)) == ({"a": 1}, True)
+
+
+def test_different_arguments_under_a_stored_name_fail_the_task() -> None:
+    clock = itertools.count()
+    runs = run_with_crashes(lambda task: task.step("a", lambda time: 1, next(clock)), allow=Failed)
+    assert ["different arguments" in str(run.error) for run in runs] == [False, False, True, True]
+
+
+def test_the_hash_of_arguments_covers_only_their_data() -> None:
+    def of(*args: object) -> str:
+        return hash_arguments(args)
+
+    assert of({"a": 1, "b": {0, 8}}, Path("/a"), object()) == of({"b": {8, 0}, "a": 1}, Path("/b"), object())
+    values = Order({"a"}), Order({"b"}), issue(1), issue(2), date(2030, 1, 1), date(2030, 1, 2), b"a", b"b", 1, "1"
+    assert len(set(map(of, values))) == len(values)
+
+
+def unknown_type() -> Missing:  # type: ignore[name-defined]  # noqa: F821
+    raise AssertionError
+
+
+def opaque_type() -> asyncio.Lock:
+    raise AssertionError
+
+
+@pytest.mark.parametrize(
+    ("arguments", "options", "error", "text"),
+    [
+        (("", list), {}, ValueError, "1 to 256"),
+        (("a", issue_async, 1), {}, TypeError, "step_async"),
+        (("a", list), {"timeout": 1}, ValueError, "once=True"),
+        (("a", list), {"happened": list}, ValueError, "once=True"),
+        (("a", issue, 1), {"once": True, "happened": lambda one, two: None}, TypeError, "happened"),
+        (("a", unknown_type), {}, TypeError, "result_type"),
+        (("a", opaque_type), {}, TypeError, "JSON"),
+    ],
+)
+def test_a_mistake_is_reported_before_the_function_runs(arguments, options, error, text: str) -> None:
+    run = run_worker(lambda task: task.step(*arguments, **options), allow=error)
+    assert (text in str(run.error), run.step_calls) == (True, [])
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+def test_a_timeout_cancels_an_async_step(loop: Any) -> None:
+    @agent(loop=loop)
+    async def worker(task: Task) -> None:
+        await task.step_async("slow", anyio.sleep_forever, timeout=0.001, result_type=Any)
+
+    run = run_worker(worker, allow=TimeoutError)
+    assert ("'slow'" in str(run.error), run.steps) == (True, {})
+
+
+def test_calls_and_their_failures_are_not_repeated() -> None:
+    async def worker(task: Task) -> object:
+        same = [task.call("issue", 5, result_type=Receipt) for _ in range(2)]
+        assert await asyncio.gather(*same) == [issue(5)] * 2
+        with pytest.raises(TaskFailed) as caught:
+            await task.call("find", issue(1))
+        with pytest.raises(TaskFailed) as invalid:
+            task.call_sync("issue", 6, result_type=int)
+        return caught.value.error_type, caught.value.error_code, invalid.value.error_code
+
+    runs = run_with_crashes(worker, agents={"issue": issue, "find": lambda data: data["missing"]})
+    calls = [("issue", 5), ("issue", 5), ("find", {"amount": "1", "day": "2030-01-02"}), ("issue", 6)]
+    assert [(run.result, run.calls) for run in runs] == [(["KeyError", "run_failed", "invalid_result"], calls)] * 6
