@@ -65,6 +65,7 @@ from lending.sandbox.processes import READ_BYTES, Ended, Process
 from lending.workspaces import recovery
 from wire.errors import ZenmeshError
 from zenmesh.codes import Code, plain
+from zenmesh.common.structs import prepare
 
 MAX_RESULT = 16 << 20  # the maximum bytes of a result that is sent as a file; the node holds it in memory
 AROUND_RESULT = 4096  # the bytes that a line may contain in addition to its result
@@ -119,6 +120,7 @@ _MESSAGE = re.compile(rb'\{\s*"op"\s*:')
 _ANSWER = re.compile(rb"""["']op["']\s*:\s*["'](result|error|write)["']""")  # also as Python prints a dictionary
 _NO_JSON = "is not valid JSON: it must be UTF-8 on a single line, without NaN or single-quoted strings"
 _decoder = msgspec.json.Decoder(_Line)
+prepare(Awaited)
 
 
 def _parse_line(line: bytes) -> tuple[bytes, _Line | None]:

@@ -39,6 +39,7 @@ from lending.protocol.agent_io import (
     SubtaskRequest,
 )
 from zenmesh.common.nesting import check_nesting
+from zenmesh.common.structs import prepare
 
 MAX_OPEN = 1000  # unanswered requests per run
 MAX_OPEN_BYTES = 64 << 20  # of the results in those requests
@@ -73,6 +74,9 @@ class _Request(msgspec.Struct):
     duration_ms: StepDuration = 0
     options: dict[str, Any] = {}
     question: _Question | None = None
+
+
+prepare(_Request)
 
 
 class _Waiting(NamedTuple):
