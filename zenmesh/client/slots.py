@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import threading
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -23,29 +24,33 @@ class Slots:
         self._lends = lend_when_suspended
         self._lock = threading.RLock()  # the garbage collector may close an iterator while this is held
         self._holders: set[Signal] = set()
-        self._queue: dict[Signal, None] = {}
+        self._queue: OrderedDict[Signal, None] = OrderedDict()
 
     @property
     def used(self) -> int:
         return len(self._holders)
 
-    @contextmanager
-    def acquire(
-        self, seconds: float = math.inf, keep_waiting: Callable[[float], bool] = lambda _: False
-    ) -> Iterator[bool]:
-        """Hold a slot during the block. Yield False if none became free.
+    @property
+    def queued(self) -> int:
+        return len(self._queue)
 
-        Every `seconds`, `keep_waiting` receives the time waited so far, and decides whether to continue.
+    @contextmanager
+    def acquire(self, seconds: float = math.inf, *, check: Callable[[], None] | None = None) -> Iterator[bool]:
+        """Hold a slot during the block. Yield False if none becomes free within `seconds`.
+
+        With `check`, call that function every `seconds` instead of giving up.
         """
         ticket, call = Signal(), current_call()
         hooks = call.on_suspend if call and self._lends else []
         hooks.append(leave := partial(self._leave, ticket))
         try:
-            waited_s = 0.0
             while not (acquired := self._request(ticket)):
-                if not wait_for(ticket, seconds) and not keep_waiting(waited_s := waited_s + seconds):
+                if wait_for(ticket, seconds):
+                    continue
+                if check is None:
                     leave()
                     break
+                check()
             yield acquired
         finally:
             hooks.remove(leave)
@@ -69,6 +74,6 @@ class Slots:
 
     def _grant(self) -> None:
         while self._queue and len(self._holders) < self._count:
-            del self._queue[ticket := next(iter(self._queue))]
+            ticket, _ = self._queue.popitem(last=False)
             self._holders.add(ticket)
             ticket.set()

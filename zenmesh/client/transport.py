@@ -25,6 +25,7 @@ _BORROWER_S = 10.0  # how long the borrower has to answer a task's call, even if
 MAX_ANSWER = 256 * 1024 * 1024
 _MAX_HEAD = 64 * 1024
 _LOOK_S = 1.0  # after this long without a response, check whether the node is suspended
+_QUEUE_S = 10.0  # how often a call that waits for a connection checks its caller's timeout
 _FULL_PAUSE_S = 0.05
 _REUSE_S = 1.0  # far below the node's idle timeout, so it never closes a connection during a request
 
@@ -78,7 +79,7 @@ class SocketTransport:
     """Sends HTTP requests over a Unix socket. The `locate` callback returns the socket's path.
 
     `locate` is called for each new connection, because a restart may move the socket. With `keep_alive`, one
-    connection is kept open for the next request.
+    connection is kept open for the next request, and one for each call that is waiting for a connection.
     """
 
     _suspends = True  # an `AsyncClient` may call it in the event loop
@@ -96,9 +97,7 @@ class SocketTransport:
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
         if current_call() is None:
             return self._request(method, target, body)
-        with self._slots.acquire(_LOOK_S, self._keeps_waiting) as acquired:
-            if not acquired:
-                raise unresponsive(self._timeout_s)
+        with self._slots.acquire(_QUEUE_S, check=caller_deadline.get(Deadline()).pause):
             return self._request(method, target, body)
 
     def request_multiplexed(self, target: str, body: bytes, seconds: float) -> tuple[int, bytes] | None:
@@ -140,7 +139,7 @@ class SocketTransport:
                 self._send(sock, request)
             self._await_answer(sock)
             status, body = _read_answer(partial(use_socket, sock, partial(sock.recv, 1 << 16), self._timeout_s))
-            keep = self._keep_alive and status == 200 and not self._idle
+            keep = self._keep_alive and status == 200 and len(self._idle) <= self._slots.queued
             return status, body
         except WaitTimeout:
             raise

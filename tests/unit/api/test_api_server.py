@@ -464,3 +464,34 @@ def test_busy_node_is_not_reported_as_stopped(path: Path) -> None:
     ):
         Client(path, timeout_s=0.01).call("status")
     assert raised.value.kind is FailureKind.BUSY
+
+
+UPGRADE = b"GET /v1/multiplex HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: zenmesh-multiplex\r\n\r\n"
+
+
+@pytest.mark.parametrize(
+    "frames",
+    [b"1 /v1/status\n", b"1 /v1/status -1\n", b"1 /v1/status 9999999\n", b"x" * 300, b"1 /v1/status 0\n" * 2],
+)
+async def test_a_malformed_frame_closes_only_its_connection(control: FakeControl, path: Path, frames: bytes) -> None:
+    async with serving(control, path):
+        control.hang = True
+        assert (await raw(path, UPGRADE + frames)).endswith(b"Upgrade: zenmesh-multiplex\r\n\r\n")
+        control.hang = False
+        assert await call(path, "status")
+
+
+async def test_multiplexed_requests_beyond_the_limit_are_refused(control: FakeControl, path: Path) -> None:
+    control.hang = True
+    async with serving(control, path, limits=Limits(multiplexed=1)), await trio.open_unix_socket(path) as stream:
+        await stream.send_all(UPGRADE + b"1 /v1/status 0\n2 /v1/status 0\n")
+        received = b""
+        while b"limit of 1 waiting requests" not in received:
+            received += await stream.receive_some()
+        assert b"\r\n\r\n2 503 " in received
+
+
+async def test_watches_leave_connections_for_other_requests(control: FakeControl, path: Path) -> None:
+    async with serving(control, path, limits=Limits(watching_connections=0)):
+        await call(path, "memory/watch", {"wait_s": 60})
+    assert [watch.wait_s for watch in control.asked] == [0]

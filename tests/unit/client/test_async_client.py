@@ -157,7 +157,7 @@ def test_a_submission_that_is_cancelled_while_it_waits_for_a_connection_is_not_s
     async def test(client):
         slots = client._sync._session.transport._slots
         slots._count = 0
-        await cancel_when(lambda: slots._queue, lambda: client.submit("echo"), lambda: setattr(slots, "_count", 1))
+        await cancel_when(lambda: slots.queued, lambda: client.submit("echo"), lambda: setattr(slots, "_count", 1))
         assert node.asked == []
 
     run(test)

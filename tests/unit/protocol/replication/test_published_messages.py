@@ -11,12 +11,12 @@ import pytest
 from crdt.ops import Op, OpKind
 from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import MemoryGet, MemoryList, MemoryPut, Operation
-from mesh.protocol.events import Command
+from mesh.protocol.events import Command, Notice, RequestWithdrawn
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.publishing import PublishMessage, PublishMessages
 from mesh.protocol.replication.shared import SharedIncrement, SharedPut, SharedRemove
 from mesh.protocol.replication.subscriptions import ReadMessages
-from mesh.protocol.replication.watches import WatchMemory
+from mesh.protocol.replication.watches import Watches, WatchMemory
 from mesh.protocol.replication.writer import Writer
 from tests.support.governed import propose, refused, result, sim_of, swarm_hex
 from tests.support.small_swarms import SimFederation, formed
@@ -220,3 +220,45 @@ def test_requests_beyond_the_limit_do_not_wait() -> None:
     sim = formed("alpha", config=NodeConfig(max_long_polls=1))
     waiting(sim, "alpha", ReadMessages(wait_s=3600))
     assert ask(sim, "alpha", ReadMessages(wait_s=3600))["items"] == []
+
+
+def test_a_write_rereads_only_the_watches_that_match(monkeypatch: pytest.MonkeyPatch) -> None:
+    sim = formed("alpha")
+    cursor = ask(sim, "alpha", WatchMemory())["cursor"]
+    requests = {
+        (prefix, exact): waiting(sim, "alpha", WatchMemory(prefix=prefix, exact=exact, cursor=cursor, wait_s=3600))
+        for prefix in ("", "a", "ab", "abc", "b")
+        for exact in (False, True)
+    }
+    reads, changed_keys = [], Watches._changed_keys
+    monkeypatch.setattr(Watches, "_changed_keys", lambda *both: reads.append(both) or changed_keys(*both))
+    ask(sim, "alpha", SharedPut(key="ab", value=b"1"))
+    answered = {pattern for pattern, request in requests.items() if request in sim["alpha"].replies}
+    assert answered == {("", False), ("a", False), ("ab", False), ("ab", True)}
+    assert len(reads) == 4
+
+
+def test_a_watch_misses_nothing_when_the_journal_overflows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.protocol.replication.watches.JOURNAL", 2)
+    sim = formed("alpha")
+    cursor = ask(sim, "alpha", WatchMemory())["cursor"]
+    request = waiting(sim, "alpha", WatchMemory(prefix="d", exact=True, cursor=cursor, wait_s=3600))
+    for key in "abcd":
+        ask(sim, "alpha", SharedPut(key=key, value=b"1"))
+    woken = result(sim["alpha"].replies[request])
+    assert (list(woken["values"]), woken["complete"]) == (["d"], False)
+    late = ask(sim, "alpha", WatchMemory(prefix="a", exact=True, cursor=cursor))
+    assert (late["values"], late["complete"]) == ({"a": 1}, True)
+    assert ask(sim, "alpha", WatchMemory(keys=("b", "missing")))["values"] == {"b": 1}
+
+
+def test_a_withdrawn_request_no_longer_waits() -> None:
+    sim = formed("alpha", config=NodeConfig(max_long_polls=1))
+    cursor = ask(sim, "alpha", WatchMemory())["cursor"]
+    withdrawn = waiting(sim, "alpha", WatchMemory(cursor=cursor, wait_s=1))
+    sim.world.deliver(sim["alpha"], Notice(body=RequestWithdrawn(withdrawn)))
+    request = waiting(sim, "alpha", WatchMemory(cursor=cursor, wait_s=3600))
+    ask(sim, "alpha", SharedPut(key="key", value=b"1"))
+    sim.world.run(2 * SECOND)
+    assert request in sim["alpha"].replies
+    assert withdrawn not in sim["alpha"].replies
