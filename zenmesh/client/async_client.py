@@ -111,6 +111,8 @@ class AsyncStream(_Wrapper[Stream]):
         return self
 
     async def __anext__(self) -> Any:
+        if self._sync._items:  # a call for each item would keep a busy reader from catching up
+            return next(self._sync)
         if not (step := await AsyncCall(lambda: list(islice(self._sync, 1))).run()):
             raise StopAsyncIteration
         return step[0]
