@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import queue
 import random
 import socket
 import subprocess
@@ -95,6 +96,20 @@ def test_untagged_requests_use_up_the_quota_for_every_task(open_task, model):
     runs = [open_task(tag=tag, quota=Quota("untagged", 1, Limits(tokens=ONE), NO_USAGE)) for tag in "ab"]
     assert [ask(runs[0]).status_code for _ in range(2)] == [200, 400]
     assert [run.close().limit for run in runs] == [True, True]
+
+
+def test_task_that_waits_for_the_quota_says_how_to_raise_it(open_task, model):
+    waits, quota = queue.Queue(), Quota("reserved", 1, Limits(tokens=100_000), NO_USAGE)
+    first, second = open_task(tag="a", quota=quota), open_task(tag="b", quota=quota, on_wait=waits.put)
+    arrived, answer = threading.Event(), threading.Event()
+    model.queue.append(lambda _: Say(f"{arrived.set()} {answer.wait(20)}"))
+    with ThreadPoolExecutor() as threads:
+        threads.submit(ask, first, "a")
+        assert arrived.wait(20)
+        waiting = threads.submit(ask, second, "b")
+        assert "--usd-per-day" in waits.get(timeout=20).text
+        answer.set()
+        assert (waiting.result().status_code, waits.get(timeout=20).over) == (200, True)
 
 
 def test_closing_a_task_aborts_only_its_own_requests(open_task, model):
