@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 
+import msgspec
 import pytest
 
+from chaos.scenarios.actions import Ask
 from lending.protocol.agent_io import RunOutput
 from lending.protocol.commands import TaskAnswer, TaskItem, TaskOptions, TaskSay, TaskStop, TaskSubmitMany
 from lending.protocol.notify_io import Notify, NotifyConfigured
@@ -128,4 +130,13 @@ def test_plan_notifies_once_and_its_steps_do_not(world):
     sim.world.run(40 * SECOND)
     assert [(one["event"], one["title"], one["counts"]) for one in documents] == [
         ("plan", "zenmesh: the plan shop has failed", {"DONE": 1, "FAILED": 1})
+    ]
+
+
+def test_a_workers_question_notifies_once_without_an_attached_client(world):
+    sim, _, documents = world
+    task = submit(sim, input=msgspec.json.encode(Ask(at_ms=0, host="alpha")))
+    sim.world.run(10 * SECOND)
+    assert [(one["event"], one["id"], one["question"]["text"]) for one in documents] == [
+        ("question", task["id"], "How much?")
     ]

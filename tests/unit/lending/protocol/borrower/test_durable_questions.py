@@ -10,9 +10,10 @@ from lending.protocol.agent_io import Awaited, StepQuestion, StepResult
 from lending.protocol.borrower.durable_steps import Steps
 from lending.protocol.borrower.questions.service import MAX_OF_TASK, ListQuestions
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import TaskAnswer, TaskStop
+from lending.protocol.commands import TaskAnswer, TaskStop, TaskWait
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol.commands import FailureKind
+from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import overhear, pool, refused, restart, running, says, show, sim_of, submit, wait
 from tests.support.lenders import ask
 from wire import cbor
@@ -172,3 +173,14 @@ def test_a_lender_cannot_forge_an_answer_or_exceed_the_limits(world) -> None:
     errors = [bool(cbor.decode_as(body, StepAnswer).error) for body in heard]
     assert errors == [True, True, *[False] * MAX_OF_TASK, True]
     assert show(sim, task)["question"]["text"] == "\\x1b[2J?"
+
+
+@pytest.mark.long
+def test_a_backup_inherits_a_question_and_its_suspended_task() -> None:
+    sim, agents = backed(beta=(pool(),))
+    task = suspended(sim)
+    take_over(sim)
+    sim.world.run(5 * SECOND)
+    assert len(agents.runs) == 1
+    ask(sim, SPARE, answer(task, b"7"))
+    assert ask(sim, SPARE, TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
