@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from lending.workspaces.workspace import Retention, Workspace
+from lending.workspaces.workspace import Workspace
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.files.lender.untouched import Untouched
@@ -27,14 +27,21 @@ class TaskWorkspace(Workspace):
     """The files of one run of the slot `agent`. Nothing exists on disk until `create` is called."""
 
     def __init__(self, process: Workspace, agent: str, suffix: str = "") -> None:
-        super().__init__(process.top, process.side, process._store, process._trash, Retention.WORK)
-        self.agent = agent
+        vars(self).update(vars(process))  # much cheaper than building all the paths again
+        self.agent, self.owner, self.baseline = agent, None, files.Baseline()
         self._suffix = suffix or os.urandom(4).hex()
         self.name = name = f"{agent}.{self._suffix}"
         self.task, self.out, self.state = self._of_task = (self.task / name, self.out / name, self.state / name)
-        self.kept, self._arriving = self.side / f"kept-{name}", self.side / f"arriving-{name}"
         self._attempt = self.side / f"{_ATTEMPT}{name}"
         self._has_sockets = False
+
+    @property
+    def kept(self) -> Path:  # type: ignore[override]
+        return self.side / f"kept-{self.name}"
+
+    @property
+    def _arriving(self) -> Path:  # type: ignore[override]
+        return self.side / f"arriving-{self.name}"
 
     @classmethod
     def interrupted_in(cls, process: Workspace) -> Iterator[TaskWorkspace]:

@@ -12,8 +12,8 @@ from zenmesh.agent import attribution
 from zenmesh.agent.activity import ACTIVITY
 from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
+from zenmesh.agent.event_loop import run_asyncio, run_cancellable
 from zenmesh.agent.failures import reporting_errors
-from zenmesh.agent.runner import run_asyncio, run_cancellable
 from zenmesh.agent.shared import SharedConnection, channel_of
 from zenmesh.agent.signatures import describe_function
 from zenmesh.agent.subprocesses import kill_subprocesses

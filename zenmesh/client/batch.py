@@ -22,7 +22,7 @@ from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.waiting import Deadline, finishing, run_foreign
 from zenmesh.errors import Rejected, UsageError, ZenmeshError
 
-AHEAD = 1000  # maximum number of tasks submitted but not yet yielded
+AHEAD = 2000  # maximum number of tasks submitted but not yet yielded; enough to keep 1,000 slots busy
 MAX_KEY = 128  # the node stores this many characters of a batch key
 GROUP = 100  # tasks per request
 

@@ -19,8 +19,8 @@ from typing import Any, Literal, NamedTuple, NoReturn, cast
 from zenmesh.agent import Agent, Failed, Interrupted, Task
 from zenmesh.agent.connection import Connection, encode_message
 from zenmesh.agent.errors import InvalidInput, exit_as_failure
+from zenmesh.agent.event_loop import run_asyncio, run_cancellable
 from zenmesh.agent.failures import advice_for, ends_process, unwrap_group
-from zenmesh.agent.runner import run_asyncio, run_cancellable
 from zenmesh.agent.steps import Step
 from zenmesh.agent.task import SAVED_FILE
 from zenmesh.agent.values import to_json

@@ -103,7 +103,7 @@ def try_model(home: Home, config: Config, type_: str, *, as_hard_work: bool = Tr
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
     if problem := key_problem(pool):
         return Tried(problem=problem)
-    pool = replace(pool, count=1, engine=Engine.LOCAL, knows="")
+    pool = replace(pool, count=1, concurrency=1, engine=Engine.LOCAL, knows="")
     if pool.mode is not Mode.ACP:
         if not pool.models:
             return Tried(problem="the pool does not specify a model to test", remedy="specify one with --model")

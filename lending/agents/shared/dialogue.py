@@ -69,8 +69,9 @@ class TaskDialogue(Dialogue):
         if op != "task":
             super().say(op, **{"task": self.run.order.task, **members})
             return
-        sockets = self._context.setup.sockets_view(self.workspace.sockets.parent) / self.workspace.sockets.name
-        super().say(op, **members, socket=str(sockets / TASK_SOCKET), after=str(sockets / AFTER_FILE))
+        assert self._context.process_sockets is not None, "the slot has given the task to a process"
+        sockets = f"{self._context.setup.sockets_view(self._context.process_sockets)}/{self.workspace.sockets.name}"
+        super().say(op, **members, socket=f"{sockets}/{TASK_SOCKET}", after=f"{sockets}/{AFTER_FILE}")
 
     def drain(self, within_s: float) -> None:
         """Ask the agent to stop this task, so that it can move."""

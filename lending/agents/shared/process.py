@@ -113,7 +113,7 @@ class SharedProcess:
     async def live(self) -> None:
         """Keep a process running until the context is retired."""
         backoff, context = Backoff(), self.context
-        while not context.retired:
+        while not self._is_retired():
             began, self._has_served = trio.current_time(), False
             try:
                 await in_thread(context.workspace.repair if self._runs else context.workspace.reset)
@@ -122,7 +122,7 @@ class SharedProcess:
                 )
             except (OSError, ZenmeshError) as error:
                 failure, was_ready = f"failed to start the agent: {error}", False
-            if context.retired:
+            if self._is_retired():
                 break
             pause = backoff.pause(proved=was_ready and (self._has_served or trio.current_time() - began > PROVED_S))
             context.log.note(failure)
@@ -133,6 +133,9 @@ class SharedProcess:
             await context.pause(pause)
         with suppress(OSError, ZenmeshError):
             await in_thread(context.workspace.reset)
+
+    def _is_retired(self) -> bool:
+        return self.context.retired
 
     async def _run(self) -> tuple[str, bool]:
         """Start a process and serve it until it exits. Return why it exited, and whether it accepted tasks."""

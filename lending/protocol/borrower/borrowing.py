@@ -18,7 +18,7 @@ from lending.protocol.borrower.lease import BorrowedLease, BorrowedState, HeldLe
 from lending.protocol.borrower.negotiation.bookings import HeldBookings
 from lending.protocol.borrower.notices import AgentsMayBeFree, Granted, LeaseLost, LeaseMoved
 from lending.protocol.borrower.offers import ReceivedOffers, Requirements, unknown_swarm
-from lending.protocol.borrower.requests import LeaseRequests
+from lending.protocol.borrower.requests import REQUEST_ENDS, LeaseRequests
 from lending.protocol.messages import (
     BOOKING_SLACK_MS,
     LEASE_TTL,
@@ -71,6 +71,7 @@ class Borrowing(Service):
         self.requests = requests
         self.bookings = HeldBookings(context, direct, requests.forecast)
         self._woke: Instant | None = None
+        self._none_overdue_until: Instant = 0  # so that each renewal need not look at every lease
         self._leases: dict[bytes, BorrowedLease] = {}
         self._spare: BorrowedLease | None = None  # a lease that is kept briefly for the next task
         self._series_until: Instant = 0
@@ -349,10 +350,13 @@ class Borrowing(Service):
         The node assumes that it was suspended if a lease renewal is long overdue. When this method detects a suspend,
         it restarts the timeouts of all leases.
         """
-        if any(now - borrowed.asked > SLEPT for borrowed in self._leases.values()):
-            self._woke = now
-            for borrowed in self._leases.values():
-                borrowed.renewed = borrowed.asked = now
+        if now > self._none_overdue_until:
+            oldest = min((borrowed.asked for borrowed in self._leases.values()), default=now)
+            self._none_overdue_until = min(oldest, now - REQUEST_ENDS) + SLEPT  # an open request may become a lease
+            if now - oldest > SLEPT:
+                self._woke = now
+                for borrowed in self._leases.values():
+                    borrowed.renewed = borrowed.asked = now
         return self._woke is not None and now - self._woke < LEASE_LOST
 
     def confirm(self, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:

@@ -35,6 +35,7 @@ from consensus.governance.state import directive_table
 from lending.protocol.agent_io import (
     AgentGone,
     AgentReady,
+    Pool,
     PoolsChanged,
     ProjectSeen,
     ReportAgents,
@@ -63,6 +64,7 @@ from lending.protocol.messages import (
     LeaseRenew,
     LeaseRequest,
     LeaseState,
+    Window,
 )
 from lending.protocol.priorities import lease_priority
 from lending.protocol.senders import Sender, guarded
@@ -100,6 +102,8 @@ class Lending(Service):
         self._runs = runs
         self.bookings = LentBookings(context, direct, parts)
         self._answers: dict[tuple[PeerId, bytes], LeaseGrant] = {}  # the last ones, since a request may be repeated
+        self._windows: dict[tuple[PeerId, str, int], Window | None] = {}  # see `_next_window`
+        self._windows_until: Instant = 0
         self._followed = directive_table()  # the decisions seen at the last check
 
     @property
@@ -275,7 +279,7 @@ class Lending(Service):
         booked = [] if decided else self._booked(peer, pool.type)
 
         def later(*, busy: bool, reason: str, resumes_ms: int = 0) -> LeaseRefusal:
-            window = self._calendar.offer(peer, pool, 1, 0, SHORTEST_MS, longest_s * 1000, now)
+            window = self._next_window(peer, pool, longest_s, now)
             return refusal(busy, reason, resumes_ms, entitlement.cost_milli(peer, pool), window=window)
 
         self._roster.shared.resume_stalled(pool.type, borrower := self._roster.swarm_key(peer), now)
@@ -292,6 +296,18 @@ class Lending(Service):
             reason = DRAINING_REASON if self.draining else f"all agents of type {pool.type} are {state}"
             return later(busy=True, reason=reason)
         return self._grant_all(agents[: min(request.count, MAX_GRANTED)], peer, request, longest_s, now, out)
+
+    def _next_window(self, peer: PeerId, pool: Pool, longest_s: int, now: Instant) -> Window | None:
+        """Return when `peer` could next have an agent, for a refusal.
+
+        This looks at every lease. A busy pool with many slots refuses many requests, so its answer is reused briefly.
+        """
+        if now >= self._windows_until:
+            self._windows, self._windows_until = {}, now + SECOND
+        if pool.concurrency == 1 or (peer, pool.type, longest_s) not in self._windows:
+            window = self._calendar.offer(peer, pool, 1, 0, SHORTEST_MS, longest_s * 1000, now)
+            self._windows[peer, pool.type, longest_s] = window
+        return self._windows[peer, pool.type, longest_s]
 
     def _without_conversation(self, peer: PeerId, request: LeaseRequest) -> LeaseRefusal | None:
         """Return a refusal if the lease request names a conversation whose next turn cannot start on this node."""

@@ -14,12 +14,10 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import Any, Generic, Protocol, TypeVar
 
+from lending.protocol.agent_io import Pool
 from wire.time import Instant, seconds
-
-if TYPE_CHECKING:
-    from lending.protocol.lender.roster import Agent, Run
 
 TURN = seconds(2)  # a process does not drain before its borrower has had this long to fill it
 WANTED = seconds(5)  # a process stops draining if the waiting borrower has not asked again within this time
@@ -28,8 +26,30 @@ STALLED = seconds(4)  # or if its remaining tasks have waited this long for thei
 Borrower = Hashable  # its swarm ID
 
 
+class Slot(Protocol):
+    """The part of the roster's `Agent` that this module reads."""
+
+    name: str
+    pool: Pool
+    ready: bool
+    lent: Any
+    booked: Any
+
+    @property
+    def failing(self) -> bool: ...
+
+    @property
+    def state(self) -> str: ...
+
+    @property
+    def run(self) -> object: ...
+
+
+Agent = TypeVar("Agent", bound=Slot)
+
+
 @dataclass(slots=True, eq=False)
-class ProcessSlots:
+class ProcessSlots(Generic[Agent]):
     """The slots of one shared process."""
 
     idle: dict[Agent, None] = field(default_factory=dict)  # ready and not leased
@@ -54,17 +74,17 @@ class ProcessSlots:
             self.stalled_since = None
 
 
-class SharedProcesses:
+class SharedProcesses(Generic[Agent]):
     """The processes of the pools that have `concurrency` above 1.
 
     `booked` is the list of agents that are set aside for bookings, which the calendar keeps up to date.
     """
 
     def __init__(self, booked: list[Agent]) -> None:
-        self.is_calling: Callable[[Run], bool] = lambda run: False  # whether a run waits for a call to its borrower
+        self.is_calling: Callable[[Any], bool] = lambda run: False  # whether a run waits for a call to its borrower
         self._booked = booked
-        self._of_type: dict[str, list[ProcessSlots]] = {}
-        self._of_agent: dict[Agent, ProcessSlots] = {}
+        self._of_type: dict[str, list[ProcessSlots[Agent]]] = {}
+        self._of_agent: dict[Agent, ProcessSlots[Agent]] = {}
 
     def configure(self, agents: Iterable[Agent], borrower_of: Callable[[Agent], Borrower]) -> None:
         """Group the configured agents by process. `borrower_of` returns the borrower of a leased agent."""
@@ -137,10 +157,10 @@ class SharedProcesses:
 
     # queries
 
-    def process_of(self, agent: Agent) -> ProcessSlots | None:
+    def process_of(self, agent: Agent) -> ProcessSlots[Agent] | None:
         return self._of_agent.get(agent)
 
-    def held_by(self, borrower: Borrower) -> set[ProcessSlots]:
+    def held_by(self, borrower: Borrower) -> set[ProcessSlots[Agent]]:
         """Return the processes that a borrower is using, in all pools."""
         return {one for processes in self._of_type.values() for one in processes if borrower in one.borrowers}
 
@@ -162,7 +182,7 @@ class SharedProcesses:
         booked = sum(agent.ready and not agent.lent for agent in self._booked if self.process_of(agent) in admitted)
         return sum(len(one.idle) for one in admitted) - booked, sum(len(one.failing) for one in processes)
 
-    def _admits(self, process: ProcessSlots, borrower: Borrower, now: Instant) -> bool:
+    def _admits(self, process: ProcessSlots[Agent], borrower: Borrower, now: Instant) -> bool:
         if process.borrowers.keys() - {borrower} or (process.holder == borrower and process.is_draining(now)):
             return False
         bookings = (agent.booked for agent in self._booked if self.process_of(agent) is process)

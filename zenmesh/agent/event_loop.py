@@ -1,0 +1,95 @@
+"""Runs one task's async function in an event loop, so that the node can cancel it."""
+
+from __future__ import annotations
+
+import os
+import traceback
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from zenmesh.agent.errors import Failed, Interrupted
+from zenmesh.agent.failures import ends_process, unwrap_group
+from zenmesh.agent.task import Task
+from zenmesh.agent.waiting import resolve_awaitable, running_trio, thread_safe
+
+
+def run_asyncio(main: Coroutine[Any, Any, Any], get_task: Callable[[], Task | None]) -> Any:
+    """Like `asyncio.run`, but using `run_until_complete`."""
+    import asyncio
+
+    if not hasattr(asyncio, "Runner"):  # an agent's interpreter may be older than Python 3.11
+        return asyncio.run(main)
+    with asyncio.Runner() as runner:
+        return run_until_complete(runner.get_loop(), main, get_task)
+
+
+def run_until_complete(loop: Any, main: Coroutine[Any, Any, Any], get_task: Callable[[], Task | None]) -> Any:
+    """Run `main` in an asyncio loop. If another coroutine calls `sys.exit`, fail the current task and continue.
+
+    asyncio raises `SystemExit` and `KeyboardInterrupt` from the loop itself, bypassing the agent's function.
+    """
+    future = loop.create_task(main)
+    while True:
+        try:
+            return loop.run_until_complete(future)
+        except (SystemExit, KeyboardInterrupt) as error:
+            if future.done() or (task := get_task()) is None or task._ended or ends_process(error, task):
+                raise
+            task._abort(error)
+
+
+async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callable[[], object]:
+    """Run `work` until it finishes or the task is interrupted.
+
+    Return a function that, when called, returns the result of `work` or raises its exception.
+    """
+    outcome: Callable[[], object] = partial(_raise, Interrupted())
+
+    async def run(cancel: Callable[[], object], cancelled: type[BaseException]) -> None:
+        nonlocal outcome
+        with task._changes:
+            task._on_interrupt = thread_safe(partial(task._cancel, cancel))
+            task._cancel_soon()
+        try:
+            value = await resolve_awaitable(work(task))
+            outcome = lambda: value  # noqa: E731
+        except BaseException as error:
+            if os.getpid() != task._pid:
+                _exit_forked_child(error)
+            if isinstance(error, cancelled) or ends_process(error, task):
+                raise
+            if not any(isinstance(one, cancelled) for one in unwrap_group(error)):
+                outcome = partial(_raise, error)
+            elif not task._interrupted:
+                raise
+
+    if trio := running_trio():
+        with trio.CancelScope() as scope:
+            await run(scope.cancel, trio.Cancelled)
+        return outcome
+    import asyncio
+
+    child: asyncio.Task[None] = asyncio.ensure_future(run(lambda: child.cancel(), asyncio.CancelledError))
+    try:
+        await asyncio.wait([child])
+    finally:
+        if child.cancel():  # the caller of `run_async` was cancelled
+            await asyncio.wait([child])
+    if task._failure is not None:
+        return partial(_raise, task._failure)
+    if child.cancelled() and not task._interrupted:
+        return partial(_raise, Failed("the agent's function was cancelled by its own code"))
+    return outcome
+
+
+def _exit_forked_child(error: BaseException) -> None:
+    """Exit without unwinding the event loop, whose selector and other tasks belong to the parent process."""
+    if not isinstance(error, SystemExit):
+        traceback.print_exc()
+    code = error.code if isinstance(error, SystemExit) else 1
+    os._exit(code if isinstance(code, int) else int(code is not None))
+
+
+def _raise(error: BaseException) -> None:
+    raise error
