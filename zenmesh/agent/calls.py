@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.agent.steps import MAX_RESULT, Answer, StepTask, Wait, check_same, size_of
+from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, check_annotation, from_json, to_json
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import TaskCancelled, TaskFailed
@@ -54,7 +55,9 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
         raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_RESULT >> 20} MiB for a call")
     arguments = hash_arguments((call.type, call.input), with_paths=True)
     # Identical calls are interchangeable, so it does not matter which of them gets which number.
-    names = (f"{call.type[:64]}:{arguments[:16]}:{number}" for number in itertools.count(1))
+    # A stored step skips the calls inside it, so each step numbers its own.
+    scope = hash_arguments((arguments, *steps)) if (steps := ENCLOSING_STEPS.get()) else arguments
+    names = (f"{call.type[:64]}:{scope[:16]}:{number}" for number in itertools.count(1))
     with task._steps.claim(call.name or names) as name, task._suspension.working(name):
         stored = await _perform(task, name, {"arguments": arguments}, {"value": value, "options": call.options}, wait)
     check_same(name, stored, "call", arguments)
