@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from zenmesh.agent.task import Task
 
 CURRENT_TASK: ContextVar[Task | None] = ContextVar("zenmesh_task", default=None)
+# `zenmesh.testing` sets this to a function that returns the schema of a fake agent, as there is no node to ask.
+FAKE_SCHEMAS: ContextVar[Callable[[str], dict[str, Any]] | None] = ContextVar("zenmesh_schemas", default=None)
 
 
 def shared_slots() -> int:

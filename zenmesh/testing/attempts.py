@@ -9,22 +9,23 @@ import json
 import os
 import stat
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, cast
 
 from zenmesh.agent import Agent, Failed, Interrupted, Task
 from zenmesh.agent.connection import Connection, encode_message
+from zenmesh.agent.current import CURRENT_TASK, FAKE_SCHEMAS
 from zenmesh.agent.errors import InvalidInput, exit_as_failure
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable
 from zenmesh.agent.failures import advice_for, ends_process, unwrap_group
 from zenmesh.agent.steps import Step
 from zenmesh.agent.task import SAVED_FILE
-from zenmesh.agent.values import to_json
-from zenmesh.agent.waiting import Changes, running_trio
+from zenmesh.agent.waiting import Changes, resolve_awaitable, running_trio
 from zenmesh.client.session import encode
 from zenmesh.client.stream import StreamRestart
 from zenmesh.client.typed_values import dump_input
@@ -33,6 +34,7 @@ from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
 from zenmesh.testing.answers import Answers, scripted_step
+from zenmesh.testing.fake_agents import call_fake, describe_fake
 from zenmesh.testing.process_state import as_on_a_node
 
 Point = Literal[
@@ -226,7 +228,7 @@ class Execution:
                 notify(node.task)
             pause()  # raises if an asynchronous caller was cancelled
             try:
-                value = _call(self.submission.agent, node.task)
+                value = _call(self.submission, node.task)
                 node.reach("before_result", "")
                 node.send("result", value=value)
             except BaseException as error:
@@ -341,7 +343,7 @@ class _SimulatedNode:
             return {"error": f"there is no agent {type_!r}: pass a function for it in `agents`"}
         execution.run.calls.append((type_, copy.deepcopy(message["value"])))
         try:
-            value, failed = to_json(execution.submission.agents[type_](message["value"])), False
+            value, failed = call_fake(execution.submission.agents[type_], message["value"]), False
         except Exception as error:
             kind, id_ = type(error).__name__, hashlib.sha256(name.encode()).hexdigest()[:32]
             code = Code.INVALID_INPUT if isinstance(error, InvalidInput) else Code.RUN_FAILED
@@ -448,14 +450,33 @@ def _check_result(text: bytes) -> None:
         raise Failed(f"a node would reject the result: {error}") from None
 
 
-def _call(agent: Agent, task: Task) -> object:
+@contextmanager
+def _as_current(submission: Submission, task: Task) -> Iterator[None]:
+    """Make `task` the current task, as the real runner does."""
+    current, schemas = CURRENT_TASK.set(task), FAKE_SCHEMAS.set(partial(describe_fake, submission.agents))
+    try:
+        yield
+    finally:
+        CURRENT_TASK.reset(current)
+        FAKE_SCHEMAS.reset(schemas)
+
+
+def _call(submission: Submission, task: Task) -> object:
     """Call the agent's function and return its result, running an event loop if the function is async."""
     __tracebackhide__ = True
-    value = agent.work(task)
+    agent = submission.agent
+    with _as_current(submission, task):
+        value = agent.work(task)
     if not inspect.isawaitable(value):
         return value
+
+    async def finish(pending: Awaitable[object] = value) -> object:
+        __tracebackhide__ = True
+        with _as_current(submission, task):
+            return await resolve_awaitable(pending)
+
     if run_in_loop.get(None) is not None:
-        return resolve(run_cancellable(task, lambda task: value))()
+        return resolve(run_cancellable(task, lambda task: finish()))()
     import asyncio
 
     if running_trio() or asyncio._get_running_loop():
@@ -464,8 +485,8 @@ def _call(agent: Agent, task: Task) -> object:
     if agent._loop == "trio":
         import trio
 
-        return trio.run(run_cancellable, task, lambda task: value)()
-    return run_asyncio(run_cancellable(task, lambda task: value), lambda: task)()
+        return trio.run(run_cancellable, task, lambda task: finish())()
+    return run_asyncio(run_cancellable(task, lambda task: finish()), lambda: task)()
 
 
 def _fast_directory() -> str | None:

@@ -71,7 +71,8 @@ def run_worker(
         max_steps: The most calls of `save`, `sleep` and `step` in one attempt. This stops an endless worker.
         caller: The value of `task.caller`.
         agents: A plain function for each agent type that the worker passes to `task.call`. It receives the input as
-            JSON data, and returns the result. If it raises an exception, the call raises `TaskFailed`.
+            JSON data, or as the type that its parameter is annotated with, and returns the result. If it raises an
+            exception, the call raises `TaskFailed`.
         answers: The answers to `task.ask`: a list in the order of asking, a dictionary by text or name, or a function
             of the text. `TimeoutError` lets a question time out. The worker is suspended before each answer.
     """

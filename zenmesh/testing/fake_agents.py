@@ -1,0 +1,42 @@
+"""The functions that replace other agents in `run_worker(agents=...)`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+from zenmesh.agent.errors import Failed, InvalidInput
+from zenmesh.agent.introspection import find_definition, read_signature
+from zenmesh.agent.values import InvalidValue, from_json, json_schema, to_json
+
+Fake = Callable[[Any], object]
+
+
+def call_fake(fake: Fake, data: object) -> object:
+    """Call a fake agent with its input, validated like that of a typed agent, and return its result as JSON data."""
+    try:
+        value = from_json(data, _input_type(fake))
+    except InvalidValue as error:
+        raise InvalidInput(f"invalid input: {error}") from None
+    return to_json(fake(value))
+
+
+def describe_fake(agents: Mapping[str, Fake], type_: str) -> dict[str, Any]:
+    """Return the description and the input schema that a real agent with this function's signature would publish."""
+    if type_ not in agents:
+        raise Failed(f"there is no agent {type_!r}: pass a function for it in `agents`")
+    fake = agents[type_]
+    return {"description": inspect.getdoc(fake) or "", "input": json_schema(_input_type(fake)) or None}
+
+
+def _input_type(fake: Fake) -> Any:
+    try:
+        parameter = next(iter(read_signature(fake).parameters.values()))
+    except (ValueError, StopIteration):  # some built-in functions have no signature
+        return Any
+    if parameter.annotation is parameter.empty:
+        return Any
+    holder = SimpleNamespace(__annotations__={"input": parameter.annotation})
+    return get_type_hints(holder, getattr(find_definition(fake), "__globals__", {}), include_extras=True)["input"]
