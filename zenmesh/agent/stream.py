@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
+
 MAX_WRITE = 256 << 10  # bytes of JSON in one value
 MAX_STREAM = 1 << 20  # bytes of JSON in one attempt, including a newline after each value
+
+# `Task.write` also appends each value to these lists, so that a step can store what it has written.
+RECORDED_WRITES: ContextVar[tuple[list[object], ...]] = ContextVar("zenmesh_writes", default=())
 
 
 def exceeded_limit(size: int, written: int) -> str:

@@ -17,7 +17,7 @@ from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, exit_as_fa
 from zenmesh.agent.questions import ask
 from zenmesh.agent.step_signatures import INFER
 from zenmesh.agent.steps import Runner, Step, Steps, TaskConnection, Wait
-from zenmesh.agent.stream import exceeded_limit
+from zenmesh.agent.stream import RECORDED_WRITES, exceeded_limit
 from zenmesh.agent.suspension import Suspension
 from zenmesh.agent.values import to_json
 from zenmesh.agent.waiting import resolve_awaitable
@@ -132,6 +132,8 @@ class Task:
             if error := exceeded_limit(size, self._written):
                 raise Failed(error)
             self._written += size + 1
+        for writes in RECORDED_WRITES.get():
+            writes.append(data)
         self._node.send("write", task=self.id, value=data)
 
     def event(self, kind: str, **fields: object) -> None:

@@ -1,0 +1,152 @@
+"""Makes a pydantic-ai agent durable: each model request and tool call becomes a step of the current task.
+
+```python
+assistant = Agent("openai:gpt-5", name="assistant", capabilities=[ZenmeshDurability()])
+```
+
+This module implements pydantic-ai's interface for durable engines, `pydantic_ai.durable_exec`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from pydantic_ai import ModelRetry, Tool
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    BaseDurabilityCapability,
+    CallToolResult,
+    CapabilityOperationParams,
+    DurabilityEngineSpec,
+    DynamicToolsetCallToolParams,
+    JournalCallableOperationBackend,
+    ModelRequestId,
+    ModelRequestParams,
+    RoleBasedOperationConfig,
+    ToolsetCallToolId,
+    ToolsetCallToolParams,
+    WorkspaceCallParams,
+)
+from pydantic_ai.messages import ModelMessage, ToolCallPart, UserPromptPart
+
+from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.values import to_json
+from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
+from zenmesh.contrib._steps import Body, ToolOptions, run_once, run_step
+
+__all__ = ["ZenmeshDurability", "remote_tool"]
+
+
+class ZenmeshDurability(BaseDurabilityCapability[Any]):
+    """The capability that stores an agent's model responses and tool results. Outside a task, it has no effect.
+
+    A tool with `metadata={"zenmesh": {"once": True}}` runs at most once per task for the same arguments. That
+    dictionary also accepts `happened` and `timeout`.
+    """
+
+    engine_spec = DurabilityEngineSpec(
+        engine_name="zenmesh",
+        durable_unit_noun="step",
+        durable_container_noun="task",
+        codec=JSON_CODEC,
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        tool_config_key="zenmesh",
+    )
+
+    @property
+    def in_durable_context(self) -> bool:
+        """Whether the caller belongs to a task."""
+        return CURRENT_TASK.get() is not None
+
+    def get_durable_operation_backend(self) -> _Backend:
+        """Return the object that runs this agent's operations as steps."""
+        return _Backend(self.name, self.default_model_id)
+
+
+async def remote_tool(type: str, *, description: str | None = None, **options: Any) -> Tool[Any]:
+    """Return a tool that runs the agent `type` as a subtask. Call this inside a task.
+
+    The tool has the agent's input schema and, by default, its description. `options` are passed to `Task.call`.
+    """
+    remote = await RemoteAgent.fetch(type, description, options)
+
+    async def call(**arguments: object) -> str:
+        try:
+            return await remote.call(arguments)
+        except InvalidArguments as error:
+            raise ModelRetry(str(error)) from error
+
+    # The call is already a step, so this tool can be added to a single run.
+    return Tool.from_schema(call, remote.name, remote.description, remote.parameters, durable=False)
+
+
+class _WholeParameters:
+    """A `CacheIdentity` that passes an operation's parameters to `_Backend.execute`."""
+
+    def project(self, params: object) -> tuple[object, ...]:
+        return (params,)
+
+
+class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
+    def __init__(self, agent_name: str, default_model_id: str | None) -> None:
+        config = RoleBasedOperationConfig(model={}, event={}, capability={}, tool={})
+        super().__init__(agent_name=agent_name, default_model_id=default_model_id, config=config)
+        self._agent_name = agent_name
+
+    def bind(self, operation: Any) -> Any:
+        return super().bind(replace(operation, cache_identity=_WholeParameters()))
+
+    async def execute(
+        self, *, operation_id: object, name: str, body: Body, cache_key: tuple[Any, ...], config: object
+    ) -> object:
+        (params,) = cache_key
+        if isinstance(operation_id, ModelRequestId):
+            # The name omits the model, so that a later attempt finds the response of a fallback model.
+            name = f"{self._agent_name}__model.{'request_stream' if operation_id.streaming else 'request'}"
+        elif isinstance(operation_id, ToolsetCallToolId):
+            definition = params.tool_def if isinstance(params, DynamicToolsetCallToolParams) else params.tool.tool_def
+            if (options := ToolOptions.from_metadata(definition.metadata)).once:
+                identity = name, _arguments_as_sent(params), params.ctx.tool_call_approved
+                return await run_once(params.name, identity, body, options, params.tool_args, _dump_tool_result)
+        return await run_step(name, _identify(params), body)
+
+
+def _identify(params: Any) -> object:
+    """Return what distinguishes an operation from concurrent ones, and is the same in every attempt."""
+    if isinstance(params, ModelRequestParams):
+        return _identify_conversation(params.messages)
+    details: object = None
+    if isinstance(params, ToolsetCallToolParams | DynamicToolsetCallToolParams):
+        details = params.name
+    elif isinstance(params, CapabilityOperationParams):  # other arguments can contain messages with timestamps
+        details = {name: value for name, value in params.arguments.items() if isinstance(value, str | int | float)}
+    elif isinstance(params, WorkspaceCallParams):
+        details = params.call
+    elif (event := getattr(params, "event", None)) is not None:
+        details = event.event_kind, getattr(event, "tool_call_id", None)
+    context = getattr(params, "ctx", None) or getattr(params, "run_context", None)
+    if context is None:
+        return details
+    return details, context.tool_call_id, _identify_conversation(context.messages)
+
+
+def _identify_conversation(messages: Sequence[ModelMessage]) -> object:
+    """Return the user prompts and the tool call IDs. Instructions may contain a date, so they are omitted."""
+    parts = [part for message in messages for part in message.parts]
+    prompts = [part.content for part in parts if isinstance(part, UserPromptPart)]
+    return prompts, [part.tool_call_id for part in parts if isinstance(part, ToolCallPart)]
+
+
+def _arguments_as_sent(params: Any) -> object:
+    """Return the model's arguments. The validated ones can contain generated defaults, such as a UUID."""
+    parts = (part for message in reversed(params.ctx.messages) for part in message.parts)
+    calls = (part for part in parts if isinstance(part, ToolCallPart))
+    call = next((call for call in calls if call.tool_call_id == params.ctx.tool_call_id), None)
+    return params.tool_args if call is None else call.args_as_dict()
+
+
+def _dump_tool_result(result: object) -> object:
+    stored = JSON_CODEC.load(CallToolResult, {"kind": "tool_return", "result": to_json(result)})
+    return JSON_CODEC.dump(CallToolResult, stored)
