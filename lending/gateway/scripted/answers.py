@@ -180,9 +180,11 @@ def _chat(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any
         "prompt_tokens_details": {"cached_tokens": CACHED_TOKENS},
         "completion_tokens": OUTPUT_TOKENS,
         "completion_tokens_details": {"reasoning_tokens": THOUGHT_TOKENS},
+        "total_tokens": INPUT_TOKENS + OUTPUT_TOKENS,
     }
     head = {"id": name, "created": 0, "model": request.body.get("model")}
-    return {**head, "choices": [{"index": 0, "message": message, "finish_reason": stop}], "usage": usage}, [
+    choice = {"index": 0, "message": message, "finish_reason": stop}
+    return {**head, "object": "chat.completion", "choices": [choice], "usage": usage}, [
         {**head, "choices": [{"index": 0, "delta": message}]},
         {**head, "choices": [{"index": 0, "delta": {}, "finish_reason": stop}]},
         *(
