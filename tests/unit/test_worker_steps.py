@@ -169,3 +169,39 @@ def test_calls_and_their_failures_are_not_repeated() -> None:
     runs = run_with_crashes(worker, agents={"issue": issue, "find": lambda data: data["missing"]})
     calls = [("issue", 5), ("issue", 5), ("find", {"amount": "1", "day": "2030-01-02"}), ("issue", 6)]
     assert [(run.result, run.calls) for run in runs] == [(["KeyError", "run_failed", "invalid_result"], calls)] * 6
+
+
+def test_identical_calls_in_different_steps_keep_their_own_results() -> None:
+    def worker(task: Task) -> list[int]:
+        return [task.step(name, lambda: task.call_sync("tickets")) for name in ("first", "second")]
+
+    issued: list[None] = []
+
+    def tickets(_: None) -> int:
+        issued.append(None)
+        return len(issued)
+
+    assert run_with_crashes(worker, agents={"tickets": tickets}, reset=issued.clear)[0].result == [1, 2]
+
+
+def test_a_fake_agent_receives_its_annotated_type() -> None:
+    def count_tags(order: Order) -> int:
+        return len(order.tags)
+
+    def worker(task: Task) -> object:
+        return task.call_sync("count", task.input)
+
+    assert run_worker(worker, {"tags": ["a", "a", "b"]}, agents={"count": count_tags}).result == 2
+    assert run_worker(worker, {}, agents={"count": count_tags}, allow=TaskFailed).error.error_code == "invalid_input"
+
+
+def test_crashes_reach_steps_whose_names_contain_a_different_hash_in_each_run() -> None:
+    ids = itertools.count()
+
+    def worker(task: Task) -> None:
+        for number in task.step("ids", lambda: [next(ids), next(ids)]):
+            task.step(f"tool:{number:016x}:1", lambda: None)
+
+    runs = run_with_crashes(worker)
+    assert [len(run.steps) for run in runs] == [3] * 8
+    assert [run.step_calls[-1] == run.step_calls[-2] for run in runs[3:7]] == [False, False, True, False]

@@ -7,6 +7,7 @@ import hashlib
 import inspect
 import json
 import os
+import re
 import stat
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -163,9 +164,12 @@ class Execution:
     """Runs one task to completion.
 
     If `crash` is given and the worker reaches that point, the attempt is killed and the task is retried once.
+    `expected` lists the crash points that the run without a crash reached, in order.
     """
 
-    def __init__(self, submission: Submission, crash: Crash | None = None) -> None:
+    def __init__(self, submission: Submission, crash: Crash | None = None, expected: Sequence[Crash] = ()) -> None:
+        self._expected = expected
+        self._reached: list[Crash] = []
         self.submission = submission
         self.crash = crash
         self.run = WorkerRun(task_id=hashlib.sha256(submission.key.encode()).hexdigest()[:32])
@@ -192,6 +196,20 @@ class Execution:
         if all(item == StreamRestart() for item in self.run.stream):  # no attempt wrote anything
             self.run.stream.clear()
         return self.run
+
+    def should_crash(self, reached: Crash) -> bool:
+        """Return whether the worker has reached the point at which this run crashes.
+
+        The hash in a generated step name can differ between runs, for example because a mock model invents the IDs of
+        its tool calls. Such a step is recognized by its position among the steps with an otherwise equal name.
+        """
+        assert self.crash is not None
+        target = self.crash._replace(state_lost=False)
+        if reached == target or _without_hashes(reached) != _without_hashes(target):
+            return reached == target
+        self._reached.append(reached)
+        similar = [one for one in self._expected if _without_hashes(one) == _without_hashes(target)]
+        return reached not in similar and similar.index(target) == len(self._reached) - 1
 
     def answer(self, name: str) -> None:
         """Store the scripted answer to an open question."""
@@ -365,7 +383,7 @@ class _SimulatedNode:
             execution.possible_crashes.append(Crash(point, name))
             if self.take_checkpoint() != execution.initial:
                 execution.possible_crashes.append(Crash(point, name, state_lost=True))
-        elif execution.run.crash is None and execution.crash[:2] == (point, name):
+        elif execution.run.crash is None and execution.should_crash(Crash(point, name)):
             self._kill()
 
     def count_step(self) -> None:
@@ -438,6 +456,10 @@ class _ObservedTask(Task):
 
     def _enforce(self, timeout: float | None) -> AbstractContextManager[None]:
         return nullcontext()  # the real watchdog would end the test process, for example at a breakpoint
+
+
+def _without_hashes(crash: Crash) -> Crash:
+    return crash._replace(name=re.sub(r":[0-9a-f]{16}\b", "", str(crash.name)))
 
 
 def _check_result(text: bytes) -> None:

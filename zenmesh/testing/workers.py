@@ -145,7 +145,7 @@ def run_with_crashes(
     failures: dict[Crash, BaseException] = {}
     for crash in crashes:
         try:
-            run_and_check(Execution(submission, crash))
+            run_and_check(Execution(submission, crash, crashes))
         except Exception as error:
             failures[crash] = error
         except BaseException as error:  # for example, from `pytest.fail`
