@@ -49,7 +49,7 @@ help:
 	@echo "make test       run the unit tests, and smoke tests on real nodes"
 	@echo "make test-all   run make test, the static checks and the long tests, and check the coverage of wire/, crdt/ and consensus/"
 	@echo "make test-root  run the tests that require root (network namespaces, files owned by other users)"
-	@echo "make interop    test against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a JavaScript peer, TLC, old nodes"
+	@echo "make interop    test against other programs: coding agents, MCP, Hive Mind, agent frameworks, Ray, a JavaScript peer, TLC, old nodes"
 	@echo "make bench      run the benchmarks, relative to baselines measured in the same run; fails on a regression"
 	@echo "make bench-long run the benchmarks that take minutes each: 100 nodes, long runs, the simulator"
 	@echo "make targets    report whether a federation of real nodes meets the targets for speed, cost and size"

@@ -84,7 +84,8 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
     else:
         stored = await run_step(f"tool:{name}", (call["id"], arguments), run)
     if stored is not None:
-        return messages_from_dict([stored])[0].model_copy(update={"tool_call_id": call["id"]})
+        # A repeated once-only call needs a new message ID, or its result would replace the earlier message.
+        return messages_from_dict([stored])[0].model_copy(update={"tool_call_id": call["id"], "id": None})
     if options.once:
         raise TypeError(f"the once-only tool {name!r} returned a Command, which cannot be stored")
     return commands[0] if commands else await execute(request)

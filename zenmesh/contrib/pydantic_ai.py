@@ -21,6 +21,7 @@ from pydantic_ai.durable_exec import (
     CapabilityOperationParams,
     DurabilityEngineSpec,
     DynamicToolsetCallToolParams,
+    EventStreamHandlerId,
     JournalCallableOperationBackend,
     ModelRequestId,
     ModelRequestParams,
@@ -102,6 +103,8 @@ class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
         self, *, operation_id: object, name: str, body: Body, cache_key: tuple[Any, ...], config: object
     ) -> object:
         (params,) = cache_key
+        if isinstance(operation_id, EventStreamHandlerId):  # a step for each event would triple the number of steps
+            return await body()
         if isinstance(operation_id, ModelRequestId):
             # The name omits the model, so that a later attempt finds the response of a fallback model.
             name = f"{self._agent_name}__model.{'request_stream' if operation_id.streaming else 'request'}"
@@ -124,8 +127,6 @@ def _identify(params: Any) -> object:
         details = {name: value for name, value in params.arguments.items() if isinstance(value, str | int | float)}
     elif isinstance(params, WorkspaceCallParams):
         details = params.call
-    elif (event := getattr(params, "event", None)) is not None:
-        details = event.event_kind, getattr(event, "tool_call_id", None)
     context = getattr(params, "ctx", None) or getattr(params, "run_context", None)
     if context is None:
         return details

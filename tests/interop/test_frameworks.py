@@ -1,0 +1,96 @@
+"""The adapters in `zenmesh.contrib` and the manual's examples, with the real frameworks and a mock model.
+
+The frameworks run only in a loopback-only namespace or in the closed sandbox.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import sysconfig
+import threading
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+import zenmesh
+from tests.support import pypi
+from tests.support.coding import KEY, TURN_S, lend, typed, wait_idle
+from tests.support.loopback import loopback_only
+from tests.support.processes import Federation
+from tests.support.support_desk import CALLS, FRAMEWORKS, REPLY, ROOT, SupportDesk, write_examples
+
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
+
+CASES = Path(__file__).with_name("frameworks")
+POLICY = '''
+from dataclasses import dataclass
+from zenmesh.agent import agent
+
+@dataclass
+class Question:
+    topic: str
+
+@agent()
+def policy(task, question: Question) -> str:
+    """Explain the refund policy."""
+    return f"{question.topic} are refundable"
+
+policy.run()
+'''
+
+
+def test_cases_that_need_no_nodes(tmp_path: Path) -> None:
+    """They share one process, because importing the frameworks takes longer than the cases do."""
+    options = ["-c", "/dev/null", "--rootdir", CASES, "--noconftest", "--import-mode=importlib", "--tb=native"]
+    plugins = ["-p", "anyio.pytest_plugin", "-p", "no:cacheprovider"]
+    command = [pypi.frameworks(), "-m", "pytest", *options, *plugins, *sorted(CASES.glob("*_cases.py"))]
+    environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    isolated = loopback_only(command, home=tmp_path, environment=environment)
+    ran = subprocess.run(isolated, capture_output=True, text=True, timeout=600)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert ", 1 skipped" in ran.stdout, "only the conformance suite's MCP case may be skipped"
+
+
+def test_agents_migrate_and_survive_a_kill_without_repeating_finished_calls(tmp_path: Path) -> None:
+    """All three agents migrate during their second model request. Their new lender is killed during the refund."""
+    examples = write_examples(tmp_path / "examples")
+    program = shutil.copy(CASES / "all_frameworks.py", examples)
+    (examples / "policy.py").write_text(POLICY)
+    python, count = pypi.frameworks(), len(FRAMEWORKS)
+    options = ["--mode", "lines", "--read", sysconfig.get_path("purelib"), "--read", str(examples)]
+    released = {"model 1": threading.Event(), "refund A": threading.Event()}
+    with SupportDesk(KEY) as desk, Federation(tmp_path) as federation:
+        for event in released.values():
+            desk.callback(event.set)
+        desk.on_call = lambda call: call in released and released[call].wait(10 * TURN_S)
+        alice, carol, bob = federation.form("alice", "carol", "bob")
+        typed(bob, "lend", "policy", *options, "--", sys.executable, examples / "policy.py")
+        wait_idle(bob, "policy")
+        shared = ["--model-api", "openai", "--concurrency", str(count), *options, "--", str(python), str(program)]
+        lend(alice, desk, "support", *shared)
+
+        def wait_for(call: str, times: int) -> None:
+            bob.wait_until(lambda _: desk.calls.count(call) >= times, f"{times} times {call}", 3 * TURN_S)
+
+        with zenmesh.connect(bob.directory) as node:
+            tasks = [node.submit("support", framework, subtask_depth=1) for framework in FRAMEWORKS]
+            lend(carol, desk, "support", *shared)
+            wait_for("model 1", count)
+            alice.call("drain")
+            wait_for("model 1", 2 * count)
+            released["model 1"].set()
+            wait_for("refund A", count)
+            carol.kill()
+            released["refund A"].set()
+            carol.run()
+            assert [task.result(timeout=3 * TURN_S) for task in tasks] == [REPLY] * count
+            for task in tasks:
+                assert [attempt["swarm"] for attempt in task.info["attempts"]] == ["alice", "carol", "carol"]
+                assert "".join(item for item in task.stream(timeout=TURN_S) if isinstance(item, str)) == REPLY
+            assert sum(task["type"] == "policy" for task in bob.call("task/list")["tasks"]) == count
+    assert Counter(desk.calls) == Counter([*(call for group in CALLS for call in group), "model 1"] * count)
+    assert "Explain the refund policy." in str(desk.offered)
+    assert not desk.refused
