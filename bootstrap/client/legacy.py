@@ -12,8 +12,8 @@ from typing import Any
 
 from mesh.protocol.commands import FailureKind
 from wire.text import is_text
+from zenmesh.client.connection_errors import MAX_ANSWER as MAX_ANSWER
 from zenmesh.client.session import bytes_of, encode, result_of
-from zenmesh.client.transport import MAX_ANSWER as MAX_ANSWER
 from zenmesh.client.transport import TIMEOUT_S as TIMEOUT_S
 from zenmesh.client.transport import SocketTransport
 from zenmesh.errors import Busy, ZenmeshError, code_of

@@ -18,8 +18,9 @@ from typing import TypeVar
 import h11
 import httpx
 
+from zenmesh.client.connection_errors import MAX_ANSWER
 from zenmesh.client.slots import Slots
-from zenmesh.client.transport import CONNECTIONS, MAX_ANSWER
+from zenmesh.client.transport import CONNECTIONS
 from zenmesh.common.waiting import Deadline, begin_sending, run_foreign, use_socket
 from zenmesh.errors import WaitTimeout
 

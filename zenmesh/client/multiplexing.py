@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from zenmesh.client.transport import MAX_ANSWER, NoMultiplexing, check_not_suspended, unresponsive
+from zenmesh.client.connection_errors import MAX_ANSWER, NoMultiplexing, check_not_suspended, unresponsive
 from zenmesh.common import frames
 from zenmesh.common.waiting import Deadline, Outcome, wait_for
 from zenmesh.errors import Busy, NotRunning

@@ -11,8 +11,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
+from zenmesh.client.connection_errors import NoMultiplexing
 from zenmesh.client.slots import Slots
-from zenmesh.client.transport import LONG_POLLS, NoMultiplexing, SocketTransport, Transport
+from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.old_sentences import recognise
 from zenmesh.common.version import node_too_old

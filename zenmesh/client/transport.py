@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from zenmesh.client.connection_errors import MAX_ANSWER, NoMultiplexing, check_not_suspended, unresponsive
 from zenmesh.client.slots import Slots
 from zenmesh.common import sockets
 from zenmesh.common.waiting import Deadline, begin_sending, caller_deadline, current_call, pause, use_socket
@@ -22,7 +23,6 @@ TIMEOUT_S = 75.0  # longer than the server waits for the node
 LONG_POLLS = 128  # a client's long polls that have their own connection; it must not exhaust the node's connections
 CONNECTIONS = LONG_POLLS + 32  # the limit for asynchronous calls, of which there may be thousands
 _BORROWER_S = 10.0  # how long the borrower has to answer a task's call, even if the caller's timeout is shorter
-MAX_ANSWER = 256 * 1024 * 1024
 _MAX_HEAD = 64 * 1024
 _LOOK_S = 1.0  # after this long without a response, check whether the node is suspended
 _QUEUE_S = 10.0  # how often a call that waits for a connection checks its caller's timeout
@@ -44,10 +44,6 @@ class Transport(Protocol):
 
     def close(self) -> None:
         """Close all open connections."""
-
-
-class NoMultiplexing(Exception):
-    """Raised when the node does not accept a multiplexed connection. The request was not sent."""
 
 
 class _Full(Exception):
@@ -218,16 +214,6 @@ class TaskSocketTransport(SocketTransport):
         if waited_s >= _BORROWER_S:
             caller_deadline.get(Deadline()).pause()
         return True
-
-
-def unresponsive(timeout_s: float) -> Busy:
-    return Busy(f"the node is running, but did not respond within {timeout_s:.0f} s", 5.0)
-
-
-def check_not_suspended(sock: socket.socket) -> None:
-    """Raise Busy if the node at the other end of `sock` is a suspended process."""
-    if (suspended := sockets.suspended_peer(sock)) is not None:
-        raise Busy(f"the node is suspended, possibly by Ctrl-Z: run `kill -CONT {suspended}` to resume it", 5.0)
 
 
 def _close_all(idle: list[_Idle]) -> None:
