@@ -111,6 +111,7 @@ NOT_REMEMBERED = (
     "this message starts a new change request, and the agent will not remember the earlier turns. To keep the agent's"
     f" history, the owner needs {needed_for(Feature.REQUESTS)}"
 )
+CANCELLED_RUN = ("the run was stopped", "cancelled")  # a lender's errors for TASK_CANCEL, which have no code
 SUSPENDED = Coded(Code.SUSPENDED, "suspended until an answer arrives")
 RESTORED = Coded(
     Code.RESTORED,
@@ -895,6 +896,8 @@ class Tasks(Service):
 
     def finish(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """Process the result of a run, after its files have arrived."""
+        if task.on is None and result.error.startswith(CANCELLED_RUN):  # this node abandoned and cancelled the run
+            result = replace(result, lost=True)
         if result.is_good or task.turn.takes(stay.lender, result.run, LAST):
             task.turn.keep_work(result)
             self._store.save(task, now)

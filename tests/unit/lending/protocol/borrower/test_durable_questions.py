@@ -10,9 +10,12 @@ from lending.protocol.agent_io import Awaited, StepQuestion, StepResult
 from lending.protocol.borrower.durable_steps import Steps
 from lending.protocol.borrower.questions.service import MAX_OF_TASK, ListQuestions
 from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskAnswer, TaskStop, TaskWait
+from lending.protocol.messages import TaskResult
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol.commands import FailureKind
+from mesh.protocol.outbox import Outbox
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import overhear, pool, refused, restart, running, says, show, sim_of, submit, wait
 from tests.support.lenders import ask
@@ -184,3 +187,13 @@ def test_a_backup_inherits_a_question_and_its_suspended_task() -> None:
     assert len(agents.runs) == 1
     ask(sim, SPARE, answer(task, b"7"))
     assert ask(sim, SPARE, TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+
+
+def test_a_task_does_not_fail_because_its_abandoned_run_was_cancelled(world, monkeypatch) -> None:
+    sim, agents = world
+    task, run = running(sim, agents, swarms=("beta",))
+    tasks = sim["alpha"].machine.services.find(Tasks)
+    monkeypatch.setattr(tasks, "may_begin", lambda now, out: None)  # as if the queue were long
+    tasks.give_up(tasks._store.active(task["id"]), "the lender stopped responding", sim.world.now, Outbox())
+    says(sim, "beta", MessageType.TASK_RESULT, TaskResult(run, None, "the run was stopped"))
+    assert show(sim, task)["state"] == "QUEUED"
