@@ -359,7 +359,7 @@ def test_a_step_stores_a_result_up_to_its_limit(runner) -> None:
 
 def test_a_retry_repeats_neither_a_step_nor_a_call(node) -> None:
     messages = node.lend("asyncio").subscribe("alerts/")
-    task = node.submit("call_after_a_crash", subtask_depth=1, topic_prefix="alerts/")
+    task = node.submit("call_after_a_crash", node.type_of("asyncio"), subtask_depth=1, topic_prefix="alerts/")
     assert node.outcome(task) == Outcome(True, attempts=2)
-    assert [row["type"] for row in node.client.tasks() if row["parent"] == task.id] == ["asyncio"]
+    assert [row["type"] for row in node.client.tasks() if row["parent"] == task.id] == [node.type_of("asyncio")]
     assert next(iter(messages)).topic == "alerts/resumed"

@@ -283,9 +283,9 @@ def store_steps(task, size):
     return [len(task.step(name, lambda: "x" * size, once=name == "once")) for name in ("plain", "once")]
 
 
-def call_after_a_crash(task):
+def call_after_a_crash(task, type_):
     token = task.step("token", lambda: os.urandom(8).hex())
-    echoed = task.call_sync("asyncio", ["echo", token])
+    echoed = task.call_sync(type_, ["echo", token])
     if not task.resumed:
         task.save(token)
         os._exit(1)
