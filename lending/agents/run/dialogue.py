@@ -527,7 +527,7 @@ class Dialogue:
         if (run := self._ended_by(said)) is None:
             return
         try:
-            lists = msgspec.json.decode(said.value, type=dict[str, Any])
+            lists = msgspec.json.decode(said.value, type=dict[str, object])
             run.suspend(msgspec.convert([lists.get("questions", ()), lists.get("subtasks", ())], Awaited))
         except (msgspec.MsgspecError, RecursionError) as error:
             run.fail(f"the agent's suspend message is invalid: {error}")
