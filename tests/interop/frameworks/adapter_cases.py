@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+from contextlib import suppress
 
 import agents
 import pydantic_ai
@@ -16,7 +17,7 @@ from langgraph.prebuilt import ToolNode, tools_condition
 from openai import AsyncOpenAI
 from pydantic_ai.models.openai import OpenAIChatModel
 
-from tests.support.scripted_model import Call, Say, ScriptedModel
+from tests.support.scripted_model import OUTPUT_TOKENS, Call, Say, ScriptedModel
 from tests.support.support_desk import call_in_parallel
 from zenmesh import TaskFailed
 from zenmesh.agent import UnknownOutcome
@@ -211,3 +212,22 @@ async def test_the_failure_of_a_remote_agent_ends_the_run(converse):
     error = (await run_worker_async(worker, agents={"divide": lambda number: 1 / number}, allow=Exception)).error
     failure = error if isinstance(error, TaskFailed) else error.__cause__
     assert failure.error_type == "ZeroDivisionError"
+
+
+async def test_openai_agents_do_not_store_an_incomplete_stream():
+    with ScriptedModel() as server:
+        server.queue.extend([Say("Hal", flaw="cut"), Say("Hello")])
+
+        async def worker(task):
+            async with AsyncOpenAI(base_url=f"{server.url}/v1", api_key="made-up") as client:
+                model = openai_agents.DurableModel(agents.OpenAIResponsesModel("mock", client))
+                config = agents.RunConfig(tracing_disabled=True)
+                for _ in range(2):
+                    result = agents.Runner.run_streamed(agents.Agent("test", model=model), "Hi", run_config=config)
+                    with suppress(agents.ModelBehaviorError):
+                        [event async for event in result.stream_events()]
+                        await task.ask_async("Continue?")  # starts a second attempt
+                        return result.final_output, result.context_wrapper.usage.output_tokens
+
+        assert (await run_worker_async(worker, answers=["yes"])).result == ["Hello", OUTPUT_TOKENS]
+        assert len(server.requests) == 2
