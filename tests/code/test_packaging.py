@@ -105,6 +105,8 @@ def imported(*folders: str) -> set[str]:
     """Top-level names that the modules below `folders` import."""
     names: set[str] = set()
     for source in modules(*folders):
+        if source.within("zenmesh/contrib", "tests/interop/frameworks"):  # they run in `pypi.frameworks()`
+            continue
         for node in statements(source.tree):
             match node:
                 case ast.Import(names=aliases):

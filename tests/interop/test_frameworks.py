@@ -88,9 +88,9 @@ def test_agents_migrate_and_survive_a_kill_without_repeating_finished_calls(tmp_
             carol.run()
             assert [task.result(timeout=3 * TURN_S) for task in tasks] == [REPLY] * count
             for task in tasks:
-                assert [attempt["swarm"] for attempt in task.info["attempts"]] == ["alice", "carol", "carol"]
+                assert [attempt["swarm"] for attempt in task.info["attempts"]] == ["alice", "carol"]
                 assert "".join(item for item in task.stream(timeout=TURN_S) if isinstance(item, str)) == REPLY
-            assert sum(task["type"] == "policy" for task in bob.call("task/list")["tasks"]) == count
+                assert [one["type"] for one in bob.call("task/list", {"parent": task.id})["tasks"]] == ["policy"]
     assert Counter(desk.calls) == Counter([*(call for group in CALLS for call in group), "model 1"] * count)
     assert "Explain the refund policy." in str(desk.offered)
     assert not desk.refused

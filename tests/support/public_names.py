@@ -28,7 +28,8 @@ def public_names(root: Path, packages: Sequence[str] = PACKAGES) -> Iterator[tup
     """Yield `module:name` and `module:Class.name` for all that the packages below `root` define or export."""
     for file in sorted(file for package in packages for file in (root / package).rglob("*.py")):
         private = file.stem.startswith("_") and file.stem != "__init__"
-        if private or "\nimport ray\n" in file.read_text():  # the tests have no Ray
+        # The tests have neither Ray nor the agent frameworks.
+        if private or file.parent.name == "contrib" or "\nimport ray\n" in file.read_text():
             continue
         module = import_module(".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__"))
         assert module.__file__ == str(file)

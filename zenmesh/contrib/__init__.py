@@ -1,5 +1,5 @@
 """Optional adapters that run the model and tool calls of agent frameworks as durable steps.
 
 Each public module imports its framework, which zenmesh does not install. Nothing else in zenmesh imports this
-package. See docs/guides/frameworks.md.
+package. docs/reference/stability.md lists the stable names.
 """
