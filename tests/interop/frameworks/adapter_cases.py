@@ -228,6 +228,7 @@ async def test_openai_agents_do_not_store_an_incomplete_stream():
                         [event async for event in result.stream_events()]
                         await task.ask_async("Continue?")  # starts a second attempt
                         return result.final_output, result.context_wrapper.usage.output_tokens
+            raise AssertionError("neither run finished")
 
         assert (await run_worker_async(worker, answers=["yes"])).result == ["Hello", OUTPUT_TOKENS]
         assert len(server.requests) == 2
