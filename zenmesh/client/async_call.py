@@ -27,7 +27,7 @@ from zenmesh.errors import ZenmeshError
 
 R = TypeVar("R")
 T = TypeVar("T")
-Wait = Callable[[], Awaitable[Any]]  # called again if the wait is interrupted and later resumed
+Wait = Callable[[], Awaitable[Any]]
 
 
 class AsyncCall(Generic[R]):
@@ -50,7 +50,8 @@ class AsyncCall(Generic[R]):
     async def run(self, *, resumable: bool = False) -> R:
         """Return the result of `work`.
 
-        If `resumable`, a cancellation leaves `work` suspended, and calling `run` again continues it.
+        If `resumable`, a cancellation leaves `work` suspended, and calling `run` again continues it. The interrupted
+        wait then returns early. If it started over, a caller with a shorter timeout would never see it end.
         """
         cancellation: BaseException | None = None
         while self._wait is not None:
@@ -69,6 +70,7 @@ class AsyncCall(Generic[R]):
                 if not event_loops.is_cancellation(error):
                     waited.fail(error)
                 elif resumable:
+                    self._wait = event_loops.checkpoint
                     for hook in self.on_suspend:
                         hook()
                     raise

@@ -268,3 +268,19 @@ def test_an_agent_with_only_the_standard_library_can_use_it(node, tmp_path):
     program = f"import asyncio, sys, zenmesh; print(asyncio.run(zenmesh.AsyncClient(sys.argv[1]).task({ID!r})).id)"
     root = Path(zenmesh.__file__).parents[1]
     assert subprocess.check_output([sys.executable, "-S", "-c", program, tmp_path], cwd=root, text=True).strip() == ID
+
+
+def test_an_iterator_times_out_even_if_each_of_its_waits_is_cancelled_sooner(run):
+    async def test(client):
+        await client.task(ID)
+        watch = client.memory.watch("key", timeout=0.5)
+
+        async def poll():
+            while True:
+                with anyio.move_on_after(0.05):
+                    await anext(watch)
+
+        with pytest.raises(zenmesh.WaitTimeout):
+            await poll()
+
+    run(test)
