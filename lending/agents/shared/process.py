@@ -4,7 +4,8 @@ When the process ends, the tasks in it are interrupted, and resume without using
 caused the exit, and would cause it again. That task runs alone from then on. It is identified in one of three ways:
 
 - The node killed the process because of it, for example because it did not stop in time.
-- The agent's activity file names it as the task that was running (see `zenmesh/agent/activity.py`).
+- The agent's activity file names it as the task that was running (see `zenmesh/agent/activity.py`). The cause may
+  really have been another task's thread or memory, so a task also runs alone after ten such interruptions.
 - Otherwise all tasks are suspects, and a task runs alone after it has been a suspect twice.
 """
 
@@ -33,7 +34,9 @@ UNSUPPORTED = (
 )
 _ACTIVITY_FILE = ".activity"  # in the process's `state` directory
 _COUNTER_BYTES, _ID_BYTES = 8, 128
-_ALONE = 2  # the number of strikes after which a task runs alone
+_ALONE = 10  # the number of strikes after which a task runs alone
+_SUSPECT = 5  # the strikes for an exit whose cause is unknown
+_BYSTANDER = 1  # the strikes for a crash while another task was running
 
 
 class Suspects:
@@ -42,9 +45,9 @@ class Suspects:
     def __init__(self) -> None:
         self._strikes: dict[tuple[str, str], int] = {}
 
-    def add(self, order: RunTask, *, is_certain: bool) -> None:
+    def add(self, order: RunTask, strikes: int) -> None:
         key = order.borrower, order.task
-        self._strikes[key] = self._strikes.pop(key, 0) + (_ALONE if is_certain else 1)
+        self._strikes[key] = self._strikes.pop(key, 0) + strikes
         if len(self._strikes) > MAX_SUSPECTS:
             del self._strikes[next(iter(self._strikes))]
 
@@ -262,12 +265,15 @@ class SharedProcess:
             cause = killed_for.fault or killed_for.run.reason or "a task was moving"
             failure = f"it was killed to stop a task ({cause})"
         blocker = running if self._blocked_s >= STALLED_S else None
-        culprit = (blocker or killed_for) if killed_for or dialogue.fault else running
+        is_crash = not (killed_for or dialogue.fault)
+        culprit = running if is_crash else blocker or killed_for
         tasks = [task for task in dialogue.tasks.values() if task.run.outcome is None and task.ended is None]
         for task in tasks:
             run, is_held_up = task.run, blocker not in (None, task)
-            if culprit is task or (culprit is None and not dialogue.leaving):
-                self.suspects.add(run.order, is_certain=culprit is task)
+            if culprit is task:
+                self.suspects.add(run.order, _ALONE)
+            elif (is_crash or culprit is None) and not dialogue.leaving:
+                self.suspects.add(run.order, _SUSPECT if culprit is None else _BYSTANDER)
             if task.fault or run.aborted or (run.reason and not is_held_up):
                 run.fail(task.fault or run.reason)
             elif len(tasks) == 1 and killed_for is None and not task.leaving:

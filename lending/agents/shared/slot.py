@@ -147,7 +147,7 @@ class Slot(LinesAgent):
     async def _run_shared(self, run: Run) -> None:
         process, space = self._process, self.context.workspace
         assert isinstance(space, TaskWorkspace), "`begin` has created the workspace"
-        has_joined = False
+        has_joined = is_node_stopping = False
         try:
             while self.run is run:
                 if await self._await_process(run) and not has_joined:
@@ -160,9 +160,12 @@ class Slot(LinesAgent):
                     await self._settle(run, "")
                 else:
                     await self._finish(run)
-            if has_joined:  # if the node stops instead, it keeps the task's saved progress when it starts again
-                space.remove()
+        except BaseException as error:
+            is_node_stopping = not isinstance(error, Exception)
+            raise
         finally:
+            if has_joined and not is_node_stopping:  # the node keeps the task's saved progress when it starts again
+                space.remove()
             process.leave(run)
 
     async def _await_process(self, run: Run) -> bool:
@@ -192,10 +195,12 @@ class Slot(LinesAgent):
             space.use_sockets(context.process_sockets, create=run.socket is not None or order.after is not None)
         except OSError as error:
             run.cannot_begin(error)
-        if (value := await self._input(run)) is None or run.outcome or not await run.open():
-            return
-        if self._process.dialogue is not shared:
+        if (value := await self._input(run)) is not None and run.outcome is None:
+            await run.open()
+        if self._process.dialogue is not shared and (run.outcome is None or (run.outcome.lost and not run.reason)):
+            run.outcome = None  # opening may have failed, because the sockets are removed with their process
             run.interrupt(INTERRUPTED)
+        if value is None or run.outcome:
             return
         dialogue = self._dialogue = shared.tasks[order.task] = TaskDialogue(context, shared, run, self._nursery)
         try:

@@ -8,10 +8,12 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 
 from bootstrap.home.config import check_config
 from lending.agents import pacing
 from lending.agents.shared import process
+from lending.agents.shared.slot import Slot
 from lending.protocol.agent_io import (
     After,
     AgentGone,
@@ -158,6 +160,54 @@ async def test_a_task_that_ends_the_process_runs_alone(tmp_path: Path, monkeypat
         resumed = await waiting(driver, "test-1", task="neighbour0", key="n0")
         assert await result_of(driver, "test-2", code, task="bad") == "alone"
         assert await result_of(driver, "test-3", GO) == json.loads((await end_of(driver, resumed)).value)
+
+
+async def test_a_task_that_ends_the_process_runs_alone_even_if_others_are_blamed(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(process, "_BYSTANDER", process._ALONE // 2)
+    code = """
+if 'ZENMESH_CONCURRENCY' not in os.environ: return 'alone'
+executor.submit(lambda: (shared.setdefault('busy', threading.Event()).wait(), os._exit(1)))
+task.progress(0.5); await task.sleep_async(600)
+"""
+    busy = "shared.setdefault('busy', threading.Event()).set(); time.sleep(600)"
+    async with working(tmp_path, pool_of()) as driver:
+        for number in range(2):
+            bad = await waiting(driver, "test-1", code, task="bad")
+            await end_of(driver, await driver.start("test-2", busy, task=f"busy{number}"))
+            assert (await end_of(driver, bad)).interrupted
+        assert await result_of(driver, "test-1", code, task="bad") == "alone"
+
+
+async def test_a_task_that_is_starting_when_the_process_ends_uses_no_retry(tmp_path: Path, monkeypatch) -> None:
+    read_input, entered, replaced = Slot._input, trio.Event(), trio.Event()
+
+    async def held_input(slot, run):
+        if run.order.task == "starting":
+            entered.set()
+            await replaced.wait()
+        return await read_input(slot, run)
+
+    monkeypatch.setattr(Slot, "_input", held_input)
+    async with working(tmp_path, pool_of()) as driver:
+        starting = await driver.start("test-1", GO, task="starting", calls=True)
+        await entered.wait()
+        await end_of(driver, await driver.start("test-2", "os._exit(1)", task="bad"))
+        await result_of(driver, "test-3", GO)
+        replaced.set()
+        assert (await end_of(driver, starting)).interrupted
+
+
+async def test_the_files_of_a_task_are_removed_after_an_error_in_its_slot(tmp_path: Path, monkeypatch) -> None:
+    async def fail(slot, run):
+        raise OSError("input/output error")
+
+    async with working(tmp_path, pool_of()) as driver:
+        with monkeypatch.context() as patch:
+            patch.setattr(Slot, "_finish", fail)
+            await driver.start("test-1", "task.save('secret')", borrower="aa")
+            await driver.heard(AgentGone, agent="test-1")
+        code = "return [path.read_text() for path in task.state.parent.glob('*/*')]"
+        assert await result_of(driver, "test-2", code, borrower="bb") == []
 
 
 async def test_the_timeout_of_an_action_kills_the_process_and_neighbours_resume(tmp_path: Path) -> None:
