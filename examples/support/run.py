@@ -1,0 +1,65 @@
+"""Runs the whole application on this machine: four nodes, the agents, the payment service and the front end."""
+
+import argparse
+import os
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import mock_model
+import payments
+import uvicorn
+import web
+from fastapi import FastAPI
+
+import zenmesh
+
+SWARMS = "support", "docs", "billing-east", "billing-west"
+
+
+@contextmanager
+def serve(app: FastAPI) -> Iterator[str]:
+    """Serve an app in a thread, on a free loopback port, and yield its URL."""
+    server = uvicorn.Server(uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=1))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=server.run, args=([listener],))
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            server.should_exit = True
+            thread.join()
+
+
+def lend_agents(mesh: zenmesh.LocalFederation, **model: object) -> None:
+    """Lend the agents in closed sandboxes. They reach the model through their node's gateway, which adds the key."""
+    gateway = {"model_api": "openai", "tokens_per_day": 20_000_000, **model}
+    payments_host = os.environ["PAYMENTS_URL"].removeprefix("http://")
+    mesh["support"].lend("triage", "triage:triage", **gateway)
+    mesh["docs"].lend("knowledge", "knowledge:knowledge", **gateway)
+    for swarm in "billing-east", "billing-west":
+        mesh[swarm].lend("billing", "billing:billing", env="PAYMENTS_URL", allow_hosts=[payments_host], **gateway)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--port", type=int, default=8000, help="the front end's port")
+    parser.add_argument("--model", help="use this OpenAI model, with $OPENAI_API_KEY, instead of the mock")
+    options = parser.parse_args()
+
+    with serve(payments.app) as payments_url, serve(mock_model.app) as mock_url:
+        os.environ |= {"PAYMENTS_URL": payments_url, "MOCK_KEY": mock_model.KEY}  # the nodes inherit these
+        print("Starting the nodes and agents…", flush=True)
+        with zenmesh.LocalFederation(*SWARMS) as mesh:
+            if options.model:
+                lend_agents(mesh, models=[options.model], key_env="OPENAI_API_KEY")
+            else:
+                lend_agents(mesh, models=["mock"], key_env="MOCK_KEY", model_url=mock_url)
+            home = mesh.directory / "support"
+            print(f"To inspect the tasks, run: zenmesh --home {home} web", flush=True)
+            uvicorn.run(web.create_app(home), port=options.port, access_log=False, timeout_graceful_shutdown=1)
+
+
+if __name__ == "__main__":
+    main()
