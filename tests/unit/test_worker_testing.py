@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import socket
 import subprocess
 import sys
 import threading
@@ -370,6 +371,28 @@ def test_values_that_a_node_rejects_are_rejected() -> None:
         run_worker(lambda task: "x" * MAX_RESULT)
     assert len(run_worker(lambda task: task.input, "x" * (MAX_RESULT - 2)).result) == MAX_RESULT - 2
     assert run_worker(lambda task: task.say("\udc80")).output == ["?"]
+
+
+def test_connection_outlives_an_attempt_but_a_background_coroutine_does_not() -> None:
+    ours, theirs = socket.socketpair()
+    connection, background = [], []
+
+    async def worker(task: Task) -> str:
+        assert all(coroutine.cancelled() for coroutine in background)
+        background.append(asyncio.create_task(asyncio.Event().wait()))
+        if not connection:
+            connection.extend(await asyncio.open_connection(sock=ours))
+        theirs.send(b"hello\n")
+        line = await connection[0].readline()
+        return await task.step_async("decode", line.decode)
+
+    async def close(task: Task) -> None:
+        connection[1].close()
+        await connection[1].wait_closed()
+
+    with theirs:
+        assert {run.result for run in run_with_crashes(worker)} == {"hello\n"}
+        run_worker(close)
 
 
 def test_sleep_async_returns_while_the_clock_is_frozen(monkeypatch: pytest.MonkeyPatch) -> None:

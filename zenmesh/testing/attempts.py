@@ -22,7 +22,7 @@ from zenmesh.agent import Agent, Failed, Interrupted, Task
 from zenmesh.agent.connection import Connection, encode_message
 from zenmesh.agent.current import CURRENT_TASK, FAKE_SCHEMAS
 from zenmesh.agent.errors import InvalidInput, exit_as_failure
-from zenmesh.agent.event_loop import run_asyncio, run_cancellable
+from zenmesh.agent.event_loop import run_cancellable, run_until_complete
 from zenmesh.agent.failures import advice_for, ends_process, unwrap_group
 from zenmesh.agent.steps import Step
 from zenmesh.agent.task import SAVED_FILE
@@ -508,7 +508,10 @@ def _call(submission: Submission, task: Task) -> object:
         import trio
 
         return trio.run(run_cancellable, task, lambda task: finish())()
-    return run_asyncio(run_cancellable(task, lambda task: finish()), lambda: task)()
+    from zenmesh.testing.reused_loop import reused_loop
+
+    with reused_loop() as loop:
+        return run_until_complete(loop, run_cancellable(task, lambda task: finish()), lambda: task)()
 
 
 def _fast_directory() -> str | None:
