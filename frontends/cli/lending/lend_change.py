@@ -169,7 +169,7 @@ def change_pool(
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
         warnings = [] if trusted else list(_sandbox_warnings(pool, sandbox))
-        warnings += _warnings(pool, sandbox)
+        warnings += _warnings(pool, sandbox, shares_environment=trusted)
         warnings += name_warnings(pool, config.agents)
         warnings += environment_warnings(pool, before.get("tools", ()))
         # A broken agent must not prevent removing a borrower.
@@ -315,7 +315,7 @@ def _sandbox_warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
         yield f"without a sandbox, the agent can also read the node's keys ({sandbox.problem}): {sandbox.remedy}"
 
 
-def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
+def _warnings(pool: Pool, sandbox: Sandbox, *, shares_environment: bool = False) -> Iterator[str]:
     if pool.knows:
         yield from knows_warnings(pool, sandbox)
     if pool.works_on:
@@ -326,7 +326,7 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
         yield 'describe the project for borrowers with --about "TEXT"'
     if pool.index_tokens and pool.lend_to:
         yield "borrowers can download every package that your tokens can read"
-    if pool.key_env:
+    if pool.key_env and (key_problem(pool) or not shares_environment):
         unset = "; it is not set in this shell" if key_problem(pool) else ""
         yield f"the node must have been started with {pool.key_env} in its environment{unset}"
     for host in filter(is_loopback, pool.allow_hosts):
