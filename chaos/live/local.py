@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from bootstrap.home.config import check_new_config
-from chaos.live.cluster import PATIENCE_S, STARTUP_POLL_S, LiveCluster, Stuck, has_its_agents
+from chaos.live.cluster import STARTUP_POLL_S, LiveCluster, Stuck, has_its_agents
 from chaos.live.networks import DirectNetwork, LoopbackNetwork
 from chaos.live.settings import MAX_SWARMS, RESERVED
 from chaos.live.swarm import Launch
@@ -69,13 +69,15 @@ def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool, earlier_problem
     waits for those errors to clear, so that they are not mistaken for new failures. Raises Stuck if an agent cannot
     start.
     """
+    from bootstrap.daemon.releases.startup import START_S
+
     deadline = time.monotonic() + REPLACE_S
     while earlier_problems & problems_of(cluster, lender, pool.type) and time.monotonic() < deadline:
         time.sleep(STARTUP_POLL_S)
-    swarm, deadline = cluster.swarm(lender), time.monotonic() + PATIENCE_S
+    swarm, deadline = cluster.swarm(lender), time.monotonic() + START_S
     while swarm in cluster.awake and not has_its_agents(swarm, pool.type):
         if time.monotonic() > deadline:
-            raise Stuck(f"the agents of type {pool.type} did not start within {PATIENCE_S:.0f} s")
+            raise Stuck(f"the agents of type {pool.type} did not start within {START_S:.0f} s")
         time.sleep(STARTUP_POLL_S)
     deadline = time.monotonic() + OFFER_S
     for other in cluster.awake:

@@ -18,6 +18,7 @@ import trio
 
 from bootstrap.home.config import MAX_AGENTS
 from lending.agents.context import AgentContext, Host, PoolContext, first_error
+from lending.agents.run.lines import RELEASE_LOAD_S
 from lending.protocol.agent_io import Pool
 from lending.sandbox.processes import Process
 from lending.sandbox.sandbox import Sandbox
@@ -25,7 +26,7 @@ from lending.storage.chunks import ChunkStore
 from wire.errors import ConfigError
 from zenmesh import files
 
-START_S = 300.0  # generous, because a worker may load a model when it is imported
+START_S = RELEASE_LOAD_S
 EXIT_S = 2.0  # how long a process that became ready has to exit
 POLL_S = 0.1  # the interval between checks for cancellation
 MAX_OUTPUT = 64 * 1024  # bytes that are kept from the end of each stream

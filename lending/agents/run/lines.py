@@ -38,6 +38,7 @@ from wire.errors import ZenmeshError
 from zenmesh import files
 
 LOAD_S = 30.0  # the startup timeout; a program that is not ready by then may not implement the contract
+RELEASE_LOAD_S = 300.0  # a Python function implements it, but may import a framework or load a model
 PROVED_S = 10.0  # a process that was ready this long counts as healthy when it exits
 FIRST_IDLE_S = 3.0  # the first process of a coding agent waits this long, since tasks may be queued for it
 QUICK_S = 0.01  # limits and live output start only after this time, which saves work for very short tasks
@@ -58,10 +59,16 @@ class Move(Enum):
     DROPPED = auto()
 
 
+def load_timeout(context: AgentContext) -> float:
+    """Return how many seconds the agent's process has to become ready. A project's code is never given longer."""
+    return RELEASE_LOAD_S if context.pool.release and context.setup.of_project is None else LOAD_S
+
+
 def not_ready_reason(context: AgentContext) -> str:
     """Describe a process that has exceeded the startup timeout."""
+    timeout = load_timeout(context)
     reason = (
-        f'the agent is running, but has not sent {{"op": "ready"}} after {LOAD_S:.0f} s; does it flush its output?'
+        f'the agent is running, but has not sent {{"op": "ready"}} after {timeout:.0f} s; does it flush its output?'
     )
     return reason + (f" Its last line was: {context.log.last}" if context.log.last else "")
 
@@ -392,7 +399,7 @@ class LinesAgent:
             moves = self._move is not Move.NONE and run is not None and (run.has_files or run.is_arriving)
             return dialogue.ready or dialogue.ended or (context.retired if run is None else run.reason or moves)
 
-        is_in_time = await self._within(LOAD_S, is_over)
+        is_in_time = await self._within(load_timeout(context), is_over)
         context.shared.starts.leave(context)
         if is_in_time:
             return

@@ -18,7 +18,7 @@ from contextlib import suppress
 import trio
 
 from lending.agents.context import LOGGER, AgentContext, Backoff, Notifier
-from lending.agents.run.lines import DRAIN_S, LOAD_S, MOVE_DRAIN_S, PROVED_S, not_ready_reason
+from lending.agents.run.lines import DRAIN_S, MOVE_DRAIN_S, PROVED_S, load_timeout, not_ready_reason
 from lending.agents.run.run import MEASURE_SHARE, Run
 from lending.agents.shared.dialogue import SharedDialogue, TaskDialogue
 from lending.common.threads import in_thread
@@ -181,7 +181,7 @@ class SharedProcess:
         def is_over() -> object:
             return dialogue.ready or dialogue.ended or context.retired
 
-        is_in_time = await context.changes.within(LOAD_S, is_over)
+        is_in_time = await context.changes.within(load_timeout(context), is_over)
         context.shared.starts.leave(context)
         if not is_in_time:
             reason = not_ready_reason(context)

@@ -6,11 +6,13 @@ import os
 import sys
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 import trio
 
+from lending.agents.run.lines import load_timeout
 from lending.protocol.agent_io import (
     AgentGone,
     AgentReady,
@@ -253,6 +255,13 @@ async def test_agent_that_never_reports_ready_is_flagged(tmp_path: Path, monkeyp
     monkeypatch.setattr("lending.agents.run.lines.LOAD_S", 0.1)
     async with working(tmp_path, python("print('hello', flush=True); input()", mode=Mode.LINES)) as driver:
         assert '"ready"} after 0 s' in (await driver.heard(AgentGone)).reason
+
+
+def test_released_function_has_as_long_to_start_as_in_its_deployment_test() -> None:
+    def timeout(release: str, of_project: object = None) -> float:
+        return load_timeout(Mock(pool=python("", release=release), setup=Mock(of_project=of_project)))
+
+    assert (timeout(""), timeout("releases/1"), timeout("releases/1", of_project=object())) == (30, 300, 30)
 
 
 @pytest.mark.long
