@@ -45,13 +45,19 @@ class SharedDialogue(Dialogue):
             self._kill(f'the agent\'s {said.op} message must include "task", because it runs many tasks')
         return self.tasks.get(said.task, self) if isinstance(said.task, str) else self
 
-    def _run_of_line(self, line: bytes) -> Run | None:
+    def _task_of_line(self, line: bytes) -> TaskDialogue | None:
         found = _TASK.search(line[:_HEAD]) or _TASK.search(line[-_HEAD:])
-        dialogue = self.tasks.get(found[1].decode()) if found else None
+        return self.tasks.get(found[1].decode()) if found else None
+
+    def _run_of_line(self, line: bytes) -> Run | None:
+        dialogue = self._task_of_line(line)
         return None if dialogue is None else dialogue._run
 
     def _can_skip(self, line: bytes) -> Run | None:
-        return self._run_of_line(line) if re.search(rb'"op"\s*:\s*"(result|error)"', line) else None
+        if re.search(rb'"op"\s*:\s*"(result|error)"', line):
+            return self._run_of_line(line)
+        self.killed_for = self.killed_for or self._task_of_line(line)  # the task is still running, so it needs a kill
+        return None
 
 
 class TaskDialogue(Dialogue):

@@ -262,7 +262,7 @@ class SharedProcess:
         killed_for, running = dialogue.killed_for, self._read_activity(dialogue)[1]
         failure = dialogue.fault or (f"{ended}: {last}" if last else str(ended))
         if killed_for is not None:
-            cause = killed_for.fault or killed_for.run.reason or "a task was moving"
+            cause = killed_for.fault or killed_for.run.reason or dialogue.fault or "a task was moving"
             failure = f"it was killed to stop a task ({cause})"
         blocker = running if self._blocked_s >= STALLED_S else None
         is_crash = not (killed_for or dialogue.fault)

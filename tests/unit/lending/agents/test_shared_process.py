@@ -145,8 +145,13 @@ async def test_another_borrower_waits_until_the_process_is_empty(tmp_path: Path)
 @pytest.mark.matrix
 @pytest.mark.parametrize(
     ("code", "crashes"),
-    [("os._exit(1)", 1), ("time.sleep(600)", 1), ("executor.submit(lambda: (time.sleep(0.2), os._exit(1)))", 2)],
-    ids=["in the loop", "blocked", "in a thread"],
+    [
+        ("os._exit(1)", 1),
+        ("time.sleep(600)", 1),
+        ("executor.submit(task.say, 'x' * (17 << 20))", 1),
+        ("executor.submit(lambda: (time.sleep(0.2), os._exit(1)))", 2),
+    ],
+    ids=["in the loop", "blocked", "oversized line", "in a thread"],
 )
 async def test_a_task_that_ends_the_process_runs_alone(tmp_path: Path, monkeypatch, code: str, crashes: int) -> None:
     monkeypatch.setattr(process, "BLOCKED_S", 2)
