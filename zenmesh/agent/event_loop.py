@@ -65,8 +65,16 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callabl
                 raise
 
     if trio := running_trio():
-        with trio.CancelScope() as scope:
-            await run(scope.cancel, trio.Cancelled)
+        # As under asyncio, `work` gets a copy of the context, so its variables do not reach the next task.
+        current = trio.lowlevel.current_task()
+        original, current.context = current.context, current.context.copy()
+        try:
+            await trio.lowlevel.cancel_shielded_checkpoint()  # the switch takes effect in the next step
+            with trio.CancelScope() as scope:
+                await run(scope.cancel, trio.Cancelled)
+        finally:
+            current.context = original
+        await trio.lowlevel.cancel_shielded_checkpoint()
         return outcome
     import asyncio
 
