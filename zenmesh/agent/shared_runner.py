@@ -5,49 +5,40 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, cast
 
 from zenmesh.agent import attribution
 from zenmesh.agent.activity import ACTIVITY
 from zenmesh.agent.connection import Connection
-from zenmesh.agent.current import CURRENT_TASK, shared_slots
+from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable
 from zenmesh.agent.failures import reporting_errors
 from zenmesh.agent.shared import SharedConnection, channel_of
 from zenmesh.agent.signatures import describe_function
 from zenmesh.agent.subprocesses import kill_subprocesses
 from zenmesh.agent.task import Task
+from zenmesh.agent.thread_pool import enlarge_default_pool
 from zenmesh.agent.waiting import running_trio
 
-_SPARE_THREADS = 40  # in the default thread pool, besides one for each task
 _LAST_OUTPUT_S = 0.2  # how long a task's result waits for the remaining output of its subprocesses
 
 Work = Callable[[Task], object]
 
 
 def run(work: Work, ready: dict[str, object], loop: str) -> None:
-    """Call `serve` in a new event loop, with a default thread pool that is large enough for all tasks."""
-    threads = shared_slots() + _SPARE_THREADS
-
-    async def main() -> None:
-        if trio := running_trio():
-            trio.to_thread.current_default_thread_limiter().total_tokens = threads
-        else:
-            asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(threads, "asyncio"))
-        await serve(work, ready)
-
+    """Call `serve` in a new event loop."""
     if loop == "trio":
         import trio
 
-        trio.run(main)
+        trio.run(serve, work, ready)
     else:
-        run_asyncio(main(), lambda: ACTIVITY.task)
+        run_asyncio(serve(work, ready), lambda: ACTIVITY.task)
 
 
 async def serve(work: Work, ready: dict[str, object]) -> None:
     """Perform the node's tasks in the running event loop, until the node asks the process to exit."""
     attribution.install()
+    enlarge_default_pool()
     node = SharedConnection()
     node.send("ready", **ready, **describe_function(work))
     threading.Thread(target=node.listen, daemon=True).start()
