@@ -163,7 +163,7 @@ class Entitlement:
         if swarm is None or peer == self._context.me.peer:
             return self.most(peer)
         leases, shared = self._roster.unshared_leases.values(), self._roster.shared
-        in_use = {lent.agent for lent in leases if self._context.swarm_behind(lent.borrower) == swarm}
+        in_use = [lent.agent for lent in leases if self._context.swarm_behind(lent.borrower) == swarm]
         aside = () if booked else (one for one in self._roster.booked if one.booked and one.booked[1] == swarm)
         return self._most_agents(swarm) - len(
             {*in_use, *shared.held_by(swarm), *(shared.process_of(one) or one for one in aside)}

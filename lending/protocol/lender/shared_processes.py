@@ -88,7 +88,8 @@ class SharedProcesses(Generic[Agent]):
 
     def configure(self, agents: Iterable[Agent], borrower_of: Callable[[Agent], Borrower]) -> None:
         """Group the configured agents by process. `borrower_of` returns the borrower of a leased agent."""
-        before = {agent: key for process in set(self._of_agent.values()) for agent, key in process.in_use.items()}
+        processes = dict.fromkeys(self._of_agent.values())
+        before = {agent: key for process in processes for agent, key in process.in_use.items()}
         self._of_type, self._of_agent = {}, {}
         for agent in agents:
             if (pool := agent.pool).concurrency > 1:

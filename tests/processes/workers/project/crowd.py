@@ -4,7 +4,7 @@ import asyncio
 import json
 import logging
 import os
-import time
+import threading
 import urllib.request
 from pathlib import Path
 
@@ -41,7 +41,7 @@ async def work(task):
             await wait_for(signals / "faults")
             print(f"#{number} {fault}")  # noqa: T201
             task.save({"number": number, "fault": ""})
-            time.sleep(600) if fault == "block" else os._exit(1)  # noqa: ASYNC251
+            threading.Event().wait() if fault == "block" else os._exit(1)
         await wait_for(signals / "finish")
         await task.once_async("last", lambda: asyncio.to_thread(ask_model, number, "last"))
         return task.saved["number"]
