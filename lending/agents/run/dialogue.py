@@ -179,6 +179,7 @@ class Dialogue:
         self._context = place
         self._nursery = nursery
         self._given: Run | None = None
+        self._timed: Run | None = None  # the latest run that asked for a once-only action with a timeout
         self._last_task: str | None = None  # the previous task; late messages about it are ignored
         self._reported_at = 0.0  # when progress was last reported
         self._progress: RunProgress | None = None  # the next progress report to send
@@ -186,6 +187,11 @@ class Dialogue:
     @property
     def _run(self) -> Run | None:
         return self._given if self._given is not None and self._given.outcome is None else None
+
+    @property
+    def has_timed_action(self) -> bool:
+        """Whether the agent may be running a once-only action whose timeout the node must enforce."""
+        return self._run is not None and self._run is self._timed
 
     @property
     def _max_result(self) -> int:
@@ -265,6 +271,19 @@ class Dialogue:
         self.leaving = True
         self.say("drain", within_s=within_s)
         self.process.close_input()
+
+    async def shut_down(self, within_s: float) -> None:
+        """Give the agent time to exit, because the node is stopping.
+
+        A node that is stopping no longer enforces timeouts, so an agent with a timed action is killed immediately.
+        """
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + within_s):
+            if self.process.is_paused or self.has_timed_action:
+                self.process.kill()
+            else:
+                self.drain(within_s)
+                await self.process.pump()
+            await self.process.wait()
 
     # reading
 
@@ -479,6 +498,7 @@ class Dialogue:
             self._kill(f"timeout_s in an `effect` request must be a number above 0 and at most {MAX_TIMEOUT_S}")
         else:
             timeout_ms = math.ceil((limit or 0) * 1000)
+            self._timed = self._run if timeout_ms else self._timed
             self._ask(EffectAsked(run=self._run.order.run, key=key, timeout_ms=timeout_ms, polls=said.poll is True))
 
     def _ask(self, request: EffectAsked) -> None:

@@ -263,13 +263,8 @@ class LinesAgent:
                 await self._until(lambda: dialogue.ended)
                 nursery.cancel_scope.cancel()
             return failure
-        except trio.Cancelled:
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + DRAIN_S):
-                if process.is_paused:
-                    process.kill()
-                dialogue.drain(DRAIN_S)
-                await process.pump()
-                await process.wait()
+        except* trio.Cancelled:
+            await dialogue.shut_down(DRAIN_S)
             raise
         finally:
             await process.close()

@@ -37,6 +37,10 @@ class SharedDialogue(Dialogue):
         self.killed_for: TaskDialogue | None = None  # the first task because of which the node killed the process
 
     @property
+    def has_timed_action(self) -> bool:
+        return any(task.has_timed_action for task in self.tasks.values())
+
+    @property
     def _max_result(self) -> int:
         return MAX_RESULT
 

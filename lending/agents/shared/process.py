@@ -159,10 +159,7 @@ class SharedProcess:
                     await context.changes.until(lambda: dialogue.ended)
                     nursery.cancel_scope.cancel()
             except* trio.Cancelled:
-                with trio.CancelScope(shield=True, deadline=trio.current_time() + DRAIN_S):
-                    dialogue.drain(DRAIN_S)
-                    await process.pump()
-                    await process.wait()
+                await dialogue.shut_down(DRAIN_S)
                 raise
             finally:
                 self.dialogue = None

@@ -119,6 +119,17 @@ async def test_agent_is_killed_when_an_action_times_out(tmp_path: Path, node_kil
     assert (ended.lost, ended.error == "too slow") == (True, node_kills)
 
 
+@pytest.mark.parametrize("limit_s", [None, 600])
+async def test_a_stopping_node_lets_the_agent_clean_up_unless_an_action_has_a_timeout(tmp_path, limit_s) -> None:
+    cleaned = tmp_path / "cleaned"
+    body = f"""try: task.once("pay", lambda: task.sleep(600), timeout=task.input)
+    finally: open({str(cleaned)!r}, "w").close()"""
+    async with working(tmp_path, helped(body)) as driver:
+        await driver.start("test-1", limit_s)
+        await driver.heard(EffectAsked)
+    assert cleaned.exists() == (limit_s is None)
+
+
 @pytest.mark.long
 async def test_outcome_waits_for_an_action_in_another_thread(tmp_path: Path) -> None:
     body = """started = threading.Event()
