@@ -33,7 +33,7 @@ class RemoteAgent:
     async def fetch(cls, type: str, description: str | None, options: Mapping[str, Any]) -> RemoteAgent:
         """Fetch the agent's schema in a step, so that every attempt offers the model the same tool."""
         _current_task()
-        to = options.get("to") or ()
+        to = options.get("to") or []
         lender = to if isinstance(to, str) else to[0] if len(to) == 1 else None
         schema = await run_step(f"schema:{type}", lender, lambda: _fetch_schema(type, lender))
         return cls(type, schema["description"] if description is None else description, schema["input"], options)
