@@ -322,7 +322,8 @@ class Lending(Service):
         """Return the agents set aside for `peer`'s bookings, up to the number that `peer` may still lease."""
         if not (agents := self._calendar.claimable(peer, type_)):
             return []
-        return agents[: max(0, self._entitlement.room(peer, booked=True))]
+        spare = self._roster.shared.unused_slots(type_, self._roster.swarm_key(peer))
+        return agents[: max(0, self._entitlement.room(peer, booked=True) * agents[0].pool.concurrency + spare)]
 
     def _grant_all(
         self, agents: list[Agent], peer: PeerId, request: LeaseRequest, longest_s: int, now: Instant, out: Outbox

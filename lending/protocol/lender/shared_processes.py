@@ -165,6 +165,11 @@ class SharedProcesses(Generic[Agent]):
         """Return the processes that a borrower is using, in all pools."""
         return {one for processes in self._of_type.values() for one in processes if borrower in one.borrowers}
 
+    def unused_slots(self, type_: str, borrower: Borrower) -> int:
+        """Return how many slots a borrower is not using in the processes that it holds."""
+        held = (one for one in self._of_type.get(type_, ()) if borrower in one.borrowers)
+        return sum(next(iter(one.in_use)).pool.concurrency - one.borrowers[borrower] for one in held)
+
     def is_wanted_back(self, agent: Agent, borrower: Borrower, now: Instant) -> bool:
         """Return True if the borrower should not start another task in this slot."""
         return not self._admits(self._of_agent[agent], borrower, now)

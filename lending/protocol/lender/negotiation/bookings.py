@@ -10,7 +10,8 @@ therefore never blocks an agent for long.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -125,9 +126,9 @@ class LentBookings(Service):
             return True  # `Departed` will follow, or this node's chain is still catching up
         if self._entitlement.refusal(peer, booking.type, None):
             return False
-        uses = [(one.type, Use(one.starts_ms, one.ends_ms, one.count, one.swarm)) for one in (*older, booking)]
-        of_pool = (use for type_, use in uses if type_ == booking.type)
-        of_swarm = (use for _, use in uses if use.swarm == booking.swarm)
+        kept = (*older, booking)
+        of_pool = (Use(one.starts_ms, one.ends_ms, one.count, one.swarm) for one in kept if one.type == booking.type)
+        of_swarm = (self._calendar.limited_use(one) for one in kept if one.swarm == booking.swarm)
         total = len(self._lender.roster.of_type(booking.type))
         return not (fuller_than(total, of_pool) or fuller_than(self._entitlement.most(peer), of_swarm))
 
@@ -226,13 +227,21 @@ class LentBookings(Service):
         if why := self._refusal(peer, request):
             return BookingAnswer(request.id, None, reason=why)
         pool = self._lender.roster.pools[request.type]
-        most = min(request.count, self._entitlement.most(peer), len(self._lender.roster.of_type(pool.type)))
-        late = None
-        for count in range(most, 0, -1):
-            window = self._window(peer, pool, request, count, now)
-            if window is not None and request.accepts(window):
-                return BookingAnswer(request.id, window)
-            late = late or window
+        counts = range(min(request.count, len(self._lender.roster.of_type(pool.type))), 0, -1)
+
+        def largest(suits: Callable[[Window], bool]) -> Window | None:
+            """Return the suitable window with the most agents. Asking for fewer agents never delays a window."""
+
+            def offer(count: int) -> Window | None:
+                window = self._window(peer, pool, request, count, now)
+                return window if window is not None and suits(window) else None
+
+            index = bisect_left(counts, True, key=lambda count: offer(count) is not None)
+            return offer(counts[index]) if index < len(counts) else None
+
+        if (window := largest(request.accepts)) is not None:
+            return BookingAnswer(request.id, window)
+        late = largest(lambda window: True)
         hours = f": the pool is available only {pool.available}" if pool.available else ""
         return BookingAnswer(request.id, late, reason="" if late else f"no time window of that length is free{hours}")
 

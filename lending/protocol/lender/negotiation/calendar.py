@@ -86,11 +86,10 @@ class Calendar:
         """Return the first window in which `peer` can have `count` agents for at least `shortest_ms`."""
         wall_ms, swarm = self._context.wall_ms(now), self._entitlement.swarm_of(peer)
         most, total = self._entitlement.most(peer), len(self._roster.of_type(pool.type))
-        if count > min(most, total) or self._availability.draining:
+        if count > min(most * pool.concurrency, total) or self._availability.draining:
             return None
-        own = (use for use in self._uses(None, now, interrupts=False) if use.swarm == swarm)
         full = [*fuller_than(total - count, self._uses(pool.type, now, interrupts=False))]
-        full += fuller_than(most - count, own)
+        full += fuller_than(most - _processes_for(count, pool), self._limited_uses(swarm, now))
         pause = self._availability.pause(peer, pool, now)
         at = max(wall_ms + earliest_ms, 0 if pause is None else pause.until_ms)
         while at <= wall_ms + BOOKING_AHEAD_MS + BOOKING_SLACK_MS:
@@ -126,22 +125,41 @@ class Calendar:
         others = (one for one in self.live(lent.agent.pool.type) if one.swarm != swarm)
         return any(one.starts_ms < until and since < one.ends_ms for one in others)
 
-    def _uses(self, type_: str | None, now: Instant, *, interrupts: bool) -> Iterator[Use]:
-        """Yield the intervals during which bookings and leases use agents of type `type_` (None for all types).
+    def limited_use(self, booking: Booking) -> Use:
+        """Return what a booking counts toward its swarm's `max_agents`, where a shared process is one agent."""
+        pool = self._roster.pools.get(booking.type)
+        processes = booking.count if pool is None else _processes_for(booking.count, pool)
+        return Use(booking.starts_ms, booking.ends_ms, processes, booking.swarm)
+
+    def _limited_uses(self, swarm: SwarmId | None, now: Instant) -> Iterator[Use]:
+        """Yield what a swarm's bookings and leases count toward its `max_agents`."""
+        yield from (self.limited_use(one) for one in self.bookings.values() if one.swarm == swarm and not one.ended)
+        spans: dict[object, tuple[int, int]] = {}
+        for lent in self._roster.leases.values():
+            if (use := self._lease_use(lent, now, interrupts=False)).swarm == swarm and use.starts_ms < use.ends_ms:
+                process = self._roster.shared.process_of(lent.agent) or lent.agent
+                starts, ends = spans.get(process, (use.starts_ms, use.ends_ms))
+                spans[process] = min(starts, use.starts_ms), max(ends, use.ends_ms)
+        yield from (Use(starts, ends, 1, swarm) for starts, ends in spans.values())
+
+    def _uses(self, type_: str, now: Instant, *, interrupts: bool) -> Iterator[Use]:
+        """Yield the intervals during which bookings and leases use agents of type `type_`.
 
         If `interrupts` is true, runs are assumed to be interruptible, so a lease counts only until its guaranteed end
         time.
         """
-        wall_ms = self._context.wall_ms(now)
-        for one in self.bookings.values():
-            if type_ in (None, one.type) and not one.ended:
-                yield Use(one.starts_ms, one.ends_ms, one.count, one.swarm)
+        for one in self.live(type_):
+            yield Use(one.starts_ms, one.ends_ms, one.count, one.swarm)
         for lent in self._roster.leases.values():
-            if type_ in (None, lent.agent.pool.type):
-                swarm, booking = self._entitlement.swarm_of(lent.borrower), self.booking_of(lent.agent)
-                ends = lent.promised if interrupts or lent.run is None else lent.ends
-                since = booking.ends_ms if booking is not None and booking.swarm == swarm else wall_ms
-                yield Use(since, wall_ms + (ends - now) // MILLISECOND, 1, swarm)
+            if lent.agent.pool.type == type_:
+                yield self._lease_use(lent, now, interrupts=interrupts)
+
+    def _lease_use(self, lent: LentLease, now: Instant, *, interrupts: bool) -> Use:
+        wall_ms = self._context.wall_ms(now)
+        swarm, booking = self._entitlement.swarm_of(lent.borrower), self.booking_of(lent.agent)
+        ends = lent.promised if interrupts or lent.run is None else lent.ends
+        since = booking.ends_ms if booking is not None and booking.swarm == swarm else wall_ms
+        return Use(since, wall_ms + (ends - now) // MILLISECOND, 1, swarm)
 
     # open bookings
 
@@ -193,6 +211,10 @@ class Calendar:
         own = (agent for agent in self._aside if agent.booked and agent.booked[1] == swarm)
         found = [agent for agent in own if agent.pool.type == type_ and not (agent.problem or is_taken(agent.lent))]
         return sorted(found, key=lambda agent: agent.lent is not None)
+
+
+def _processes_for(slots: int, pool: Pool) -> int:
+    return -(-slots // pool.concurrency)
 
 
 def fuller_than(most: int, uses: Iterable[Use]) -> list[tuple[int, int]]:
