@@ -10,6 +10,7 @@ import typer
 from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from frontends.cli.work.agent_rows import merge_repeats
 from frontends.cli.work.agent_schemas import fetch_schemas, show_schemas
 from frontends.cli.work.all_agents import show_all_agents, show_policy
 from frontends.cli.work.bookings import release_booking_by_prefix, show_bookings, show_negotiation
@@ -146,12 +147,12 @@ def _show_agents(result: Result) -> None:
             ]
             for row in result["agents"]
         ]
-        table(["agent", "state", "leased by", "task", "sandbox"], rows)
+        table(["agent", "state", "leased by", "task", "sandbox"], merge_repeats(rows))
         for problem, remedy in {pool["problem"]: pool["remedy"] for pool in pools if pool["problem"]}.items():
             say(f"no sandbox is available, because {problem}. To fix this: {remedy}")
-        for row in result["agents"]:
-            if row.get("problem"):
-                say(f"{row['agent']}: {row['problem']}")
+        problems = ([row["agent"], row["problem"]] for row in result["agents"] if row.get("problem"))
+        for names, problem in merge_repeats(problems):
+            say(f"{names}: {problem}")
         for pool in pools:
             for refused in pool.get("refused_hosts", ()):
                 say(

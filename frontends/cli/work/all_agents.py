@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from frontends.cli.asking import Result
 from frontends.cli.console import say, table
+from frontends.cli.work.agent_rows import merge_repeats
 from frontends.text.offers import free_text
 from frontends.text.times import duration_text
 from zenmesh.common.policy import allowed_text
@@ -27,7 +28,7 @@ def show_all_agents(result: Result) -> None:
     table(columns, [row for member in members for row in _pools(member)])
     if held := [row for member in members for row in _held(member)]:
         say("")
-        table(["agent", "swarm", "state", "leased by", "time left"], held)
+        table(["agent", "swarm", "state", "leased by", "time left"], merge_repeats(held))
     if booked := [row for member in members for row in _booked(member)]:
         say("")
         table(["type", "swarm", "agents", "booked by", "from", "until"], booked)

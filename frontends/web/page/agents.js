@@ -8,6 +8,8 @@ import { distinct, duration, visible } from "./format.js";
 import { lanes } from "./lanes.js";
 import { badge, card, empty, heading, meter, muted, notice, table } from "./widgets.js";
 
+const MAX_REPEATS = 8;
+
 export async function agents({ status, query }) {
     const [pools, { tasks }, { migrations }, { members }] = await Promise.all([
         call("agents"),
@@ -16,6 +18,7 @@ export async function agents({ status, query }) {
         call("federation/agents").catch(() => ({ members: [] })), // an older node lacks it
     ]);
     const others = members.filter((row) => row.swarm_id !== status.swarm_id && row.pools.length > 0);
+    const rows = mergeRepeats(pools.agents);
     return [
         heading(
             "Agents",
@@ -28,8 +31,8 @@ export async function agents({ status, query }) {
                 problem && notice("bad", `${type} has no sandbox.`, [problem, remedy].filter(Boolean).join("; ")),
         ),
         pools.pools?.map(({ type, notes = [] }) => notes.map((note) => notice("idle", `${type}:`, note))),
-        lanes(status.swarm, pools, tasks, query.window),
-        card("Your agents", null, own(pools, status)),
+        lanes(status.swarm, { ...pools, agents: rows.filter((row) => !row.last) }, tasks, query.window),
+        card("Your agents", null, own({ ...pools, agents: rows }, status)),
         migrations.length > 0 && card("Moves", null, moves(migrations)),
         pools.projects?.length > 0 &&
             card("Projects", muted("They receive your prompt, but no files"), projects(pools.projects)),
@@ -42,13 +45,29 @@ export async function agents({ status, query }) {
     ];
 }
 
+// A pool can have thousands of slots. A long run of identical idle ones becomes one row, whose `last` names its end.
+function mergeRepeats(rows) {
+    const runs = [];
+    for (const row of rows) {
+        const run = runs.at(-1);
+        const repeats = run && ["type", "state", "for", "problem"].every((field) => run[0][field] === row[field]);
+        if (repeats && row.state !== "busy") run.push(row);
+        else runs.push([row]);
+    }
+    return runs.flatMap((run) => (run.length > MAX_REPEATS ? [{ ...run[0], last: run.at(-1).agent }] : run));
+}
+
 function own({ agents, pools = [] }, status) {
     if (!agents.length)
         return empty("This swarm is not lending agents yet.", "zenmesh lend coder --preset claude --key-file FILE");
     const others = distinct(
         status.members.filter((row) => row.connected && row.swarm !== status.swarm).map((row) => row.swarm),
     );
-    const name = (row) => [h("strong", {}, row.agent), about(row), row.problem && h("p.problem", {}, row.problem)];
+    const name = (row) => [
+        h("strong", {}, row.last ? `${row.agent} to ${row.last}` : row.agent),
+        about(row),
+        row.problem && h("p.problem", {}, row.problem),
+    ];
     return table(agents, (row) => row.agent, [
         ["Agent", name, "grow"],
         ["State", (row) => badge(row.state)],

@@ -4,6 +4,7 @@ import { h } from "./dom.js";
 import { duration, plural, visible } from "./format.js";
 import { badge, muted, table } from "./widgets.js";
 
+const MAX_LISTED = 8; // for each borrower
 const UNKNOWN = { asking: "no response yet", refused: "hidden by policy", unsupported: "old version" };
 
 export function directory(members) {
@@ -27,9 +28,15 @@ function count({ member, pool }) {
 function holders({ member, pool }) {
     if (!member.agents) return member.answer in UNKNOWN ? muted(UNKNOWN[member.answer]) : null;
     const held = member.agents.filter((agent) => agent.type === pool.type && agent.for);
-    const line = (agent) => `${agent.for} has ${agent.agent} for up to ${duration(agent.ends_ms - Date.now())}`;
-    const lines = [...held.map(line), ...member.bookings.filter((one) => one.type === pool.type).map(booked)];
+    const leased = [...Map.groupBy(held, (agent) => agent.for)].flatMap(leases);
+    const lines = [...leased, ...member.bookings.filter((one) => one.type === pool.type).map(booked)];
     return lines.length ? lines.map((text) => h("p.wrapped", {}, visible(text))) : muted("nobody");
+}
+
+function leases([swarm, held]) {
+    const line = (what, ends) => `${swarm} has ${what} for up to ${duration(ends - Date.now())}`;
+    if (held.length <= MAX_LISTED) return held.map((agent) => line(agent.agent, agent.ends_ms));
+    return [line(plural(held.length, "agent"), Math.max(...held.map((agent) => agent.ends_ms)))];
 }
 
 function booked({ for: swarm, count, starts_ms: starts, ends_ms: ends }) {
