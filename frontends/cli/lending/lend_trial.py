@@ -7,12 +7,12 @@ import re
 import subprocess
 import tempfile
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from bootstrap.daemon.pools import trial
 from bootstrap.daemon.releases.startup import READY, declared_concurrency
 from bootstrap.daemon.worker_code import function_of
-from bootstrap.home.config import Config
+from bootstrap.home.config import Config, concurrency_conflict
 from bootstrap.home.home import Home
 from lending.agents.shared.process import UNSUPPORTED
 from lending.protocol.agent_io import Mode, Pool
@@ -67,6 +67,12 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
         raise _failed(f'it exited before writing {{"op": "ready"}} ({ran.complaint})')
     elif pool.concurrency > 1 and not declared_concurrency(ran.output):
         raise UsageError(f"--concurrency: {UNSUPPORTED}")
+    elif pool.mode is Mode.LINES and not pool.sets_concurrency and (declared := declared_concurrency(ran.output)) > 1:
+        if not concurrency_conflict(replace(pool, concurrency=declared)):
+            return [
+                f"this program supports {declared} concurrent tasks, but the pool runs one at a time in each process."
+                f" To change that, run `zenmesh lend {pool.type} --concurrency {declared}`"
+            ]
     elif pool.mode is Mode.ONCE and READY.search(ran.output):
         raise UsageError("this program uses the JSON lines protocol: add --mode lines")
     elif pool.mode is Mode.ONCE and ran.status:
