@@ -12,6 +12,7 @@ const WINDOWS = [
     ["86400", "24 h"],
 ];
 const MIN_SPAN_MS = 20_000;
+const BY_NUMBER = new Intl.Collator("en", { numeric: true }); // "a-2" before "a-10"
 
 export function lanes(me, pools, tasks, seconds = "") {
     const now = Date.now();
@@ -49,7 +50,7 @@ export function lanes(me, pools, tasks, seconds = "") {
         );
     const tick = (share) =>
         muted(span > 86_400_000 ? new Date(start + share * span).toLocaleDateString() : clock(start + share * span));
-    const names = distinct([...pools.agents.map(nameOf), ...byLane.keys()]);
+    const names = distinct([...pools.agents.map(nameOf), ...byLane.keys()]).sort(BY_NUMBER.compare);
     const content = h(
         "div.lanes",
         {},
