@@ -190,7 +190,7 @@ class Entitlement:
             return f"{reached}. To raise it, propose the current policy again with a higher max_agents (set_policy)"
         details = f'{{"swarm": "{unique_name(self._context.chain, swarm)}", "max_agents": N}}'
         command = f"zenmesh propose FEDERATION_POLICY --action set_policy --details '{details}'"
-        return f"{reached}. To raise it, run `{command}`"
+        return f"{reached}. To raise it, a voter can run `{command}`"
 
     def longest_s(self, peer: PeerId, wanted_s: int) -> int:
         """Return the lease duration to grant `peer`: `wanted_s`, capped at the maximum that the policy allows."""
