@@ -7,12 +7,12 @@ from datetime import date
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Any, Literal, TypedDict
 from uuid import UUID
 
 import jsonschema
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import AliasChoices, AliasPath, BaseModel, Field, RootModel, SecretStr, create_model
 
 from zenmesh.agent.values import InvalidValue, from_json, json_schema, to_json
 
@@ -103,3 +103,55 @@ def test_plain_data_needs_only_the_standard_library():
 def test_sets_have_the_same_order_in_every_process():
     letters = "abcdefghijklmnop"
     assert to_json({"a": [set(letters)]}) == {"a": [list(letters)]}
+
+
+@pytest.mark.parametrize(
+    ("aliases", "key"),
+    [
+        ({"serialization_alias": "out"}, "cents"),
+        ({"validation_alias": "in"}, "in"),
+        ({"validation_alias": "in", "serialization_alias": "out"}, "in"),
+        ({"validation_alias": AliasChoices(AliasPath("a", 0), "in")}, "in"),
+    ],
+)
+def test_field_with_a_one_way_alias_keeps_its_value(aliases, key):
+    price = create_model("Price", cents=(int, Field(0, **aliases)))
+    prices = RootModel[dict[str, list[price]]]
+    value = prices.model_validate({"a": [{key: 5}]})
+    assert to_json(value) == to_json(value, prices) == {"a": [{key: 5}]}
+    assert list(json_schema(price)["properties"]) == [key]
+
+
+@dataclass
+class Approved:
+    reason: str
+
+
+@dataclass
+class Rejected:
+    reason: str
+
+
+@pytest.mark.parametrize("exact", [True, False])
+def test_union_member_does_not_become_another_member(exact):
+    assert to_json([Approved("")], list[Approved | Rejected], exact=exact) == [{"reason": ""}]
+    with pytest.raises(InvalidValue, match="0: Rejected would be read back as Approved"):
+        to_json([Rejected("")], list[Approved | Rejected], exact=exact)
+
+
+@pytest.mark.parametrize(
+    ("field", "data"),
+    [((SecretStr, ...), {"token": "hunter2"}), ((str, Field("", validation_alias=AliasPath("a", 0))), {"a": ["b"]})],
+)
+def test_field_that_would_change_is_refused(field, data):
+    login = create_model("Login", token=field)
+    with pytest.raises(InvalidValue, match=r"^token: ") as caught:
+        to_json(login(**data), login)
+    assert "hunter2" not in str(caught.value)
+    assert "token" in to_json(login(**data), login, exact=False)
+
+
+def test_declared_losses_are_accepted():
+    base = create_model("Base", extra=(Any, None), cache=(int, Field(0, exclude=True)))
+    value = create_model("Derived", __base__=base, more=(int, 1))(extra=(Color.RED, ORDER), cache=5)
+    assert to_json(value, base) == {"extra": ["red", ORDER_DATA]}

@@ -90,7 +90,7 @@ class _Types:
 
     def dump_result(self, value: object) -> object:
         try:
-            return to_json(value, self._hints["output"])
+            return to_json(value, self._hints["output"], exact=False)
         except InvalidValue as error:
             raise InvalidValue(f"the result does not match the function's return annotation: {error}") from None
 

@@ -12,6 +12,8 @@ from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any
 
+from zenmesh.agent.round_trip import find_change, use_validation_names
+
 __all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "to_json"]
 
 _MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
@@ -21,11 +23,14 @@ class InvalidValue(ValueError):
     """A value does not match its type. The message names the invalid fields, but does not quote their values."""
 
 
-def to_json(value: object, annotation: Any = Any) -> Any:
+def to_json(value: object, annotation: Any = Any, *, exact: bool = True) -> Any:
     """Return a copy of `value` that consists only of JSON data. With an `annotation`, validate the value first.
 
+    With an `annotation`, the data must also convert back to the same value. If `exact` is false, only the classes of
+    its models and dataclasses must be the same, so that a serializer can mask or round a field.
+
     Raises:
-        InvalidValue: The value does not match `annotation`.
+        InvalidValue: The value does not match `annotation`, or would not convert back.
         TypeError: The value has no JSON form, or `annotation` is not supported.
         ValueError: The value contains NaN, an infinity or a reference to itself.
     """
@@ -35,7 +40,7 @@ def to_json(value: object, annotation: Any = Any) -> Any:
         except TypeError:
             if isinstance(value, Iterator) or not _has_pydantic():  # pydantic would consume a generator or a file
                 raise
-    return _copy(_converter(annotation).dump(value))
+    return _copy(_converter(annotation).dump(value, exact))
 
 
 def from_json(data: object, annotation: Any = Any) -> Any:
@@ -144,7 +149,7 @@ class _Pydantic:
         with self._naming_fields():
             return self._adapter.validate_json(text)
 
-    def dump(self, value: object) -> Any:
+    def dump(self, value: object, exact: bool) -> Any:
         with self._naming_fields():
             value = self._adapter.validate_python(value)
         try:
@@ -152,9 +157,22 @@ class _Pydantic:
         except ValueError as error:
             reason = " ".join(str(error).split())
             raise (TypeError if self._is_any else InvalidValue)(f"not JSON serializable: {reason}") from None
+        use_validation_names(data, value)
         with suppress(TypeError, ValueError):  # a set of models has no form as Python data
             _sort_sets(data, self._adapter.dump_python(value, by_alias=True, round_trip=True, warnings=False))
+        if not self._is_any:
+            self._check_round_trip(value, json.dumps(data, allow_nan=False), exact)
         return data
+
+    def _check_round_trip(self, value: object, text: str, exact: bool) -> None:
+        try:
+            loaded = self.load(text)
+        except InvalidValue as error:
+            if exact:
+                raise InvalidValue(f"its JSON form is invalid for its type: {error}") from None
+            return
+        if change := find_change(value, loaded, exact=exact):
+            raise InvalidValue(change)
 
     def schema(self, mark_decimals: bool) -> dict[str, Any]:
         from pydantic.json_schema import GenerateJsonSchema
@@ -197,7 +215,7 @@ class _Msgspec:
         except self._msgspec.DecodeError as error:
             raise InvalidValue(str(error)) from None
 
-    def dump(self, value: object) -> Any:
+    def dump(self, value: object, exact: bool) -> Any:
         return self._msgspec.to_builtins(self.load(json.dumps(self._msgspec.to_builtins(value))))
 
     def schema(self, mark_decimals: bool = True) -> dict[str, Any]:  # msgspec always marks them
