@@ -86,6 +86,26 @@ def test_a_suspension_cancels_the_whole_async_function(loop) -> None:
     assert run_worker(agent(loop=loop)(worker), answers=["Ada"]).result == ["Ada"]
 
 
+@pytest.mark.parametrize("wraps", [False, True])
+def test_catching_a_suspension_does_not_end_the_task(wraps: bool) -> None:
+    def worker(task: Task) -> object:
+        try:
+            return task.ask("Refund?")
+        except BaseException as error:
+            if wraps:
+                raise RuntimeError("the tool failed") from error
+            return "unanswered"
+
+    assert run_worker(worker, answers=["yes"]).result == "yes"
+
+
+def test_gather_does_not_return_a_suspension_as_an_answer() -> None:
+    async def worker(task: Task) -> object:
+        return await asyncio.gather(task.ask_async("A?"), task.ask_async("B?"), return_exceptions=True)
+
+    assert run_worker(worker, answers=str.lower).result == ["a?", "b?"]
+
+
 def test_a_step_in_progress_is_not_interrupted() -> None:
     async def worker(task: Task) -> object:
         answered = asyncio.Event()

@@ -104,7 +104,8 @@ def reporting_errors(node: Connection, task: Task) -> Iterator[None]:
         if ends_process(error, task):
             raise
         first = (leaves := unwrap_group(error))[0]
-        if task._interrupted and any(isinstance(one, (Interrupted, SystemExit)) for one in leaves):
+        is_stopping = task._interrupted and any(isinstance(one, (Interrupted, SystemExit)) for one in leaves)
+        if is_stopping or task.suspended:  # a framework may have wrapped the suspension in an exception of its own
             if task.suspended and not node.draining:
                 node.send("suspend", task=task.id, value=task._suspension.awaited)
             elif not node.draining:

@@ -61,7 +61,7 @@ class Agent:
                     _finish(task)
                     raise
                 _finish(task)
-                node.send("result", task=task.id, value=value)
+                node.send("result", task=task.id, value=task._suspension.accept_result(value))
         if self._loop == "trio":
             trio.run(self._serve, node, (task, value))
             return
@@ -121,7 +121,7 @@ class Agent:
         if task._interrupted and self._executor is not None:
             await self._replace_executor()
         with reporting_errors(node, task):
-            node.send("result", task=task.id, value=get_result())
+            node.send("result", task=task.id, value=task._suspension.accept_result(get_result()))
 
     async def _replace_executor(self) -> None:
         """Replace asyncio's default thread pool, and wait for the old pool's threads to finish.

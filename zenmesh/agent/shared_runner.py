@@ -84,4 +84,4 @@ async def _perform(task: Task, work: Work) -> None:
     if channel.open_pipes:
         await task._changes.wait_async(lambda: not channel.open_pipes, _LAST_OUTPUT_S)
     with reporting_errors(cast(Connection, channel), task):
-        task._node.send("result", task=task.id, value=get_result())
+        task._node.send("result", task=task.id, value=task._suspension.accept_result(get_result()))

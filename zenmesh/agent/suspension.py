@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
+from zenmesh.agent.errors import Interrupted
 from zenmesh.agent.waiting import Changes
 
 Kind = Literal["questions", "subtasks"]
@@ -80,6 +81,12 @@ class Suspension:
         finally:
             with self._task._changes:
                 self._waiting.remove(waiting)
+
+    def accept_result(self, value: object) -> object:
+        """Return the function's result. Raise `Interrupted` if the function has caught its own suspension."""
+        if self.awaited is not None:
+            raise Interrupted
+        return value
 
     async def suspend_if_idle(self, wait: Callable[..., Awaitable[None]]) -> None:
         """Suspend the task if it has done nothing but wait for `after_s`. Call this while a question is open."""

@@ -246,14 +246,16 @@ class Execution:
                 notify(node.task)
             pause()  # raises if an asynchronous caller was cancelled
             try:
-                value = _call(self.submission, node.task)
+                value = node.task._suspension.accept_result(_call(self.submission, node.task))
                 node.reach("before_result", "")
                 node.send("result", value=value)
             except BaseException as error:
                 if ends_process(error, node.task):
                     raise
                 is_interrupted = any(isinstance(leaf, Interrupted) for leaf in unwrap_group(error))
-                if node.checkpoint is None and node.task.suspended and is_interrupted:
+                # A node ignores any exception from a suspended function, but a test must see its failed assertions.
+                is_ignored = isinstance(error, Exception) and not isinstance(error, AssertionError)
+                if node.checkpoint is None and node.task.suspended and (is_interrupted or is_ignored):
                     self._suspended_at = node.take_checkpoint()
                 elif node.checkpoint is None:
                     self._record_or_raise(error, node.task)

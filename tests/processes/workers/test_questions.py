@@ -16,7 +16,10 @@ pytestmark = pytest.mark.processes
 PATIENCE_S = 60
 WORKERS = """
 async def triage(task):
-    return await task.call("billing", task.input)
+    try:
+        return await task.call("billing", task.input)
+    except BaseException as error:  # as a framework might
+        raise RuntimeError("the call failed") from error
 
 
 def billing(task):
