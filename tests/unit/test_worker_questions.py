@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
 
 import anyio
@@ -142,3 +143,21 @@ def test_asking_the_same_text_twice_requires_a_name() -> None:
 def test_invalid_arguments_are_refused_before_anything_is_asked(options) -> None:
     with pytest.raises(ValueError, match="must"):
         run_worker(lambda task: task.ask(**{"text": "Name?", **options}))
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_step_that_catches_a_suspension_is_not_stored(is_async: bool) -> None:
+    def worker(task: Task) -> object:
+        def tool() -> object:
+            with suppress(Interrupted):
+                return task.ask("Refund?")
+            return "unanswered"
+
+        async def async_tool() -> object:
+            with suppress(Interrupted, asyncio.CancelledError):
+                return await task.ask_async("Refund?")
+            return "unanswered"
+
+        return task.step_async("tool", async_tool) if is_async else task.step("tool", tool)
+
+    assert run_worker(worker, answers=["yes"]).result == "yes"

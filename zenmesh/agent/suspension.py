@@ -83,7 +83,7 @@ class Suspension:
                 self._waiting.remove(waiting)
 
     def accept_result(self, value: object) -> object:
-        """Return the function's result. Raise `Interrupted` if the function has caught its own suspension."""
+        """Return the result of the task's or a step's function. Raise `Interrupted` if it caught a suspension."""
         if self.awaited is not None:
             raise Interrupted
         return value

@@ -408,7 +408,11 @@ class Task:
     async def _step(self, step: Step, runner: Runner) -> Any:
         validate_key(step.name, "the name of a step")
         _validate_timeout(step.timeout)
-        return await self._steps.run(step, runner)
+
+        async def resolve(returned: object) -> object:
+            return self._suspension.accept_result(await runner.resolve(returned))
+
+        return await self._steps.run(step, runner._replace(resolve=resolve))
 
     def _call_step(self, step: Step) -> object:
         """Call a step's function. `zenmesh.testing` overrides this."""
