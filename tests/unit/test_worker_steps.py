@@ -15,7 +15,7 @@ import anyio
 import pydantic
 import pytest
 
-from zenmesh import TaskFailed
+from zenmesh import StreamRestart, TaskFailed
 from zenmesh.agent import Failed, Task, UnknownOutcome, agent
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.testing import Crash, run_with_crashes, run_worker
@@ -205,3 +205,61 @@ def test_crashes_reach_steps_whose_names_contain_a_different_hash_in_each_run() 
     runs = run_with_crashes(worker)
     assert [len(run.steps) for run in runs] == [3] * 8
     assert [run.step_calls[-1] == run.step_calls[-2] for run in runs[3:7]] == [False, False, True, False]
+
+
+def test_a_stored_step_repeats_its_writes_in_every_later_attempt() -> None:
+    def worker(task: Task) -> object:
+        def outer() -> None:
+            task.write("a")
+            task.step("inner", task.write, {"b": 1})
+
+        task.step("outer", outer)
+        task.ask("Continue?")
+        return task.step("last", lambda: task.write("c") or 7)
+
+    for run in run_with_crashes(worker, answers=["yes"]):
+        assert run.stream[-4:] == [StreamRestart(), "a", {"b": 1}, "c"]
+        assert (run.result, run.steps) == (7, {"inner": None, "outer": None, "last": 7})
+
+
+def test_a_once_only_step_repeats_its_writes() -> None:
+    run = run_worker(lambda task: [task.step("pay", task.write, "paid", once=True), task.ask("?")], answers=["y"])
+    assert (run.stream, run.actions) == (["paid", StreamRestart(), "paid"], ["pay"])
+
+
+def test_writes_count_towards_the_size_of_a_step() -> None:
+    with pytest.raises(Failed, match="writes of step 'a'"):
+        run_worker(lambda task: task.step("a", lambda: task.write("x" * 200_000) or "x" * 900_000))
+
+
+def test_a_retried_step_reuses_the_steps_that_finished_inside_it() -> None:
+    def worker(task: Task) -> object:
+        def outer(divisor: int) -> float:
+            return task.step("middle", lambda: task.step("inner", int, "6")) / divisor
+
+        with pytest.raises(ZeroDivisionError):
+            task.step("outer", outer, 0)
+        result = task.step("outer", outer, 2)
+        with pytest.raises(ValueError, match="already used"):
+            task.step("middle", int)
+        return result
+
+    run = run_worker(worker)
+    assert (run.result, run.step_calls) == (3, ["outer", "middle", "inner", "outer"])
+
+
+def test_a_question_that_timed_out_cannot_be_asked_again_under_its_name() -> None:
+    def worker(task: Task) -> None:
+        with pytest.raises(TimeoutError):
+            task.ask("Refund?", timeout=1)
+        task.ask("Refund?", timeout=1)
+
+    with pytest.raises(ValueError, match="different `name`"):
+        run_worker(worker, answers=[TimeoutError])
+
+
+def test_the_extra_fields_of_a_model_are_part_of_its_hash() -> None:
+    class Open(pydantic.BaseModel, extra="allow"):
+        pass
+
+    assert hash_arguments((Open(amount=1),)) != hash_arguments((Open(amount=2),))

@@ -32,12 +32,14 @@ async def ask(task: StepTask, text: str, answer_type: Any, name: str | None, lim
         while True:
             stored = await _await_answer(task, step, question, _hash([text]), wait)
             if stored.get("failed"):
-                raise AnswerTimeout(f"nobody answered the question in time: {text[:200]}")
+                break
             try:
                 return (_load_plain if is_plain else from_json)(stored["value"], answer_type)
             except InvalidValue as error:  # a schema cannot express every rule, such as a custom validator
                 question = {**question, "text": text + INVALID_NOTE + str(error)[:1000]}
                 step = f"{name} #{next(numbers)}"
+    # The name stays reserved. Otherwise, a loop that asks again would receive the stored timeout forever.
+    raise AnswerTimeout(f"nobody answered the question in time: {text[:200]}")
 
 
 async def _await_answer(task: StepTask, name: str, question: dict[str, Any], arguments: str, wait: Wait) -> Answer:

@@ -92,7 +92,8 @@ def _canonical(value: Any, enclosing: tuple[int, ...], with_paths: bool) -> str:
         return "{" + ",".join(sorted(f"{describe(key)}:{describe(item)}" for key, item in value.items())) + "}"
     for attribute in ("__dataclass_fields__", "__pydantic_fields__", "model_fields", "__struct_fields__"):
         if isinstance(fields := getattr(type(value), attribute, None), (Mapping, tuple)):
-            return describe({name: getattr(value, name, None) for name in fields})
+            extra = getattr(value, "__pydantic_extra__", None) or {}
+            return describe({**extra, **{name: getattr(value, name, None) for name in fields}})
     try:
         return json.dumps(values.to_json(value), sort_keys=True)
     except (TypeError, ValueError):

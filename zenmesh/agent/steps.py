@@ -17,11 +17,13 @@ from typing import Any, NamedTuple, Protocol
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
 from zenmesh.agent.introspection import read_signature
 from zenmesh.agent.step_signatures import hash_arguments, result_type_of
-from zenmesh.agent.suspension import Suspension
+from zenmesh.agent.stream import recording_writes
+from zenmesh.agent.suspension import ENCLOSING_STEPS, Suspension
 from zenmesh.agent.values import InvalidValue, from_json, to_json
 from zenmesh.agent.waiting import Changes, running_trio
 
 MAX_RESULT = 1 << 20  # bytes of JSON
+WITH_WRITES = "streamed"  # the kind of a step whose stored value is the pair of its result and its writes
 _MAX_OPEN = 8  # unanswered requests; further steps wait
 
 Answer = dict[str, Any]  # the node's `step` message
@@ -68,6 +70,8 @@ class StepTask(Protocol):
 
     def check(self) -> None: ...
 
+    def write(self, value: object) -> None: ...
+
     def _call_step(self, step: Step) -> object: ...
 
     def _report(self, op: str, key: str) -> None: ...
@@ -87,6 +91,8 @@ class Steps:
         self._ids = itertools.count(1)
         # `task._changes` guards the fields below.
         self._names: set[str] = set()
+        self._nested: dict[str, set[str]] = {}  # by unfinished step: the steps that have finished inside it
+        self._sent: set[str] = set()  # the steps whose results this attempt has sent
         self._open: dict[int, str | None] = {}  # unanswered requests; the name, if it looks up a repeatable step
         self._waits: set[int] = set()  # the open requests that wait for a subtask
         self._answers: dict[int, Answer | None] = {}  # only for the requests that a step is waiting for
@@ -99,11 +105,15 @@ class Steps:
             raise ValueError("`happened` requires once=True")
         result_type, arguments = result_type_of(step.function, step.result_type), hash_arguments(step.args)
         self._check()
-        with self.claim(step.name), self._task._suspension.working(step.name):
+        with self.claim(step.name), self._task._suspension.working(step.name), recording_writes() as writes:
             run = self._run_once if step.once else self._run_repeatable
-            stored = await run(step, runner, partial(_describe, step.name, result_type, arguments))
-        check_same(step.name, stored, "step", arguments)
-        return load_result(step.name, stored["value"], result_type)
+            stored = await run(step, runner, partial(_describe, step.name, result_type, arguments, writes))
+        check_same(step.name, stored, WITH_WRITES if stored.get("kind") == WITH_WRITES else "step", arguments)
+        result, stored_writes = split_value(stored)
+        if not writes:  # each attempt's stream starts empty
+            for value in stored_writes:
+                self._task.write(value)
+        return load_result(step.name, result, result_type)
 
     async def _run_repeatable(self, step: Step, runner: Runner, describe: Callable[..., Answer]) -> Answer:
         if (stored := await self.find(step.name, runner.wait)) is not None:
@@ -160,7 +170,8 @@ class Steps:
     def claim(self, names: str | Iterator[str], message: str = "") -> Iterator[str]:
         """Reserve a name, or the first free one of `names`, for the rest of the attempt.
 
-        If the block raises, the name can be used again.
+        If the block raises, the name can be used again. A retry of the step then reads the steps that have finished
+        inside it. Names from an iterator are not reused in this way, so the retry makes new calls.
         """
         with self._task._changes:
             name = names if isinstance(names, str) else next(one for one in names if one not in self._names)
@@ -171,21 +182,26 @@ class Steps:
                     " example by appending the loop index"
                 )
             self._names.add(name)
+            self._names -= self._nested.pop(name, set())
         try:
             yield name
         except BaseException:
             with self._task._changes:
                 self._names.remove(name)
             raise
+        with self._task._changes:
+            finished = self._nested.pop(name, set())
+            if isinstance(names, str) and (enclosing := ENCLOSING_STEPS.get()):
+                self._nested.setdefault(enclosing[-1], set()).update(finished, [name])
 
     # requests to the borrower
 
     async def find(self, name: str, wait: Wait) -> Answer | None:
-        """Return the step that an earlier attempt stored, or None.
+        """Return the stored step, or None.
 
-        After this attempt has read all such steps, no request is sent. A new step then costs one round trip.
+        After this attempt has read all earlier attempts' steps, a new step needs no lookup, and costs one round trip.
         """
-        if len(self._found) == self._inherited:
+        if len(self._found) == self._inherited and name not in self._sent:
             self._check()
             return None
         answer = await self.get(name, wait)
@@ -213,6 +229,7 @@ class Steps:
         The result is sent even if the task must stop, so that the agent does not repeat the step after a move.
         """
         await self._await_room(wait)
+        self._sent.add(name)
         answer = await self._receive(name, self._send("put_step", name, **fields), wait)
         return answer if answer["found"] else fields
 
@@ -277,6 +294,12 @@ def check_same(name: str, stored: Answer, kind: str, arguments: str) -> None:
         )
 
 
+def split_value(stored: Answer) -> tuple[Any, list[object]]:
+    """Return a stored step's result, and the values that the step passed to `Task.write`."""
+    result, writes = stored["value"] if stored.get("kind") == WITH_WRITES else (stored["value"], [])
+    return result, writes
+
+
 def size_of(value: object) -> int:
     """Return the size in bytes of JSON data in a message to the node. Raises ValueError for invalid Unicode."""
     return len(json.dumps(value, ensure_ascii=False).encode())
@@ -299,14 +322,24 @@ def load_result(name: str, value: object, result_type: Any) -> Any:
         raise InvalidValue(f"the stored result of step {name!r} does not match its type: {error}") from None
 
 
-def _describe(name: str, result_type: Any, arguments: str, result: object, began: float) -> Answer:
+def _describe(
+    name: str, result_type: Any, arguments: str, writes: list[object], result: object, began: float
+) -> Answer:
     """Return the fields of the `put_step` message for a function's result."""
     try:
         check_size(name, value := to_json(result, result_type))
     except (TypeError, ValueError) as error:
         kind = InvalidValue if isinstance(error, ValueError) else TypeError
         raise kind(f"cannot store the result of step {name!r}: {error}") from None
-    return {"value": value, "arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
+    fields = {"value": value, "arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
+    if not writes:
+        return fields
+    if (size := size_of(value := [value, list(writes)])) > MAX_RESULT:
+        raise Failed(
+            f"the result and the writes of step {name!r} have {size:,} bytes as JSON, which exceeds the limit of"
+            f" {MAX_RESULT >> 20} MiB: split the step, or write outside it"
+        )
+    return {**fields, "value": value, "kind": WITH_WRITES}
 
 
 def _bind_happened(step: Step) -> Callable[[], object] | None:

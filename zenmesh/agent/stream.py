@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 
 MAX_WRITE = 256 << 10  # bytes of JSON in one value
@@ -9,6 +11,18 @@ MAX_STREAM = 1 << 20  # bytes of JSON in one attempt, including a newline after 
 
 # `Task.write` also appends each value to these lists, so that a step can store what it has written.
 RECORDED_WRITES: ContextVar[tuple[list[object], ...]] = ContextVar("zenmesh_writes", default=())
+
+
+@contextmanager
+def recording_writes() -> Iterator[list[object]]:
+    """Yield a list that collects the values that the block passes to `Task.write`."""
+    outer = RECORDED_WRITES.get()
+    writes: list[object] = []
+    RECORDED_WRITES.set((*outer, writes))
+    try:
+        yield writes
+    finally:
+        RECORDED_WRITES.set(outer)
 
 
 def exceeded_limit(size: int, written: int) -> str:

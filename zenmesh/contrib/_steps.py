@@ -18,7 +18,6 @@ from weakref import WeakKeyDictionary
 from zenmesh.agent import Task
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.step_signatures import hash_arguments
-from zenmesh.agent.stream import RECORDED_WRITES
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.waiting import resolve_awaitable
 
@@ -65,7 +64,7 @@ async def run_step(label: str, identity: object, body: Body) -> Any:
     name = next(name for number in itertools.count(1) if (name := f"{prefix}:{number}") not in used)
     used.add(name)
     try:
-        return await _run_recording_writes(task, name, body)
+        return await _run(task, name, body)
     except BaseException:
         used.remove(name)  # the next attempt must find the result of a successful retry under this name
         raise
@@ -95,7 +94,7 @@ async def run_once(
     attempt, name = _attempts.setdefault(task, _Attempt()), _name(f"tool:{tool}", identity)
     async with attempt.locks[name]:
         if name not in attempt.once_results:
-            attempt.once_results[name] = await _run_recording_writes(
+            attempt.once_results[name] = await _run(
                 task, name, body, once=True, happened=options.happened and happened, timeout=options.timeout
             )
     return copy.deepcopy(attempt.once_results[name])
@@ -105,23 +104,11 @@ def _name(label: str, identity: object) -> str:
     return f"{label[:200]}:{hash_arguments((label, identity), with_paths=True)[:16]}"
 
 
-async def _run_recording_writes(task: Task, name: str, body: Body, **options: Any) -> Any:
-    """Store what `body` passes to `Task.write` with its result, because each attempt's stream starts empty."""
-    has_run = False
+async def _run(task: Task, name: str, body: Body, **options: Any) -> Any:
+    """Run `body` as a step. Its result is wrapped, so that `happened` can report one that is None or False."""
 
-    async def record() -> object:
-        nonlocal has_run
-        has_run = True
-        writes: list[object] = []
-        token = RECORDED_WRITES.set((*RECORDED_WRITES.get(), writes))
-        try:
-            result = await body()
-        finally:
-            RECORDED_WRITES.reset(token)
-        return {"result": result, "writes": writes} if writes else {"result": result}
+    async def wrapped() -> object:
+        return {"result": await body()}
 
-    stored: Any = await task.step_async(name, record, result_type=Any, **options)
-    if not has_run:
-        for value in stored.get("writes", ()):
-            task.write(value)
+    stored: Any = await task.step_async(name, wrapped, result_type=Any, **options)
     return stored["result"]

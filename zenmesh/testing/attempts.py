@@ -24,7 +24,7 @@ from zenmesh.agent.current import CURRENT_TASK, FAKE_SCHEMAS
 from zenmesh.agent.errors import InvalidInput, exit_as_failure
 from zenmesh.agent.event_loop import run_cancellable, run_until_complete
 from zenmesh.agent.failures import advice_for, ends_process, unwrap_group
-from zenmesh.agent.steps import Step
+from zenmesh.agent.steps import Step, split_value
 from zenmesh.agent.task import SAVED_FILE
 from zenmesh.agent.waiting import Changes, resolve_awaitable, running_trio
 from zenmesh.client.session import encode
@@ -350,7 +350,7 @@ class _SimulatedNode:
             return self._run_subtask(message, count)
         self.reach("after_action" if once else "before_step", name)
         execution.steps[once, name] = {**message, "index": count}
-        execution.run.steps[name] = copy.deepcopy(message["value"])
+        execution.run.steps[name] = copy.deepcopy(split_value(message)[0])
         if once:
             execution.permits[name] = "done"
         self.reach("after_once" if once else "after_step", name)
