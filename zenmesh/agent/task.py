@@ -68,7 +68,8 @@ class Task:
         self._calls: set[str] = set()  # the keys of the `once` calls in progress
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
         self._granted: set[str] = set()  # the keys of the actions that only this task may run now
-        self._steps = Steps(self, is_supported=message.get("steps", False))
+        self._has_steps: bool = message.get("steps", False)  # a node that supports steps also supports streams
+        self._steps = Steps(self, is_supported=self._has_steps)
         self._suspension = Suspension(self)
 
     @property
@@ -122,10 +123,13 @@ class Task:
         The value arrives exactly as written, after conversion to JSON. This does not wait for the reader.
 
         Raises:
-            Failed: The value exceeds 256 KiB as JSON, or this attempt's stream would exceed 1 MiB.
+            Failed: The value exceeds 256 KiB as JSON, this attempt's stream would exceed 1 MiB, or the lender's node
+                is too old.
             TypeError: The value has no JSON form.
             ValueError: The value contains NaN, an infinity or invalid Unicode.
         """
+        if not self._has_steps:
+            raise Failed("the lender's node is too old to forward a stream: the lender must upgrade zenmesh")
         data = value if isinstance(value, str) else to_json(value)
         size = len(json.dumps(data, ensure_ascii=False).encode())
         with self._writing:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from lending.protocol.borrower.task import Task
 from lending.protocol.error_types import with_type
 from lending.protocol.messages import TaskResult
@@ -9,6 +11,11 @@ from zenmesh.codes import Code, Coded
 from zenmesh.common.old_sentences import recognise
 
 OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the error codes that a lender may set on a task
+
+_LACKS_STEPS = re.compile(
+    r"AttributeError: 'Task' object has no attribute '(step|step_async|ask|ask_async|call|call_sync|write|caller)'"
+    r"|the lender's node is too old to (store steps|forward a stream)"
+)
 
 
 def keep_result(task: Task, result: TaskResult) -> None:
@@ -25,6 +32,14 @@ def keep_result(task: Task, result: TaskResult) -> None:
     if result.warning:
         task.warn(Code.LENDER_WARNING, f"the lender reports: {result.warning}")
     task.turn.keep_state(result)
+
+
+def lacks_steps(result: TaskResult) -> bool:
+    """Return True if a Python worker reports that its lender is too old for a part of `Task`.
+
+    Only the worker knows what it uses, and an older lender has no error code for this.
+    """
+    return not result.lost and _LACKS_STEPS.match(result.error) is not None
 
 
 def error_of(task: Task, result: TaskResult) -> str:

@@ -50,7 +50,7 @@ from lending.protocol.borrower.notices import (
 from lending.protocol.borrower.offers import NAMED_HAVE_LEFT, ONLY_OWN, ReceivedOffers, Requirements
 from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.queue import Group, Queue, requirements_of
-from lending.protocol.borrower.run_results import error_of, keep_result
+from lending.protocol.borrower.run_results import error_of, keep_result, lacks_steps
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
 from lending.protocol.borrower.waiters import AttachedClients, Waiters
@@ -112,6 +112,7 @@ NOT_REMEMBERED = (
     f" history, the owner needs {needed_for(Feature.REQUESTS)}"
 )
 CANCELLED_RUN = ("the run was stopped", "cancelled")  # a lender's errors for TASK_CANCEL, which have no code
+TOO_OLD_FOR_STEPS = f"the worker requires {needed_for(Feature.STEPS)} at its lender"
 SUSPENDED = Coded(Code.SUSPENDED, "suspended until an answer arrives")
 RESTORED = Coded(
     Code.RESTORED,
@@ -324,7 +325,7 @@ class Tasks(Service):
             return
         self._context.timers.cancel(("queue", task.id))
         task.not_before_ms, want = 0, requirements_of(task, picky=picky)
-        if self._store.has_steps(task):
+        if any(map(_needs_steps, task.attempts)) or self._store.has_steps(task):
             want = want._replace(needs=(*want.needs, Feature.STEPS))
         self.queue.put(task, want)
         if want.failed or want.prefers:
@@ -621,7 +622,9 @@ class Tasks(Service):
                 out,
             )
 
-        if task.deadline_ms is not None and not task.is_suspended:
+        if task.is_suspended:
+            self.limit_suspension(task, now)
+        elif task.deadline_ms is not None:
             left = task.left_ms(self._context.wall_ms(now)) * MILLISECOND
             if left <= 0 and task.state is TaskState.RUNNING:  # the deadline passed while this node was down
                 left = self._context.config.profile.contact_window
@@ -905,6 +908,8 @@ class Tasks(Service):
             # This loss was already counted.
             self._regroup(task, now)
             return
+        if lacks_steps(result) and not self._direct.knows(PeerId(stay.lender), Feature.STEPS):
+            result = replace(result, unfit=True, error=f"{TOO_OLD_FOR_STEPS}: {result.error}")
         stay.answer(result)
         if result.run == task.run:
             self._finish_current(task, stay, result, now, out)
@@ -926,7 +931,7 @@ class Tasks(Service):
             result = replace(result, lost=False, error="")  # its agent is healthy, and can run the next task
         elif result.lost:
             self._retry_lost(task, result, now, out)
-        elif attempt.unfit and self._has_other_lender(task):
+        elif attempt.unfit and (self._has_other_lender(task) or _awaits_newer_lender(task, result)):
             self._retry_elsewhere(task, result, now, out)
         elif result.is_retryable and task.retries > 0 and not task.budget.used_up:
             self._retry_failed(task, result, now, out)
@@ -980,11 +985,26 @@ class Tasks(Service):
         if not task.ended:
             self.queue.discard(task)
             self._context.timers.cancel(("queue", task.id))
-            self._context.timers.cancel(("deadline", task.id))
             task.not_before_ms = 0
             task.set_waiting(True, self._context.wall_ms(now))
+            self.limit_suspension(task, now)
             self._save(task, now, out)
             out.notify(TaskSuspended(task, awaited.questions))
+
+    def limit_suspension(self, task: Task, now: Instant) -> None:
+        """Give a suspended task's subtasks its remaining time, once none of them is waiting for an answer.
+
+        The deadline is paused, so the task would otherwise wait forever for a subtask that never ends.
+        """
+
+        def passed(then: Instant, out: Outbox) -> None:
+            if not self.questions.under(task.id):
+                why = Coded(Code.DEADLINE_PASSED, "the task's deadline has passed: it was waiting for a subtask")
+                self.terminate(task, TaskState.FAILED, why, then, out)
+
+        if task.is_suspended and task.deadline_ms is not None:
+            left = max(SECOND, task.left_ms(self._context.wall_ms(now)) * MILLISECOND)
+            self._context.timers.set(("deadline", task.id), now + left, passed)
 
     def wake(self, task: Task, now: Instant, out: Outbox) -> None:
         """Return a suspended task to the queue. Does nothing for any other task."""
@@ -1206,3 +1226,13 @@ class Tasks(Service):
         # Queued tasks first, so none takes a freed agent.
         for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):
             self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)
+
+
+def _needs_steps(attempt: Attempt) -> bool:
+    """Return True if an attempt shows that its worker uses steps, even if it has stored none."""
+    return attempt.was_suspended or attempt.cause.startswith(TOO_OLD_FOR_STEPS)
+
+
+def _awaits_newer_lender(task: Task, result: TaskResult) -> bool:
+    """Return True if the task moved or failed over to a lender that is too old. Its earlier lender can return."""
+    return result.error.startswith(TOO_OLD_FOR_STEPS) and any(one.lender != task.lender for one in task.attempts)

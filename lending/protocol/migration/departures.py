@@ -108,12 +108,18 @@ class Departures:
     def choose(
         self, request: MoveRequest, offers: Iterable[tuple[PeerId, Offer]], tried: Mapping[PeerId, str], now: Instant
     ) -> tuple[PeerId | None, str]:
-        """Choose the next destination to ask, preferring nodes with free agents.
+        """Choose the next destination to ask, preferring nodes that support steps, and then those with free agents.
+
+        A run that has not used a step may still do so later.
 
         Returns the node and an empty string, or None and the reasons why no node is suitable.
         """
+
+        def rank(row: tuple[PeerId, Offer]) -> tuple[bool, int]:
+            return not self._direct.knows(row[0], Feature.STEPS), -row[1].free
+
         reasons = list(tried.values())
-        for peer, offer in sorted(offers, key=lambda row: -row[1].free):
+        for peer, offer in sorted(offers, key=rank):
             if peer != self._context.me.peer and peer not in tried and self._direct.reaches(peer):
                 why = self.why_blocked(PeerId(request.borrower), peer) or self._lender_objects(request, peer)
                 why = why or self._borrower_objects(request, peer, offer, now)

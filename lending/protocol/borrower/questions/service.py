@@ -187,6 +187,8 @@ class DurableQuestions(Service):
         closed = AskedQuestion(id=question.id, task=question.task, callers=question.callers, closed=why, reply=reply)
         self._save(closed, now, out)
         self._show(question, shown, now, out)
+        for caller in filter(None, map(self._store.active, question.callers)):
+            self._tasks.limit_suspension(caller, now)
 
     def _settle(self, question: AskedQuestion, value: bytes | None, now: Instant, out: Outbox) -> bytes | None:
         """Store the answer `value`, or a timeout if it is None. Return the outcome that is stored.

@@ -7,15 +7,25 @@ import json
 
 import pytest
 
-from lending.protocol.agent_io import AnswerStep, EffectAsked, Mode, RunEnded, StepAsked, StepResult, SubtaskRequest
+from lending.protocol.agent_io import (
+    AnswerStep,
+    Awaited,
+    EffectAsked,
+    Mode,
+    RunEnded,
+    StepAsked,
+    StepQuestion,
+    StepResult,
+    SubtaskRequest,
+)
 from lending.protocol.borrower import durable_steps
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import MoveAgent, TaskList, TaskRemove, TaskStop
+from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskRemove, TaskStop
 from lending.protocol.step_messages import StepRequest
 from mesh.protocol.events import Notice
 from mesh.protocol.features import Feature
 from tests.support.backed import DECOY, SPARE, backed, copy_of, has_decoy, take_over
-from tests.support.borrower import ask, name_of, pool, running, says, show, sim_of, wait
+from tests.support.borrower import ask, name_of, pool, running, says, show, sim_of, submit, wait
 from tests.support.lenders import Tap, forget_feature, tell
 from wire.frame import code_of
 from wire.time import SECOND
@@ -267,3 +277,55 @@ def test_a_call_gets_no_more_than_its_task(caller: Worker) -> None:
     caller.submit()
     assert "--subtask-depth" in caller.answer(caller.call("start")).error
     assert subtasks(caller.sim) == []
+
+
+def test_a_suspended_callers_deadline_limits_its_subtask_after_the_answer() -> None:
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool("other"),)})
+    waits = {"value": None, "error": "waits", "lost": True}
+    agents.ends = lambda run: {**waits, "suspended": Awaited((), (subtask,))}
+    task, run = running(sim, agents, 3, subtask_depth=1, deadline_s=10)
+    call = SubtaskRequest("start", "", b'{"type": "other"}', b"7")
+    agents.takes = 1000 * SECOND
+    says(sim, "beta", MessageType.STEP, StepRequest(run, 1, "call", subtask=call))
+    sim.world.run_until(lambda: len(agents.runs) == 2)
+    subtask = subtasks(sim)[0]["id"]
+    says(sim, "gamma", MessageType.STEP, StepRequest(name_of(agents.runs[1]), 1, "q", question=StepQuestion("?")))
+    sim.world.run(20 * SECOND)
+    ask(sim, "alpha", TaskAnswer(task=task["id"], text="yes"))
+    sim.world.run(5 * SECOND)
+    assert show(sim, task)["reason_code"] == "waits_for_task"
+    sim.world.run(5 * SECOND)
+    assert (show(sim, task)["error_code"], subtasks(sim)[0]["state"]) == ("deadline_passed", "CANCELLED")
+
+
+# older lenders
+
+NO_STEP = "AttributeError: 'Task' object has no attribute 'step'"  # what a worker of 0.8 reports
+
+
+def test_a_first_step_at_an_old_lender_uses_no_retry() -> None:
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
+    forget_feature(sim, "beta", Feature.STEPS)
+    agents.fails = lambda run: NO_STEP if run.host == "beta" else ""
+    assert (wait(sim, submit(sim, retries=0))["state"], [run.host for run in agents.runs]) == (
+        "DONE",
+        ["beta", "gamma"],
+    )
+    failed = wait(sim, submit(sim, swarms=("beta",)))
+    assert (failed["error_code"], "zenmesh 0.9 or newer" in failed["error"]) == ("pool_unfit", True)
+
+
+def test_a_run_that_fails_after_moving_to_an_old_lender_waits_for_a_newer_one() -> None:
+    sim, agents = sim_of({"beta": (pool(mode=Mode.LINES),), "gamma": (pool(mode=Mode.LINES, cost_milli=1),)})
+    agents.fails = lambda run: NO_STEP if run.host == "gamma" else ""
+    task, _ = running(sim, agents, 10, retries=0)
+    forget_feature(sim, "gamma", Feature.STEPS)
+    sim.world.run(SECOND)
+    moved = sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND)
+    sim.world.run(SECOND)
+    assert show(sim, task)["attempts"][0]["cause_code"] == "moved", moved
+    sim.world.crash(sim["beta"])
+    sim.world.run(20 * SECOND)
+    assert (show(sim, task)["state"], [run.host for run in agents.runs]) == ("QUEUED", ["beta", "gamma"])
+    sim.world.start(sim["beta"])
+    assert (wait(sim, task)["state"], agents.runs[-1].host) == ("DONE", "beta")
