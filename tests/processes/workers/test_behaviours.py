@@ -332,7 +332,7 @@ def test_the_stream_of_a_failed_task_raises_after_its_values(node) -> None:
 
 
 def test_another_client_resumes_the_stream_of_a_running_task(node, project: Path) -> None:
-    path = project / f"shared/resume-{node.closed}"
+    path = project / f"shared/resume-{node.closed}-{node.shared}"
     task = node.submit("write_and_wait", str(path))
     first = task.stream(60)
     assert next(first) == "before"
