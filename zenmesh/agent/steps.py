@@ -66,6 +66,7 @@ class StepTask(Protocol):
     _steps: Steps
     _suspension: Suspension
     _interrupted: bool
+    _is_unwinding: bool
     _ended: bool
 
     def check(self) -> None: ...
@@ -120,6 +121,8 @@ class Steps:
             return stored
         began = time.monotonic()
         result = await _within(step, runner.resolve(self._task._call_step(step)))
+        if self._task._is_unwinding:  # the function may have caught its interruption, and returned a fallback
+            raise Interrupted
         return await self.put(step.name, describe(result, began), runner.wait)
 
     async def _run_once(self, step: Step, runner: Runner, describe: Callable[..., Answer]) -> Answer:

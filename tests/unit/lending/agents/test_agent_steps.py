@@ -47,16 +47,22 @@ async def test_the_node_refuses_invalid_requests(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-async def test_a_step_that_finishes_during_a_move_is_sent_before_the_process_exits(tmp_path: Path) -> None:
-    body = """def slow(): task.progress(0.5); task._changes.wait(lambda: task._interrupted); return 7
+@pytest.mark.parametrize(
+    ("wait", "stored"), [("task._changes.wait(lambda: task._interrupted)", [b"7"]), ("task.sleep(600)", [])]
+)
+async def test_a_step_that_ends_during_a_move_is_stored_unless_it_was_interrupted(tmp_path, wait, stored) -> None:
+    body = f"""def slow():
+        task.progress(0.5)
+        with suppress(Interrupted): {wait}
+        return 7
     task.step("a", slow); task.step("b", list)"""
-    async with working(tmp_path, helped(body)) as driver:
+    async with working(tmp_path, helped(body, prelude="from contextlib import suppress")) as driver:
         run = await driver.start("test-1")
         await answer(driver, run, 1)
         await driver.heard(RunProgress)
         driver.order(FreezeRun(run=run))
         await driver.heard(RunCopied, final=True, error="")
-    assert [one.result.value for one in driver.history if isinstance(one, StepAsked) and one.result] == [b"7"]
+    assert [one.result.value for one in driver.history if isinstance(one, StepAsked) and one.result] == stored
 
 
 @pytest.mark.long
