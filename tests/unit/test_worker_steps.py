@@ -195,6 +195,23 @@ def test_a_fake_agent_receives_its_annotated_type() -> None:
     assert run_worker(worker, {}, agents={"count": count_tags}, allow=TaskFailed).error.error_code == "invalid_input"
 
 
+def test_a_real_worker_is_rejected_as_a_fake_agent_with_advice_that_works() -> None:
+    def double(task: Task, number: int) -> int:
+        return 2 * number
+
+    async def double_async(number: int) -> int:
+        return 2 * number
+
+    async def worker(task: Task) -> object:
+        return [await task.call("double", 4), await task.step_async("next", lambda: 1)]
+
+    for wrong in (double, agent()(double), double_async):
+        with pytest.raises(TypeError, match="takes only the input"):
+            run_worker(worker, agents={"double": wrong})
+    runs = run_with_crashes(worker, agents={"double": lambda value: run_worker(double, value).result})
+    assert {tuple(run.result) for run in runs} == {(8, 1)}
+
+
 def test_crashes_reach_steps_whose_names_contain_a_different_hash_in_each_run() -> None:
     ids = itertools.count()
 

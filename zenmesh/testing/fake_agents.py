@@ -14,6 +14,28 @@ from zenmesh.agent.values import InvalidValue, from_json, json_schema, to_json
 Fake = Callable[[Any], object]
 
 
+def check_fakes(agents: Mapping[str, Fake]) -> None:
+    """Raise TypeError if a value is not a plain function of the input, for example because it is the real worker."""
+    for type_, fake in agents.items():
+        if not _is_fake(fake):
+            raise TypeError(
+                f"agents[{type_!r}] must be a synchronous function that takes only the input. To call the real"
+                " worker, pass `lambda value: run_worker(worker, value).result`"
+            )
+
+
+def _is_fake(fake: Fake) -> bool:
+    if not callable(fake) or inspect.iscoroutinefunction(fake):
+        return False
+    try:
+        read_signature(fake, follow_wrapped=False).bind(None)
+    except ValueError:  # some built-in functions have no signature
+        return True
+    except TypeError:
+        return False
+    return True
+
+
 def call_fake(fake: Fake, data: object) -> object:
     """Call a fake agent with its input, validated like that of a typed agent, and return its result as JSON data."""
     try:

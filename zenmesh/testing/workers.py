@@ -19,6 +19,7 @@ from zenmesh.errors import UsageError
 from zenmesh.function_agent import load
 from zenmesh.testing.answers import Answers
 from zenmesh.testing.attempts import Allowed, Crash, Execution, Submission, WorkerRun, on_attempt
+from zenmesh.testing.fake_agents import check_fakes
 
 MAX_STEPS = 5_000
 MAX_CRASHES = 2_000  # the time is quadratic in the number of saves
@@ -216,6 +217,7 @@ def _submission(
     for name in files or ():
         if (path := PurePosixPath(name)).is_absolute() or ".." in path.parts or not path.parts:
             raise UsageError(f"files: {name!r} must be a relative path inside the task's directory")
+    check_fakes(agents or {})
     return Submission(
         agent=worker,
         input=input,
