@@ -28,7 +28,8 @@ def how_to_answer(task: Result) -> str:
     if question["id"].startswith(CONSENT):
         return f"run `{command} yes --question {question['id']}` to allow it, or `{command} no` to deny it"
     if question["id"].startswith(DURABLE):
-        command += f" --question {question['id']}"
+        answer = "--field NAME=ANSWER …" if len(question["fields"]) > 1 else "ANSWER"
+        return f"run `{command} --question {question['id']} {answer}` to answer"
     if len(question["fields"]) > 1:
         return f"run `{command} --field NAME=ANSWER …` to answer with option numbers or free text"
     return f"run `{command} ANSWER` to answer with an option number or free text"
@@ -93,8 +94,9 @@ def _answer(task: Task, question: TaskEvent) -> None:
         task.answer(question["id"], text=_read(task, question, "Your answer: "))
         return
     answers = {}
+    other = "an option" if "schema" in question else "text"  # a typed question accepts only its options
     for field in fields:
-        how = "" if not field["options"] else " (numbers or text)" if field["multiple"] else " (a number or text)"
+        how = "" if not field["options"] else " (numbers or text)" if field["multiple"] else f" (a number or {other})"
         name = field["name"] if len(fields) > 1 else "Your answer"
         is_optional = field["name"] in question.get("optional", ())
         typed = _read(task, question, f"{name}{how}{' (optional)' * is_optional}: ", is_optional)

@@ -67,8 +67,13 @@ class Form:
         """Return the value of the answers by field, or of `text`, which is the whole answer. Raises InvalidAnswer."""
         if text is not None:
             only = next(iter(self._parts))
-            if not self._is_object or len(self._parts) > 1 or text.lstrip().startswith("{"):
+            if not self._is_object or text.lstrip().startswith("{"):
                 return self.checked(self._parse(text, self._resolved(self._root)))
+            if len(self._parts) > 1:
+                raise InvalidAnswer(
+                    f"this question has the fields {', '.join(self._parts)}: answer each with --field NAME=ANSWER,"
+                    " or give a JSON object"
+                )
             answers = {only: [text]}
         if unknown := sorted(answers.keys() - self._parts.keys()):
             raise InvalidAnswer(f"there is no field {unknown[0]!r}; available fields: {', '.join(self._parts)}")

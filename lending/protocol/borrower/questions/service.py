@@ -263,6 +263,8 @@ class DurableQuestions(Service):
         """Handle `task/answer` if it refers to a durable question, and otherwise return False. Raises Refused."""
         found = [one for one in self._open.under(task.id) if operation.id in (None, one.id)]
         if not (operation.id.startswith(DURABLE) if operation.id else found and not self._store.question(task)):
+            if not (operation.id or task.plan or task.next_turn or self._store.question(task)):
+                self._refuse_if_closed(task)
             return False
         if len(found) > 1:
             why = f"task {task.id[:8]} has {len(found)} open questions: specify the ID of the one to answer"
@@ -279,6 +281,13 @@ class DurableQuestions(Service):
         if closed.reply != reply:
             raise Refused(FailureKind.REJECTED, f"this question {closed.closed}")
         return True
+
+    def _refuse_if_closed(self, task: Task) -> None:
+        """Raise Refused with the outcome of the task's last question, if it has asked any."""
+        last = next((one for one in reversed(self._closed.values()) if task.id in (one.task, *one.callers)), None)
+        if last is not None:
+            outcome = "has already been answered" if last.closed == _ANSWERED else last.closed
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has no open question: its last one {outcome}")
 
 
 def _value_of(question: AskedQuestion, operation: TaskAnswer) -> bytes:

@@ -92,6 +92,8 @@ def test_a_model_is_shown_as_a_form_and_read_by_field() -> None:
     assert form.optional == ["reasons", "note"]
     answers = {"approve": ["Yes"], "amount": ["12.50"], "reasons": ["late"], "note": [""]}
     assert form.read(answers, None) == {"approve": True, "amount": "12.50", "reasons": ["late"]}
+    with pytest.raises(InvalidAnswer, match=r"the fields approve, amount, reasons, note: .* --field"):
+        form.read({}, "yes")
 
 
 @pytest.mark.parametrize(
