@@ -105,6 +105,10 @@ class LiveOutput:
             self.write(kind, b"\n")
         self._send()
 
+    def send_now(self) -> None:
+        """Report the buffered lines and stream values without waiting for the next batch."""
+        self._send()
+
     def _is_full(self, batches: int = 1) -> bool:
         return len(self._lines) >= batches * BATCH_LINES or self._chars >= batches * BATCH_CHARS
 

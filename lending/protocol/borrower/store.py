@@ -428,11 +428,11 @@ class TaskStore(Service):
             self._unsaved_lines.setdefault(task.id, self.live(task).seq)
             self.live(task).add_event(event)
 
-    def save_stream(self, task: Task) -> None:
+    def save_stream(self, task: Task, *, end_line: bool = False) -> None:
         """Write the new part of an active task's stream, and the events that show it, with the next commit."""
         live = self.live(task)
         self._unsaved_lines.setdefault(task.id, live.seq)
-        live.show_stream()
+        live.show_stream(final=end_line)
         self._unsaved_streams[task.id] = (*self._unsaved_streams.get(task.id, ()), *live.stream.take_unsaved())
 
     def commit_soon(self, now: Instant, then: Call | None) -> None:

@@ -701,6 +701,8 @@ class Runs(Service):
             self._finish(run, RunEnded(run=run.name, error=why), now, out)
 
     def _step_asked(self, notice: StepAsked, now: Instant, out: Outbox) -> None:
+        if notice.question is not None:
+            self._output.written.flush(notice.run, now, out)
         self._questions.steps.ask(self._roster.runs.get(notice.run), notice, now, out)
 
     def _effect_done(self, notice: EffectDone, now: Instant, out: Outbox) -> None:

@@ -62,8 +62,16 @@ class SentStreams:
             self._ended[run.name] = stream
             if len(self._ended) > MAX_ENDED:
                 del self._ended[next(iter(self._ended))]
-            if stream.acknowledged + (stream.in_flight or 0) < len(stream.data):
-                self._send(stream, now, out)
+            self._send_rest(stream, now, out)
+
+    def flush(self, name: str, now: Instant, out: Outbox) -> None:
+        """Send the rest of a run's stream immediately, so that it arrives before the run's next message."""
+        if (stream := self._open.get(name)) is not None:
+            self._send_rest(stream, now, out)
+
+    def _send_rest(self, stream: _Stream, now: Instant, out: Outbox) -> None:
+        if stream.acknowledged + (stream.in_flight or 0) < len(stream.data):
+            self._send(stream, now, out)
 
     def has(self, name: str) -> bool:
         return name in self._open or name in self._ended

@@ -135,6 +135,8 @@ class DurableQuestions(Service):
         """Add the question, or the text that closes it, to the events of its task and of that task's ancestors."""
         event = question_event(question) if answer is None else Answered(id=question.id, text=answer)
         for task in filter(None, map(self._store.active, (question.task, *question.callers))):
+            if answer is None and self._store.live(task).stream:  # the text so far may explain the question
+                self._store.save_stream(task, end_line=True)
             self._tasks.show(task, event, now, out)
 
     # opening

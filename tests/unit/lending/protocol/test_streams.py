@@ -7,12 +7,13 @@ import json
 import pytest
 
 from lending.agents.run.stream import RunStream
-from lending.protocol.agent_io import RunEnded, RunOutput
+from lending.protocol.agent_io import RunEnded, RunOutput, StepAsked, StepQuestion
 from lending.protocol.borrower.stream_log import StreamLog
 from lending.protocol.commands import TaskEvents, TaskLogs, TaskStop, TaskStream
 from lending.protocol.messages import TaskOutput, TaskResult
 from lending.protocol.streams import Written
 from mesh.protocol.discovery import handshake
+from mesh.protocol.events import Notice
 from mesh.protocol.features import FEATURES
 from tests.support.borrower import pool, refused, restart, running, says, show, sim_of
 from tests.support.lenders import Tap, ask, tell
@@ -66,6 +67,22 @@ def test_the_result_completes_the_stream_and_the_archive_keeps_it():
     assert one.read("") == ["a", {"b": 1}, "never sent by itself", "DONE"]
     assert one.read("abc-5")[:2] == [GAP, "a"]
     assert "cursor" in refused(one.sim, "alpha", TaskStream(task=one.task["id"], after="1-2")).message
+
+
+def test_a_question_is_shown_after_the_text_that_was_written_before_it():
+    one = Streaming()
+    run = one.agents.runs[-1].order.run
+    question = StepQuestion(text="Pay?", schema=b"{}")
+    for body in (
+        RunOutput(run=run, lines=(), written=Written(1, lines("The total "))),
+        RunOutput(run=run, lines=(), written=Written(1, lines("is $150."))),
+        StepAsked(run=run, call=1, name="pay", question=question),
+    ):
+        one.sim.world.deliver(one.sim["beta"], Notice(body=body))
+    one.sim.world.run(SECOND)
+    events = ask(one.sim, "alpha", TaskEvents(task=one.task["id"], typed=True))["events"]
+    shown = [(event["kind"], event["text"]) for event in events if event["kind"] != "partial"]
+    assert shown == [("text", "The total is $150."), ("question", "Pay?")]
 
 
 def test_a_cursor_survives_a_crash_that_loses_acknowledged_values():
