@@ -83,7 +83,7 @@ def _answer_until_valid(task: Task, question: TaskEvent) -> None:
         try:
             return _answer(task, question)
         except UsageError as error:
-            if "schema" not in question:
+            if isinstance(error, Rejected) or "schema" not in question:  # Rejected: the question has been closed
                 raise
             warn(str(error))
 
