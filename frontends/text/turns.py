@@ -30,6 +30,12 @@ def changes_text(row: Mapping[str, Any]) -> str | None:
     return _APPLIED[row["applied"]]
 
 
+def numbered_options(field: Mapping[str, Any]) -> dict[str, str]:
+    """Return a field's labels by option number. There are no numbers if one of them is another option's label."""
+    by_number = {str(number): option["label"] for number, option in enumerate(field["options"], 1)}
+    return {} if any(by_number.get(label, label) != label for label in by_number.values()) else by_number
+
+
 def question_lines(question: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the lines of a question or plan, each with its style. The options are numbered."""
     fields = question.get("fields", ())
@@ -39,8 +45,10 @@ def question_lines(question: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield f"{field['name']}: {field['text']}", "bold"
         elif field["text"] not in ("", question["text"]):
             yield field["text"], "bold"
+        is_numbered = bool(numbered_options(field))
         for number, option in enumerate(field["options"], 1):
-            yield f"  {number}. {option['label']}{': ' * bool(option['description'])}{option['description']}", ""
+            mark = f"{number}." if is_numbered else "-"
+            yield f"  {mark} {option['label']}{': ' * bool(option['description'])}{option['description']}", ""
 
 
 def size_text(review: Mapping[str, Any]) -> str:

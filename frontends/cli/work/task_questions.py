@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, cast
 
 from frontends.cli.asking import Result, warn
 from frontends.text.controls import replace_control_chars
+from frontends.text.turns import numbered_options
 from zenmesh import Rejected, Task, UsageError
 from zenmesh.common.consent import CONSENT, DURABLE
 
@@ -38,7 +39,7 @@ def how_to_answer(task: Result) -> str:
 def chosen(field: QuestionField, typed: str) -> list[str]:
     """Convert option numbers such as "1, 3" to their labels. Any other text is returned as the answer itself."""
     labels = [option["label"] for option in field["options"]]
-    by_number = {str(number): label for number, label in enumerate(labels, 1)}
+    by_number = numbered_options(field)
     numbers = typed.replace(",", " ").split() if field["multiple"] else [typed.strip()]
     if typed.strip() in labels or not numbers or any(number not in by_number for number in numbers):
         return [typed]

@@ -132,6 +132,8 @@ def test_dialogue_is_shown_without_terminal_control_sequences():
         (field("a", "b"), "1, 2", ["1, 2"]),
         (field("a", "b", multiple=True), "2, 1 2", ["b", "a"]),
         (field("2", "4"), "2", ["2"]),
+        (field("2", "4", "8"), "3", ["3"]),
+        (field("10", "20", "30"), "3", ["30"]),
     ],
 )
 def test_numbers_choose_options_and_other_text_is_the_answer(asked, typed, answer):
