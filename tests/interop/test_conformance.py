@@ -254,7 +254,7 @@ def is_interrupted(talk):
     def waits(why, word):
         def holds(_):
             info = task.refresh()
-            return info["state"] == "QUEUED" and why in info["reason"] and info["files"]
+            return info["state"] == "QUEUED" and why in (info["reason"] or "") and info["files"]
 
         talk.bob.wait_until(holds, f"the task waits for {why}", TURN_S)
         assert f"+{word}-noted" in typed(talk.bob, "task", "diff", task.id).out

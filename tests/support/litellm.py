@@ -68,7 +68,9 @@ def _port_for(socket: Path) -> Iterator[int]:
 
     class Forward(socketserver.BaseRequestHandler):
         def handle(self) -> None:
-            bridge._connect(self.request, str(socket), "")
+            loop = bridge._Loop()
+            loop.advance(bridge._connect(loop, self.request, str(socket), ""))
+            loop.run()
 
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forward) as server:
         server.daemon_threads = True
