@@ -130,7 +130,7 @@ def questions(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """List the open questions that Python workers have asked, oldest first."""
+    """List the questions that workers are waiting on."""
     node = node_of(home, credentials)
     found = list(islice(node.questions() if task is None else node.task(task).questions(), limit + 1))
 

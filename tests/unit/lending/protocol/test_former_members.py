@@ -44,6 +44,7 @@ KEEP_THEIR_ROWS = {
     "carried-entries": "they are this swarm's own",
     "copy": "it is the work of this node's queen",
     "destinations": "it writes nothing, and its rows end with the link",
+    "questions": "they belong to this node's own tasks",
     "sent-requests": "they are this node's own requests",
     "draining": "it has no row for a member",
     "earlier-members": "a namesake must get nothing of theirs",
