@@ -38,6 +38,7 @@ def on_demand() -> set[str]:
     """Return the packages that a make target, benchmark or test pins and installs into a separate environment."""
     files = (
         "Makefile",
+        "benchmarks/durable_engines.py",
         "benchmarks/messages.py",
         "benchmarks/task_queues.py",
         "tests/support/small_model/__init__.py",
@@ -122,7 +123,8 @@ def imported(*folders: str) -> set[str]:
 )
 def test_every_imported_dependency_is_declared(folders: tuple[str, ...], extras: tuple[str, ...]) -> None:
     distributions = packages_distributions()
-    ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks", "namespace"}  # the last is in a sample project
+    in_sample_projects = "namespace", "typed_workers"
+    ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks", *in_sample_projects}
     foreign = imported(*folders) - ours - sys.stdlib_module_names
     known = declared("mcp", "ray", *extras) | (on_demand() if extras else set())
     undeclared = {name for name in foreign if not {normal(one) for one in distributions.get(name, [name])} & known}

@@ -28,6 +28,7 @@ SIZES: dict[str, dict[int, int]] = {
     "projects": {3: 20},
     "decisions": {1: 10},
     "messages": {3: 15},
+    "answers": {4: 15},
     "random": {1: 30, 2: 30},
 }
 REPEATS = {("partition", 7), ("founding", 7)}  # `make soak` runs these larger federations
