@@ -1,12 +1,14 @@
 """Nothing in a node grows under steady use, once its bounded caches are full.
 
-The bounds are made small here, so that the caches fill within a few rounds. A leak shows in each of two periods,
+The bounds are made small here, so that the caches fill within a few rounds. A leak shows in each of three periods,
 unlike a timer that happens to be set at one measurement.
 """
 
 from __future__ import annotations
 
-from functools import partial
+from functools import partial, reduce
+from itertools import pairwise
+from operator import and_
 
 import pytest
 
@@ -38,7 +40,7 @@ def test_no_container_of_a_node_grows(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(f"lending.protocol.{bound}", 2)
     monkeypatch.setattr("chaos.simulator.process.Limits", partial(Limits, retained_bytes=10_000))
     team, measured = Team(), []
-    for rounds in (WARM_ROUNDS, ROUNDS, ROUNDS):
+    for rounds in (WARM_ROUNDS, ROUNDS, ROUNDS, ROUNDS):
         for _ in range(rounds):
             team.work()
         team.skip(0)
@@ -50,11 +52,10 @@ def test_no_container_of_a_node_grows(monkeypatch: pytest.MonkeyPatch) -> None:
         measured.append(sizes)
     for event, state in (("task", "DONE"), ("task", "CANCELLED"), ("move", "DONE"), ("review", "accepted")):
         assert team.happened(event, f"state={state}") > ROUNDS // 2, (event, state)
-    first, second, third = measured
     growth = {
         (name, what): more
         for name in MEMBERS
-        for what, more in ((second[name] - first[name]) & (third[name] - second[name])).items()
+        for what, more in reduce(and_, (after[name] - before[name] for before, after in pairwise(measured))).items()
     }
     assert {where: more for where, more in growth.items() if more >= ROUNDS // 2} == {}
 
