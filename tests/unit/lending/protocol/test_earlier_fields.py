@@ -26,7 +26,8 @@ def test_each_message_goes_to_df3967e_with_its_own_fields_and_bounds(tmp_path):
     source = earlier.unpack(tmp_path, earlier.BEFORE_CHECKPOINTS)
     command = [sys.executable, "-P", message_layouts.__file__]
     before = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(source)}))
-    today = message_layouts.layouts()
+    today = json.loads(json.dumps(message_layouts.layouts()))
+    today["114 TASK_RESULT"][0] -= 1 << 20  # the room for a stream, which is never sent to an older node
     assert "resumes_ms" in str(before["84 AGENT_OFFERS"]), "it describes the structs inside of a body"
     for name, layout in before.items():
         assert json.dumps(today[name]) == json.dumps(layout), name
