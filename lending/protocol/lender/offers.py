@@ -91,12 +91,16 @@ class OwnOffers:
         self._passed_over.update((other, type_) for other in others)
         self._passed_over.pop((peer, type_), None)
 
-    def others_wait(self, lent: LentLease, now: Instant) -> bool:
+    def others_wait(self, peer: PeerId, type_: str) -> bool:
+        """Return True if another borrower waits for an agent of this type."""
+        return any(other != peer for other in self._waiters(type_))
+
+    def is_wanted_back(self, lent: LentLease, now: Instant) -> bool:
         """Return True if another borrower waits for the agent of this lease."""
         roster, agent = self._roster, lent.agent
         if roster.shared.process_of(agent) is not None:
             return roster.shared.is_wanted_back(agent, roster.swarm_key(lent.borrower), now)
-        return any(other != lent.borrower for other in self._waiters(agent.pool.type))
+        return self.others_wait(lent.borrower, agent.pool.type)
 
     def publish(self, now: Instant, out: Outbox) -> None:
         """Send changed offers to the members.

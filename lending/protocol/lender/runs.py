@@ -853,7 +853,7 @@ class Runs(Service):
         """
         lender, pool = self._lender, lent.agent.pool
         return (
-            lender.offers.others_wait(lent, now)
+            lender.offers.is_wanted_back(lent, now)
             or lender.availability.draining
             or lender.availability.pause(lent.borrower, pool, now) is not None
             or not lender.entitlement.may_keep(lent)
