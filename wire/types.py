@@ -129,6 +129,13 @@ class MessageType(IntEnum):
     REQUEST_CANCEL = 152
     STEP = 160
     STEP_ANSWER = 161
+    LOG_WANTED = 170
+    LOG_PREPARE = 171
+    LOG_PROMISE = 172
+    LOG_FETCH = 173
+    LOG_ENTRIES = 174
+    LOG_APPEND = 175
+    LOG_ACK = 176
 
 
 class ContentType(StrEnum):
@@ -260,6 +267,13 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.CALL_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.STEP: Spec((Channel.MESH,), 2 * MIB + 208 * KIB, _LINK, work=True),
     MessageType.STEP_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
+    MessageType.LOG_WANTED: Spec((Channel.MESH,), 128, _SECRET, work=True),
+    MessageType.LOG_PREPARE: Spec((Channel.MESH,), 128, _SECRET, work=True),
+    MessageType.LOG_PROMISE: Spec((Channel.MESH,), 36 * KIB, _SECRET, work=True),
+    MessageType.LOG_FETCH: Spec((Channel.MESH,), 128, _SECRET, work=True),
+    MessageType.LOG_ENTRIES: Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True),
+    MessageType.LOG_APPEND: Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True),
+    MessageType.LOG_ACK: Spec((Channel.MESH,), 20 * KIB, _SECRET, work=True),
     MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK, work=True),
     MessageType.TASK_STEER: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),

@@ -72,6 +72,7 @@ class RecordKind(IntEnum):
     RECEIVED_REQUEST = 81
     # 82 is reserved: a journal may contain obsolete records of that kind, which are skipped.
     QUESTION = 95
+    SHARED_LOG = 100
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

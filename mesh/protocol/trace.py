@@ -40,6 +40,7 @@ class TraceKind(StrEnum):
     FAILOVER = "failover"
     TAKING_OVER = "taking_over"
     FENCED = "fenced"
+    SHARED_LOG = "shared_log"
     CLONED = "cloned"
     JOIN = "join"
     DAMAGE = "damage"

@@ -35,6 +35,7 @@ from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
+from mesh.protocol.shared_log import messages as shared_log
 from mesh.runtime.mdns import codec
 from tests.support.plain_trie import trie_nodes, trie_root
 from tests.support.vectors import DIRECTORY, FILES
@@ -81,6 +82,13 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.PAIR_RESPONSE: PairResponse,
     MessageType.FLEET_REQUEST: FleetRequest,
     MessageType.FLEET_ANSWER: FleetAnswer,
+    MessageType.LOG_WANTED: shared_log.LogWanted,
+    MessageType.LOG_PREPARE: shared_log.LogPrepare,
+    MessageType.LOG_PROMISE: shared_log.LogPromise,
+    MessageType.LOG_FETCH: shared_log.LogFetch,
+    MessageType.LOG_ENTRIES: shared_log.LogEntries,
+    MessageType.LOG_APPEND: shared_log.LogAppend,
+    MessageType.LOG_ACK: shared_log.LogAck,
     MessageType.AGENT_OFFERS: work_messages.AgentOffers,
     MessageType.LEASE_REQUEST: work_messages.LeaseRequest,
     MessageType.LEASE_GRANT: work_messages.LeaseGrant,

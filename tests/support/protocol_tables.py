@@ -59,6 +59,15 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.FLEET_REQUEST: "FleetRequest",
         MessageType.FLEET_ANSWER: "FleetAnswer",
     },
+    "[The shared log](shared-log.md)": {
+        MessageType.LOG_WANTED: "LogWanted",
+        MessageType.LOG_PREPARE: "LogPrepare",
+        MessageType.LOG_PROMISE: "LogPromise",
+        MessageType.LOG_FETCH: "LogFetch",
+        MessageType.LOG_ENTRIES: "LogEntries",
+        MessageType.LOG_APPEND: "LogAppend",
+        MessageType.LOG_ACK: "LogAck",
+    },
     "[Consensus](consensus.md)": {
         MessageType.SUPPORT: "envelope of SupportStatement",
         MessageType.PRE_PREPARE: "PrePrepare",

@@ -59,6 +59,7 @@ from mesh.protocol.core.notices import VotesWait, VotingChanged
 from mesh.protocol.core.reachability import quorum_loss, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, reply_immediately
+from mesh.protocol.core.shared_leader import LEAD
 from mesh.protocol.core.versions import needs_newer_nodes, old_rules, too_old_for, unsupported_version_reason
 from mesh.protocol.effects import Conclude, Deliberate, RecordKind
 from mesh.protocol.governance import decisions, deferred
@@ -85,6 +86,7 @@ MAX_SHOWN = 8  # open proposals in `status`
 NOTIFY_AFTER = seconds(40)  # long enough for a hook to vote, and limits how many notifications a member can cause
 LOG_POLL = seconds(0.05)  # the first interval between checks for a deferred proposal in its proposer's log
 LOG_TIMEOUT = seconds(15)
+_AUTOMATIC = (*AUTOPILOT_ACTIONS, LEAD)  # other services vote on these
 
 
 class Voting(Service):
@@ -115,6 +117,8 @@ class Voting(Service):
         self._untold: set[ProposalId] = set()  # proposals that the operator has not been notified of
         self._will_tell = False
         self._seen: tuple[int, bool] = (-1, False)  # the chain's height, and whether we could vote there
+        # An approving ballot waits for this, but for at most `LOG_TIMEOUT`, so that nothing can block an expulsion.
+        self.is_ready_for: Callable[[ProposalBody, Instant], bool] = lambda body, now: True
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {Propose: after_roll_call(self._context, self.propose), Vote: self._on_vote}
@@ -317,9 +321,19 @@ class Voting(Service):
     def _on_vote(self, request_id: int, command: Vote, now: Instant, out: Outbox) -> None:
         handle = reply_immediately(self.vote)
         handle = handle if command.keep else after_roll_call(self._context, handle)
-        self._await_log(
-            request_id, lambda: self._is_readable(command.proposal), partial(handle, request_id, command), now, out
-        )
+
+        def is_ready() -> bool:
+            return self._is_readable(command.proposal) and self._is_prepared(command, now)
+
+        self._await_log(request_id, is_ready, partial(handle, request_id, command), now, out)
+
+    def _is_prepared(self, command: Vote, now: Instant) -> bool:
+        found = [one for one in self._known() if command.proposal and one.id.hex().startswith(command.proposal)]
+        with suppress(UsageError):
+            if len(found) == 1 and choice_named(command.choice) is Choice.APPROVE:
+                body = found[0].body
+                return excluded_voter(body) == self._context.me.swarm or self.is_ready_for(body, now)
+        return True
 
     def _is_readable(self, prefix: str) -> bool:
         """Whether every deferred proposal with this ID prefix is present in its proposer's log, and valid."""
@@ -609,7 +623,7 @@ class Voting(Service):
             return "counted"
         if proposal in self._ballots:
             return "kept"
-        return "none" if entry.proposal.body.action in AUTOPILOT_ACTIONS else "due"  # not the operator's decision
+        return "none" if entry.proposal.body.action in _AUTOMATIC else "due"  # not the operator's decision
 
     def _tell_operator(self, now: Instant, out: Outbox) -> None:
         due = {proposal for proposal in self._untold if self._own_part(proposal) == "due"}
@@ -651,11 +665,11 @@ class Voting(Service):
         else:
             self._decide(proposal, now, out)
 
-    def _decide(self, proposal: Proposal, now: Instant, out: Outbox) -> None:
+    def _decide(self, proposal: Proposal, now: Instant, out: Outbox, *, may_wait: bool = True) -> None:
         standing = self._context.chain.standing
         if not self._driver.voting or not (proposal.id in standing.open or proposal.id in self._heard):
             return
-        if proposal.body.action in AUTOPILOT_ACTIONS and self._own_choice(proposal.id) is None:
+        if proposal.body.action in _AUTOMATIC and self._own_choice(proposal.id) is None:
             return  # only this voter's observations can justify it, so neither the policy nor the hook applies
         shown = deferred.deferred_by(self._context, proposal) or proposal
         choice, reason = self._policy_on(shown.body), "by policy"
@@ -668,6 +682,10 @@ class Voting(Service):
                 choice = None
             if self._own_choice(proposal.id) is not None:
                 self._repeat(proposal.id, now, out)
+            elif choice is Choice.APPROVE and may_wait and not self.is_ready_for(proposal.body, now):
+                if self._context.timers.when(("deferred", proposal.id)) is None:
+                    is_ready = partial(self.is_ready_for, proposal.body, now)
+                    self._await_log(proposal.id, is_ready, partial(self._decide, proposal, may_wait=False), now, out)
             elif choice is not None:
                 self._cast(proposal, shown, choice, reason, now, out)
             elif proposal.id not in self._left:

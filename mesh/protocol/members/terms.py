@@ -12,7 +12,7 @@ fences the holder of the old key.
 
 The LEAVE and RESIGN commands return only after another voter has shown that it has the deciding block. With two
 voters, this node may be the only one that has the block, and stopping this node too early would leave the other voter
-stuck.
+stuck. Before either is submitted, the shared log must have moved to the other voters.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.replication.signing import Signing
+from mesh.protocol.shared_log.service import SharedLog
 from wire.errors import RemoteError
 from wire.ids import ZERO_DIGEST
 from wire.time import SECOND, Instant
@@ -51,8 +52,15 @@ class Terms(Service):
     """Submits this swarm's PROMOTE, TERM_BUMP, RENEW, RESIGN and LEAVE transactions."""
 
     def __init__(
-        self, context: Context, own_log: OwnLogCheck, signing: Signing, sync: AntiEntropy, authority: Authority
+        self,
+        context: Context,
+        own_log: OwnLogCheck,
+        signing: Signing,
+        sync: AntiEntropy,
+        authority: Authority,
+        log: SharedLog,
     ) -> None:
+        self._log = log
         self._context = context
         self._own_log = own_log
         self._signing = signing
@@ -140,6 +148,8 @@ class Terms(Service):
             self._confirm(request_id, out)  # timeout: report success, since no member may ever confirm the block
             return
         message = f"{_UNDECIDED[type(request)]} yet: too few members were reachable before the timeout"
+        if not isinstance(request, bytes) and self._blocked:
+            message = f"{_UNDECIDED[type(request)]} yet: the other voters do not have a copy of the shared tasks"
         self._answer(request_id, Failure(kind=FailureKind.NO_QUORUM, message=message), out)
 
     def _answer(self, request_id: int, outcome: Outcome, out: Outbox) -> None:
@@ -174,7 +184,9 @@ class Terms(Service):
         assert member is not None, "this swarm must be a member to have a pending transaction"
         if requests := self._open_requests():
             # Leaving supersedes the other requests.
-            return self._transaction_for(Leave() if Leave() in requests else requests[0])
+            request = Leave() if Leave() in requests else requests[0]
+            is_ready = isinstance(request, bytes) or self._log.release(me.peer, now)
+            return self._transaction_for(request) if is_ready else None
         if not self._sync.in_step() or self._signing.guarding(now):
             return None
         if member.term < me.term:

@@ -12,6 +12,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.node.status import Status, TypesOf
+from mesh.protocol.shared_log.service import SharedLog
 from wire.time import Instant
 
 
@@ -24,6 +25,7 @@ class Core:
     writes_are_paused: Callable[[Instant], bool]
     # Given a start time and the current time: whether a backup may have replaced this queen in between.
     may_be_replaced: Callable[[Instant, Instant], bool]
+    log: SharedLog
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

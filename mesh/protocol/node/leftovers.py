@@ -26,6 +26,7 @@ from mesh.protocol.replication.carried_entries import CarriedEntry
 from mesh.protocol.replication.memory import COLLECTION, parse_json
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE
 from mesh.protocol.replication.shared import MAX_SHOWN
+from mesh.protocol.shared_log.service import SharedLog
 from wire import cbor
 from wire.ids import SwarmId
 
@@ -44,9 +45,10 @@ _RECORDS = frozenset(
         RecordKind.TICKET,
         RecordKind.FOUNDER,
         RecordKind.MOST_VOTERS,
+        RecordKind.SHARED_LOG,
     )
 )
-_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Tickets, FleetVotes
+_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Tickets, FleetVotes, SharedLog
 _FILES = frozenset((CHAIN_FILE, CHECKPOINT_FILE, BOOK_FILE, FORGOTTEN_FILE, *(one.name for one in _SERVICES)))
 
 

@@ -7,6 +7,7 @@ A node that has a vote, or was started with `--expect`, must also meet these con
 
 - The fleet has its expected number of voters, and could tolerate losing one more, even one that relays connections.
 - The node has synced the shared memory with every reachable voter.
+- If the fleet has shared tasks, the node has a copy, and their log has completed the last change of voters.
 - No second machine is using the keys of this node or of any voter.
 
 A federation with one or two voters can never tolerate losing a voter. In that case, it is enough that all voters are
@@ -29,6 +30,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.signing import Signing
+from mesh.protocol.shared_log.service import SharedLog
 from wire.time import SECOND, Instant
 from zenmesh import results
 
@@ -36,7 +38,8 @@ from zenmesh import results
 class Readiness(Service):
     """Adds `readiness` to `status`."""
 
-    def __init__(self, context: Context, signing: Signing, sync: AntiEntropy, clones: Clones) -> None:
+    def __init__(self, context: Context, signing: Signing, sync: AntiEntropy, clones: Clones, log: SharedLog) -> None:
+        self._log = log
         self._context = context
         self._signing = signing
         self._sync = sync
@@ -98,4 +101,6 @@ class Readiness(Service):
         behind = [
             context.name_of(swarm) for swarm, link in links if link and not self._sync.has_synced_with(link.peer)
         ]
-        return f"this node is still syncing with {', '.join(behind)}" if behind else ""
+        if behind:
+            return f"this node is still syncing with {', '.join(behind)}"
+        return "" if self._log.has_copy and self._log.is_settled else "the voters are still copying the shared tasks"

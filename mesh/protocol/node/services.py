@@ -69,6 +69,7 @@ from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.subscriptions import Subscriptions
 from mesh.protocol.replication.watches import Watches
 from mesh.protocol.replication.writer import Writer
+from mesh.protocol.shared_log.service import SharedLog
 
 
 def make_services(
@@ -83,6 +84,7 @@ def make_services(
         context, driver, waiters, lambda now: signing.read_only_reason(now) or handover.obstacle(), secrets
     )
     fleet = Holder(context)
+    log = SharedLog(context, voting, own_log, lambda: fleet.secret)
     queens = QueensRule(context, driver, voting, fleet)
     authority = CreatorRule(context, queens, lambda: own_log.confirmed)
     shared, polls = SharedMemory(context, writer), LongPolls(context)
@@ -96,6 +98,7 @@ def make_services(
         memory={**shared.commands(), **publishing.commands()},
         writes_are_paused=signing.is_paused,
         may_be_replaced=contact.may_be_replaced,
+        log=log,
     )
     added = application(context, core)
     services = [
@@ -118,8 +121,8 @@ def make_services(
         FleetAdmission(context, fleet, partial(admission.invite, fleet=True)),
         FleetVotes(context, fleet, voting),
         FleetMismatches(context, fleet),
-        Autopilot(context, fleet, voting),
-        Standby(context, fleet, sync),
+        Autopilot(context, fleet, voting, log),
+        Standby(context, fleet, sync, log),
         Following(context, fleet),
         RelayDrops(relays, signing, writer),
         queens,
@@ -133,7 +136,7 @@ def make_services(
         Expiry(context, driver),
         Margin(context),
         Absences(context),
-        Terms(context, own_log, signing, sync, authority),
+        Terms(context, own_log, signing, sync, authority, log),
         Clock(context),
         Watchlist(context),
         probes,
@@ -143,6 +146,7 @@ def make_services(
         CarriedEntries(context, writer),
         EarlierMembers(context),
         *added.services,
+        log,
         FormerMembers(context),  # after all services that store data about members
         shared,
         publishing,
@@ -150,7 +154,7 @@ def make_services(
         Watches(context, polls, shared),
         writer,  # after all services that write
         LifecycleTracker(context, signing, sync),
-        Readiness(context, signing, sync, clones),
+        Readiness(context, signing, sync, clones, log),
         OwnEntries(context, writer, sync),  # after the lifecycle, which it waits for
         polls,  # after all services that change a log
     ]

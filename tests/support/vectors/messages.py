@@ -108,6 +108,7 @@ from mesh.protocol.messages import (
     Seek,
     Sought,
 )
+from mesh.protocol.shared_log import messages as shared_log
 from tests.support.protocol_examples import CREATED_MS, JOINER_NODE, NODE, QUEEN
 from tests.support.vectors.form import File, Section, Vector
 from tests.support.vectors.scene import AUTHOR, STAMP, SWARM, fork_proof, genesis, raw, ticket, written
@@ -282,6 +283,7 @@ def _bodies() -> dict[MessageType, list[Struct]]:
         ],
         **_pairing_bodies(),
         **_fleet_bodies(),
+        **_shared_log_bodies(),
         **_sync_bodies(),
         **_consensus_bodies(),
         **_agent_bodies(),
@@ -439,6 +441,22 @@ def _pairing_bodies() -> dict[MessageType, list[Struct]]:
             answer(PairStatus.WAITING, value=_MEMBER_NONCE),
             answer(PairStatus.REFUSED, reason="a member is called beta already"),
         ],
+    }
+
+
+def _shared_log_bodies() -> dict[MessageType, list[Struct]]:
+    leader, follower = _PARTIES.member_peer, _PARTIES.newcomer_peer
+    proof, voters = Secret(bytes(range(32))).proof(leader, follower), shared_log.LogVoters((leader, follower))
+    entries = shared_log.LogEntry(9, voters=voters), shared_log.LogEntry(9, b"a record")
+    from_base = shared_log.LogSlice(40, 7, entries, shared_log.LogBase(40, 7, voters))
+    return {
+        MessageType.LOG_WANTED: [shared_log.LogWanted(proof)],
+        MessageType.LOG_PREPARE: [shared_log.LogPrepare(proof, 12)],
+        MessageType.LOG_PROMISE: [shared_log.LogPromise(proof, 12, 42, 9, voters)],
+        MessageType.LOG_FETCH: [shared_log.LogFetch(proof, 12, 3)],
+        MessageType.LOG_ENTRIES: [shared_log.LogEntries(proof, 12, from_base)],
+        MessageType.LOG_APPEND: [shared_log.LogAppend(proof, 9, 5, shared_log.LogSlice(40, 7, entries), 40, 42)],
+        MessageType.LOG_ACK: [shared_log.LogAck(proof, 9, 5, True, 42)],
     }
 
 

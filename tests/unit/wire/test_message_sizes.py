@@ -25,6 +25,7 @@ from mesh.protocol.messages import (
     RelayList,
     Seek,
 )
+from mesh.protocol.shared_log import messages as shared_log
 from mesh.runtime.lanes import Lane, has_block
 from wire.frame import MAX_BODY, encode_frame, pack_message
 from wire.ids import PeerId
@@ -47,6 +48,11 @@ BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.PAIR_RESPONSE: PairResponse,
     MessageType.FLEET_REQUEST: FleetRequest,
     MessageType.FLEET_ANSWER: FleetAnswer,
+    MessageType.LOG_WANTED: shared_log.LogWanted,
+    MessageType.LOG_PREPARE: shared_log.LogPrepare,
+    MessageType.LOG_PROMISE: shared_log.LogPromise,
+    MessageType.LOG_FETCH: shared_log.LogFetch,
+    MessageType.LOG_ACK: shared_log.LogAck,
     MessageType.RELAYS: RelayList,
     MessageType.PROBE_REQUEST: ProbeRequest,
     MessageType.PROBE_REPORT: ProbeReport,

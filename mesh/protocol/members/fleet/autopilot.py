@@ -46,6 +46,7 @@ from mesh.protocol.members.fleet.notices import StandbyOffered, WorkerReturned
 from mesh.protocol.members.fleet.observations import PERIOD, Observations
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.shared_log.service import SharedLog
 from wire.errors import Overloaded, RemoteError
 from wire.ids import SwarmId
 from wire.time import SECOND, Instant, seconds
@@ -72,7 +73,8 @@ class _Attempt:
 class Autopilot(Service):
     """Proposes and approves the replacement of voters, and the expiry and return of workers."""
 
-    def __init__(self, context: Context, holder: Holder, voting: Voting) -> None:
+    def __init__(self, context: Context, holder: Holder, voting: Voting, log: SharedLog) -> None:
+        self._log = log
         self._context = context
         self._holder = holder
         self._voting = voting
@@ -267,10 +269,14 @@ class Autopilot(Service):
         return [swarm for swarm in voters if config.expect and absent.get(swarm, 0) >= config.replace_voter_after]
 
     def _successors(self) -> list[SwarmId]:
-        """Return the standby machines that may become voters, in descending order of time spent healthy."""
+        """Return the standby machines that may become voters, in descending order of time spent healthy.
+
+        There are none until the shared log has completed the previous change of voters.
+        """
         config, stable = self._context.config, self.observed.stable
         needed = min(config.stabilization, config.replace_voter_after)
-        return sorted((swarm for swarm in stable if stable[swarm] >= needed), key=lambda swarm: -stable[swarm])
+        ready = [swarm for swarm in stable if stable[swarm] >= needed and self._log.can_store(swarm)]
+        return sorted(ready, key=lambda swarm: -stable[swarm]) if self._log.is_settled else []
 
     def _has_vacancy(self) -> bool:
         """Whether an established fleet has fewer voters than `--expect`, and can add a voter now.

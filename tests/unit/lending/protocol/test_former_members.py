@@ -55,6 +55,7 @@ KEEP_THEIR_ROWS = {
     "relays": "they belong to the federation",
     "removals": "a lender that is reinstated must still be asked",
     "shared": "it belongs to the federation",
+    "shared-log": "it belongs to the federation",
     "tasks": "they are this node's; `AskedReviews` ends their reviews",
     "tickets": "they are this node's",
     "usage": "it is the record of costs",
