@@ -13,9 +13,9 @@ from collections.abc import Mapping
 
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Operation, Outcome, Success
 from mesh.protocol.node.services import make_services  # noqa: F401  the modules of all services name their operations
-from mesh.protocol.operations import BadRequest as BadRequest
-from mesh.protocol.operations import no_operation as no_operation
-from mesh.protocol.operations import parse as parse
+from mesh.protocol.parsing import BadRequest as BadRequest
+from mesh.protocol.parsing import no_operation as no_operation
+from mesh.protocol.parsing import parse as parse
 from zenmesh.codes import code_in
 
 PREFIX = "/v1/"
