@@ -136,6 +136,12 @@ class MessageType(IntEnum):
     LOG_ENTRIES = 174
     LOG_APPEND = 175
     LOG_ACK = 176
+    FLEET_HOST = 180
+    FROM_FLEET = 181
+    TO_FLEET = 182
+    PROGRESS_COPIED = 183
+    ARCHIVE_REQUEST = 184
+    ARCHIVE_PAGE = 185
 
 
 class ContentType(StrEnum):
@@ -274,6 +280,12 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.LOG_ENTRIES: Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True),
     MessageType.LOG_APPEND: Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True),
     MessageType.LOG_ACK: Spec((Channel.MESH,), 20 * KIB, _SECRET, work=True),
+    MessageType.FLEET_HOST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
+    MessageType.FROM_FLEET: Spec((Channel.MESH,), 1 * MIB + 8 * KIB, _LINK, work=True),
+    MessageType.TO_FLEET: Spec((Channel.MESH,), 2 * MIB + 212 * KIB, _LINK, work=True),
+    MessageType.PROGRESS_COPIED: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
+    MessageType.ARCHIVE_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
+    MessageType.ARCHIVE_PAGE: Spec((Channel.MESH,), 513 * KIB, _LINK, work=True),
     MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK, work=True),
     MessageType.TASK_STEER: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),

@@ -2217,6 +2217,17 @@ class MemoryUsage(TypedDict):
     """The total size of the entries."""
 
 
+class SharedTasks(TypedDict):
+    """The leader of a fleet's shared tasks."""
+
+    leader: str | None
+    """The name of the voter that schedules shared tasks; null until the first one is submitted."""
+    term: int
+    """A number that increases with each new leader."""
+    serving: bool
+    """Whether the leader has taken over and is connected to this node."""
+
+
 class Fleet(TypedDict):
     """This node's role in a fleet, which is a group of machines that join using a shared secret."""
 
@@ -2719,6 +2730,8 @@ class Status(Swarm):
     """The leader, view and pending transactions, if the node reports them."""
     fleet: NotRequired[Fleet]
     """This node's role in its fleet. Only present on a member that has a fleet secret."""
+    shared_tasks: NotRequired[SharedTasks]
+    """Where the fleet's shared tasks are served. Only present in a fleet."""
     readiness: NotRequired[Readiness]
     """The result of the readiness check. Only present on a member that runs 0.8 or later."""
     pending_join: Joining | None

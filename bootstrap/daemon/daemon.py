@@ -59,6 +59,7 @@ from lending.protocol.config import NodeConfig
 from lending.storage.chunk_worker import ChunkWorker
 from lending.storage.chunks import ChunkStore
 from lending.storage.file_routes import StoreRoutes
+from lending.storage.shared_archive import SharedArchive
 from lending.storage.task_archive import SqliteArchive
 from mesh.api.metrics import Metrics
 from mesh.api.process import resident_bytes
@@ -219,7 +220,8 @@ class Daemon:
         self._chunks = ChunkStore(home.chunks, spare=SPARE_DISK)
         self._chunk_worker = ChunkWorker(self._chunks, self._notice, room=config.limits.chunk_cache_bytes)
         self._archive = SqliteArchive.open(home.task_archive)
-        self._task_worker = TaskWorker(self._archive, self.execute, self._notice, self._chunks)
+        self._shared_archive = SharedArchive.open(home.shared_archive)
+        self._task_worker = TaskWorker(self._archive, self.execute, self._notice, self._chunks, self._shared_archive)
         self._pools = Pools(home, config, self._notice, self._chunks)
         self._agents = self._pools.agents
         self._namesakes = Namesakes(home.path)
@@ -234,6 +236,7 @@ class Daemon:
         birth = self._birth()
         async with AsyncExitStack() as stack:
             stack.callback(self._archive.close)
+            stack.callback(self._shared_archive.close)
             network = self._network = await stack.enter_async_context(self._open_network())
             outside: Network = TracedNetwork(network, self._reporting) if self._reporting.has_file else network
             if self._between is not None:
@@ -420,8 +423,8 @@ class Daemon:
     def _member(self, member: Member) -> _NewMachine:
         now = clock.now()
         self._names, self._warnings = names_of(member, self._config)
-        if self._archive.damage:
-            self._warnings.append(Coded(Code.ARCHIVE_TROUBLE, self._archive.damage))
+        for damage in filter(None, (self._archive.damage, self._shared_archive.damage)):
+            self._warnings.append(Coded(Code.ARCHIVE_TROUBLE, damage))
         for warning in self._warnings:
             LOGGER.warning("%s", warning)
         found = self._recovered
@@ -436,7 +439,7 @@ class Daemon:
             now=now,
             secrets=os.urandom,
             anchor=self._home.anchor(),
-            application=lending_application(self._archive),
+            application=lending_application(self._archive, self._shared_archive),
         )
         self._recovered = Recovered()
         return _NewMachine(node, node.begin(now))

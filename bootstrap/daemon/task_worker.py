@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from typing import get_args
 
 import msgspec
 import trio
@@ -19,6 +20,8 @@ from lending.protocol.archive_io import WriteArchive
 from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from lending.protocol.check_io import MeasureResult, ResultMeasured, Size
 from lending.protocol.chunk_io import CombineResults, FindUnresolved, ResultsCombined, UnresolvedFound
+from lending.protocol.shared.archive_io import UpdateSharedArchive
+from lending.storage.shared_archive import SharedArchive
 from lending.storage.task_archive import SqliteArchive
 from mesh.api.routes import BadRequest, parse
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
@@ -32,7 +35,7 @@ from zenmesh.files import Chunks
 NAMED_TESTS = 20
 NAMED_UNREADABLE = 5
 
-Order = WriteArchive | ExecuteCall | CombineResults | MeasureResult | FindUnresolved
+Order = WriteArchive | UpdateSharedArchive | ExecuteCall | CombineResults | MeasureResult | FindUnresolved
 
 
 class TaskWorker:
@@ -47,7 +50,9 @@ class TaskWorker:
         execute: Callable[[Operation], Awaitable[Outcome]],
         report: Callable[[msgspec.Struct], None],
         chunks: Chunks | None = None,
+        shared_archive: SharedArchive | None = None,
     ) -> None:
+        self._shared_archive = shared_archive
         self._chunks = chunks
         self._archive = archive
         self._execute = execute
@@ -56,15 +61,15 @@ class TaskWorker:
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Worker]:
-        return dict.fromkeys(
-            (WriteArchive, ExecuteCall, CombineResults, MeasureResult, FindUnresolved), self._enter.send_nowait
-        )
+        return dict.fromkeys(get_args(Order), self._enter.send_nowait)
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             async for order in self._orders:
                 if isinstance(order, WriteArchive):
                     nursery.start_soon(self._write, order)
+                elif isinstance(order, UpdateSharedArchive):
+                    nursery.start_soon(self._update_shared, order)
                 elif isinstance(order, CombineResults):
                     failed = partial(ResultsCombined, task=order.task)
                     nursery.start_soon(self._read_results, order.task, partial(_combined, order), failed)
@@ -79,6 +84,10 @@ class TaskWorker:
 
     async def _write(self, order: WriteArchive) -> None:
         self._report(await trio.to_thread.run_sync(self._archive.write, order))
+
+    async def _update_shared(self, order: UpdateSharedArchive) -> None:
+        assert self._shared_archive is not None, "an archive is required to store shared tasks"
+        self._report(await trio.to_thread.run_sync(self._shared_archive.update, order))
 
     async def _read_results(
         self, task: str, work: Callable[[Chunks], msgspec.Struct], failed: Callable[..., msgspec.Struct]

@@ -44,6 +44,7 @@ from lending.protocol.agent_io import (
 from lending.protocol.schedule import parse_schedule
 from lending.sandbox.packages import index_host
 from mesh.protocol.config import ProfileName, VotingPolicy
+from mesh.protocol.core.fleet_borrower import FLEET_NAME
 from mesh.protocol.members.fleet.messages import MAX_EXPECT
 from mesh.protocol.messages import Capabilities
 from mesh.protocol.peers.relay_address import MAX_RELAYS, parse_relay
@@ -255,7 +256,7 @@ _variables = _each(
 _swarms = _each(
     256,
     'swarm names, or ["*"] for all members',
-    lambda name: name == ANY_SWARM or is_name(name),
+    lambda name: name in (ANY_SWARM, FLEET_NAME) or is_name(name),
     f'expected "{ANY_SWARM}" or a swarm name: {NAME_RULE}',
 )
 
@@ -858,7 +859,9 @@ FIELDS: dict[str, _Field] = {
         _program, [], "A command to run when a turn or plan finishes, or when something needs your attention."
     ),
     "blocked": _Field(
-        _each(1024, "swarm names", is_name, NAME_RULE), [], "Swarms that may not borrow any of your agents."
+        _each(1024, "swarm names", lambda name: name == FLEET_NAME or is_name(name), NAME_RULE),
+        [],
+        "Swarms that may not borrow any of your agents.",
     ),
     "price_table": _Field(
         _optional(_paths, "expected a path"), "", "The table of model prices, as downloaded by `zenmesh lent update`."

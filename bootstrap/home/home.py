@@ -11,6 +11,7 @@
     anchor          the block of the federation's chain that the ticket refers to
     state/          journal and snapshots                        (mesh.storage.store)
     tasks.db        finished tasks and their results              (lending.storage.task_archive)
+    shared.db       a voter's finished shared tasks               (lending.storage.shared_archive)
     chunks/         contents of transferred directories          (lending.storage.chunks)
     agents/         programs, directories and logs of agents     (lending.agents)
     hive.db         the hive requests already executed           (frontends.hive.journal)
@@ -109,6 +110,7 @@ class Home:
     keys = _Entry("keys")
     state = _Entry("state")
     task_archive = _Entry("tasks.db")
+    shared_archive = _Entry("shared.db")
     chunks = _Entry("chunks")
     agents = _Entry("agents")
     genesis_file = _Entry("genesis")

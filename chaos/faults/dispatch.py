@@ -54,6 +54,7 @@ from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import MoveAgent, TaskAnswer, TaskItem, TaskSubmit, TaskSubmitMany
 from lending.protocol.migration.source import Moves
+from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import MemoryPut, MemoryRemove
 
@@ -204,10 +205,11 @@ def _disk(world: World, action: Disk) -> None:
             host.rotten = host.disk.rot(rng) is not None or host.rotten
         case DiskFault.LOST if host.process is None:
             host.disk, host.robbed = SimulatedDisk(rng=host.disk.rng), True
-            host.archive = MemoryArchive()
+            host.archive, host.shared_archive = MemoryArchive(), MemorySharedArchive()
         case DiskFault.ROLLBACK if host.process is None:
             host.disk, host.robbed = SimulatedDisk.from_files(host.image, host.disk.rng), True
             host.archive = copy(host.archive_image or MemoryArchive())
+            host.shared_archive = copy(host.shared_archive_image or MemorySharedArchive())
         case _:
             pass
 

@@ -124,7 +124,7 @@ class FleetProcess(Process):
             me=home.identity(rng.bytes(16)),
             genesis=genesis,
             recovered=recovered_of(self._found),
-            application=lending_application(host.archive),
+            application=lending_application(host.archive, host.shared_archive),
             limits=Limits(),
             rng=rng,
             wall_ms=host.clocks.wall_ms(world.now),

@@ -12,6 +12,7 @@ from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.federation import Home
 from chaos.workloads.coding import Workspaces
 from chaos.workloads.workers import Workers
+from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import Outcome
 from mesh.protocol.events import InEvent
@@ -63,6 +64,8 @@ class Host:
     image: dict[str, bytes] = field(default_factory=dict)
     archive: MemoryArchive = field(default_factory=MemoryArchive)  # ended tasks; writes are atomic and durable
     archive_image: MemoryArchive | None = None  # the archive at the last start
+    shared_archive: MemorySharedArchive = field(default_factory=MemorySharedArchive)
+    shared_archive_image: MemorySharedArchive | None = None
     workspaces: Workspaces = field(default_factory=Workspaces)
     asked: dict[int, str] = field(default_factory=dict)
     replies: dict[int, Outcome] = field(default_factory=dict)

@@ -34,6 +34,7 @@ from lending.protocol.application import lending_application
 from lending.protocol.archive_io import ArchiveWritten, WriteArchive
 from lending.protocol.call_io import ExecuteCall
 from lending.protocol.config import NodeConfig, config_of
+from lending.protocol.shared.archive_io import SharedArchiveUpdated, UpdateSharedArchive
 from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.config import PROFILES, VotingPolicy
 from mesh.protocol.effects import (
@@ -184,7 +185,7 @@ class Process:
             me=host.home.identity(rng.bytes(16)),
             genesis=world.colony.genesis,
             recovered=recovered_of(found),
-            application=lending_application(host.archive),
+            application=lending_application(host.archive, host.shared_archive),
             limits=Limits(),
             rng=rng,
             wall_ms=host.clocks.wall_ms(world.now),
@@ -379,6 +380,8 @@ class Process:
                 self.store.settle()
             case Instruct(order=WriteArchive() as write):
                 world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self._archive(write)))
+            case Instruct(order=UpdateSharedArchive() as update):
+                world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self._update_shared(update)))
             case Instruct(order=UseRelays() as use):
                 if world.relay is not None:
                     world.relay.use(self, use)
@@ -401,6 +404,11 @@ class Process:
         fails = disk.failing or disk.capacity is not None
         written = ArchiveWritten(error="the disk fails") if fails else self.host.archive.write(write)
         self.world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=written))))
+
+    def _update_shared(self, update: UpdateSharedArchive) -> None:
+        disk, failed = self.host.disk, SharedArchiveUpdated(written=ArchiveWritten(error="the disk fails"))
+        updated = failed if disk.failing or disk.capacity is not None else self.host.shared_archive.update(update)
+        self.world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=updated))))
 
     def _execute(self, call: ExecuteCall) -> None:
         """Pass an API call made by a task to the node, as the control API does."""

@@ -175,6 +175,7 @@ class World(Simulation):
         if host.process is not None or not self.admitted(host):
             return
         host.image, host.archive_image = host.disk.image(), copy(host.archive)
+        host.shared_archive_image = copy(host.shared_archive)
         host.disk.crash_at = None
         try:
             process = self.processes.boot(self, host)

@@ -12,19 +12,32 @@ from lending.protocol.reports.directory import Directory
 from lending.protocol.reports.federation_status import FederationStatus
 from lending.protocol.reports.reporting import Reporting
 from lending.protocol.services import find_service, work_services
+from lending.protocol.shared.archive_io import SharedTaskArchive
+from lending.protocol.shared.lenders import ViaLeader
+from lending.protocol.shared.services import shared_services
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.node.application import Application, Core, MakeApplication
 from mesh.protocol.node.status import Status
 
 
-def lending_application(archive: TaskArchive | None) -> MakeApplication:
-    """Return the `application` argument of `assemble_node`. The node's configuration must be a `NodeConfig`."""
-    return partial(_make, archive)
+def lending_application(
+    archive: TaskArchive | None, shared_archive: SharedTaskArchive | None = None
+) -> MakeApplication:
+    """Return the `application` argument of `assemble_node`. The node's configuration must be a `NodeConfig`.
+
+    Without `shared_archive`, the node does not support shared tasks.
+    """
+    return partial(_make, archive, shared_archive)
 
 
-def _make(archive: TaskArchive | None, context: Context, core: Core) -> Application:
-    services = work_services(context, core.memory, archive, core.may_be_replaced, core.writes_are_paused)
+def _make(
+    archive: TaskArchive | None, shared_archive: SharedTaskArchive | None, context: Context, core: Core
+) -> Application:
+    direct = ViaLeader(context)
+    services = work_services(context, core.memory, archive, core.may_be_replaced, core.writes_are_paused, direct)
+    if shared_archive is not None:
+        services = [*shared_services(context, core, direct, shared_archive, services), *services]
     own_agents = find_service(OwnAgents, services)
     directory = Directory(context, core.announcing, own_agents, find_service(KnownPools, services))
 

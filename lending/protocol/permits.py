@@ -20,6 +20,7 @@ from msgspec import Meta, Struct
 
 from lending.protocol.messages import CONVERSATION_S, MAX_PERMIT, Choices, Conversation, Run, TaskMoved, TaskOrder
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.names import swarm_named
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from wire import cbor, cose
@@ -148,7 +149,9 @@ def _secret(key: SigningKey) -> bytes:
 
 
 def _keys_of(context: Context, peer: PeerId) -> list[bytes]:
-    """Return the keys of a borrower, and of the earlier queens of its swarm."""
+    """Return the keys of a borrower, and of the earlier queens of its swarm. Any voter may have led the fleet."""
+    if peer == FLEET_PEER:
+        return [member.queen_key for member in context.chain.members() if member.weight]
     swarm = context.swarm_of(peer)
     member = None if swarm is None else context.chain.member(swarm)
     if member is None:

@@ -74,6 +74,7 @@ from lending.protocol.transfers import Transfers
 from lending.protocol.usage import Ledger
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.service import OnCommand, Service
 from wire.time import Instant
 
@@ -86,13 +87,14 @@ def work_services(
     archive: TaskArchive | None,
     may_be_replaced: MayBeReplaced = lambda since, now: False,
     paused: Callable[[Instant], bool] = lambda now: False,
+    direct: Direct | None = None,
 ) -> list[Service]:
     """Build all services for tasks and lending.
 
     `memory` holds the handlers for the shared memory and publishing operations that tasks may call. Their writes are
     postponed while `paused` returns True.
     """
-    direct, files = Direct(context), Transfers(context)
+    direct, files = direct or Direct(context), Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)
     runs = Runs(context, direct, parts)
@@ -167,7 +169,9 @@ def borrower_services(
     reservations = Reservations(context, offers, borrowing)
     tasks = Tasks(context, direct, borrowing, files, store, offers)
     answers = Answers(store, tasks)
-    submission = Submission(context, store, offers, tasks, answers, lending.entitlement.would_expose)
+    # The fleet has no agents of its own: it borrows those of its leader like any other lender's.
+    would_expose = (lambda peer, type_: False) if context.me.peer == FLEET_PEER else lending.entitlement.would_expose
+    submission = Submission(context, store, offers, tasks, answers, would_expose)
     sent = SentRequests(context, direct, store, tasks, answers)
     submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
     consents = Consents(context, store, tasks)

@@ -43,6 +43,7 @@ from lending.protocol.chunk_io import (
 )
 from lending.protocol.files import Arrived
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.sendable import for_earlier_versions
 from mesh.protocol.core.service import Inbound, OnNotice, Service
@@ -167,6 +168,8 @@ class Transfers(Service):
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
     ) -> None:
+        if peer == FLEET_PEER:
+            peer = self._context.fleet_host or peer
         self._sources.setdefault(peer, _Source())
         fetch = self._fetches.get(root)
         if fetch is not None:
@@ -502,8 +505,9 @@ class Transfers(Service):
                 out.send(peer, Channel.BULK, MessageType.CHUNK, Chunk(root, name, None).encoded())
 
     def _is_offered(self, root: bytes, peer: PeerId) -> bool:
-        """Return True if the directory `root` is offered to `peer`, or to an earlier queen that `peer` replaced."""
-        clients = map(self._clients.get, (peer, *self._context.speaks_for(peer)[1:]))
+        """Return True if the directory `root` is offered to `peer`, or to a borrower that `peer` represents."""
+        fleet = [FLEET_PEER] if peer == self._context.fleet_host else []
+        clients = map(self._clients.get, (peer, *self._context.speaks_for(peer)[1:], *fleet))
         return any(client is not None and root in client.offered for client in clients)
 
     def _drop_base(self, root: bytes) -> None:

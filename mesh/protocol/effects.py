@@ -73,6 +73,8 @@ class RecordKind(IntEnum):
     # 82 is reserved: a journal may contain obsolete records of that kind, which are skipped.
     QUESTION = 95
     SHARED_LOG = 100
+    FLEET_NAMESPACE = 110
+    FLEET_RESTORED = 111
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

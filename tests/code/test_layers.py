@@ -27,7 +27,7 @@ def test_every_package_is_assigned_to_a_layer() -> None:
 def test_only_the_interpreter_packages_may_import_trio() -> None:
     trio = next(contract for contract in CONTRACTS if contract["name"].startswith("trio"))
     everyone = {part.strip() for layer in CONTRACTS[0]["layers"] for part in layer.split("|")}
-    stores = {f"lending.storage.{name}" for name in ("chunks", "deltas", "task_archive")}
+    stores = {f"lending.storage.{name}" for name in ("chunks", "deltas", "task_archive", "shared_archive")}
     assert set(trio["source_modules"]) == everyone - set(INTERPRETERS) | {"lending.protocol"} | stores
 
 

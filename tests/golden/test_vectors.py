@@ -31,6 +31,7 @@ from lending.protocol.backups.messages import WorkCopied, WorkCopy
 from lending.protocol.messages import MoveOffers
 from lending.protocol.migration import messages as migration_messages
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
+from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
@@ -132,6 +133,12 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.MOVE_ABORT: migration_messages.MoveAbort,
     MessageType.TASK_OUTPUT: work_messages.TaskOutput,
     MessageType.OUTPUT_ACK: work_messages.OutputAck,
+    MessageType.FLEET_HOST: FleetHosting,
+    MessageType.PROGRESS_COPIED: ProgressCopied,
+    MessageType.ARCHIVE_REQUEST: ArchiveRequest,
+    MessageType.ARCHIVE_PAGE: ArchivePage,
+    MessageType.FROM_FLEET: FleetEnvelope,
+    MessageType.TO_FLEET: FleetEnvelope,
     MessageType.STEP: StepRequest,
     MessageType.STEP_ANSWER: StepAnswer,
     MessageType.TASK_CALL: work_messages.TaskCall,

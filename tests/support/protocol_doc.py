@@ -45,6 +45,7 @@ from lending.protocol import messages as work_messages
 from lending.protocol.backups import messages as backup_messages
 from lending.protocol.directory import catalog
 from lending.protocol.migration import messages as migration_messages
+from lending.protocol.shared import messages as fleet_borrower_messages
 from mesh.protocol import messages
 from mesh.protocol.members.fleet import messages as fleet_messages
 from mesh.protocol.members.pairing import exchange
@@ -67,6 +68,7 @@ _SPOKEN = (
     relay_credentials,
     exchange,
     request_messages,
+    fleet_borrower_messages,
     schemas,
     step_messages,
     fleet_messages,

@@ -143,6 +143,14 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.WORK_COPY: "WorkCopy",
         MessageType.WORK_COPIED: "WorkCopied",
     },
+    "[The fleet as a borrower](fleet-borrower.md)": {
+        MessageType.FLEET_HOST: "FleetHosting",
+        MessageType.FROM_FLEET: "FleetEnvelope",
+        MessageType.TO_FLEET: "FleetEnvelope",
+        MessageType.PROGRESS_COPIED: "ProgressCopied",
+        MessageType.ARCHIVE_REQUEST: "ArchiveRequest",
+        MessageType.ARCHIVE_PAGE: "ArchivePage",
+    },
     "[Transfers](transfers.md)": {
         MessageType.CHUNK_REQUEST: "ChunkRequest",
         MessageType.CHUNK: "Chunk",

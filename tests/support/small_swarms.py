@@ -303,7 +303,7 @@ class SimFederation:
             secrets=rng.split("secrets").bytes,
             verify=self.world.verify,
             anchor=swarm.anchor,
-            application=lending_application(host.archive),
+            application=lending_application(host.archive, host.shared_archive),
         )
 
 

@@ -21,6 +21,8 @@ from chaos.simulator.clocks import WALL_START_MS, Clocks
 from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.process import STATE
 from lending.protocol.archive_io import WriteArchive
+from lending.protocol.shared.archive_io import UpdateSharedArchive
+from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import Operation, Outcome
 from mesh.protocol.effects import Conclude, Deliberate, Effect, Halt, Instruct, Joined, Send, Trace
@@ -90,7 +92,7 @@ class Host(chaos.simulator.host.Host):
     def wipe(self) -> None:
         """Give the host an empty disk."""
         self._store((), {}, None)
-        self.archive = MemoryArchive()
+        self.archive, self.shared_archive = MemoryArchive(), MemorySharedArchive()
 
     def _stored(self) -> Recovered:
         return recovered_of(store.Store.open(STATE, self.disk.after_kill())[1])
@@ -139,7 +141,7 @@ class Process(chaos.simulator.process.Process):
                 host.concluded.append(proposal_id)
             case Joined():
                 self._become_member(effect)
-            case Instruct(order=order) if not isinstance(order, WriteArchive):
+            case Instruct(order=order) if not isinstance(order, WriteArchive | UpdateSharedArchive):
                 world.instruct(host, order)
             case Halt(reason=reason):
                 assert host.may_halt, f"{host.name} halted: {reason}"

@@ -49,6 +49,7 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
     from bootstrap.home.config_edit import editing
     from frontends.cli.lending.borrowers import Members
     from frontends.cli.lending.lend_change import save_and_reload
+    from mesh.protocol.core.fleet_borrower import FLEET_NAME
     from mesh.protocol.core.names import near_miss
 
     members = Members(home := home_of(option))
@@ -60,7 +61,7 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
             raise UsageError(
                 f"cannot block {name}, which is your own swarm: use `zenmesh drain` to stop all work on your agents"
             )
-        if blocks and members.known and name not in members.others:
+        if blocks and members.known and name not in (*members.others, FLEET_NAME):
             raise UsageError(f"the federation has no member named {name}{near_miss(name, members.others)}")
         inherited = not blocks and _lift_inherited(option, swarm, members)
         if not blocks and not inherited and others == list(config.blocked):

@@ -8,6 +8,7 @@ from bootstrap.home.config import ANY_SWARM
 from bootstrap.home.home import Home
 from frontends.cli.asking import ask
 from lending.protocol.agent_io import Pool
+from mesh.protocol.core.fleet_borrower import FLEET_NAME
 from mesh.protocol.core.names import near_miss
 from wire.errors import NotRunning, UsageError
 
@@ -22,6 +23,7 @@ class Members:
             status = {}
         self.known = "members" in status
         self.blocked: list[str] = status.get("blocked", [])
+        self._fleet = [FLEET_NAME] if status.get("shared_tasks", {}).get("leader") else []
         self.own = status.get("swarm")
         self._names: dict[str, str] = {row["swarm_id"]: row["swarm"] for row in status.get("members", ())}
         self.others = sorted(name for name in self._names.values() if name != self.own)
@@ -41,7 +43,7 @@ class Members:
             return []
         listed = list(map(self.name, pool.lend_to))
         if self.known:
-            listed = [name for name in self.others if name in listed or ANY_SWARM in listed]
+            listed = [name for name in (*self.others, *self._fleet) if name in listed or ANY_SWARM in listed]
         return [name for name in listed if name not in map(self.name, pool.blocked)]
 
 

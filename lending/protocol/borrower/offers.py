@@ -26,6 +26,7 @@ from lending.protocol.saved_progress import PROGRAM
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_PEER
 from mesh.protocol.core.names import no_member, swarm_named
 from mesh.protocol.core.reachability import in_reach
 from mesh.protocol.features import Feature, needed_for
@@ -485,7 +486,9 @@ class ReceivedOffers:
             return True
         others = [member.peer for member in context.chain.members() if member.peer != context.me.peer]
         links = [context.links.get(peer) for peer in others if peer not in self._offers]
-        return all(link and link.established and now - link.since >= OFFERS_WITHIN for link in links)
+        return all(
+            link and link.established and now - max(link.since, context.started) >= OFFERS_WITHIN for link in links
+        )
 
     def _too_old(self, want: Requirements) -> str:
         lenient = want._replace(needs=(), builds_at=(), budget_milli=None, coding_agent="")
@@ -549,7 +552,11 @@ class ReceivedOffers:
             there = f"available types: {', '.join(offered)}" if offered else "no agents of any type are offered"
             if offline := self._offline(named, now):  # they may have added pools since
                 there += f" ({offline})"
-        message = f"{self._nobody(want, 'nobody')} agents of type {want.type!r} to this swarm; {there}"
+        missing = f"{self._nobody(want, 'nobody')} agents of type {want.type!r}"
+        if self._context.me.peer == FLEET_PEER:
+            rule = f"a pool that is lent to every member or to {FLEET_NAME}, on {needed_for(Feature.SHARED_TASKS)}"
+            return Coded(Code.UNKNOWN_AGENT_TYPE, f"{missing} for shared tasks; {there}. Shared tasks require {rule}")
+        message = f"{missing} to this swarm; {there}"
         if closed := [(swarm, type_) for swarm, type_ in self.without_access() if type_ == want.type]:
             message += f"; {access_text(closed, self._context.me.name)}"
         return Coded(Code.UNKNOWN_AGENT_TYPE, message)

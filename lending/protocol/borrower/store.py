@@ -39,6 +39,7 @@ from lending.protocol.config import config_of
 from lending.protocol.messages import TaskOutput
 from lending.protocol.task_events import Event, Plan, Question
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.names import swarm_named
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
@@ -64,6 +65,10 @@ DAY_MS = 24 * 3600 * 1000
 KEEP_FILES_MS = 7 * DAY_MS
 KEEP_LAST_WORK_MS = 30 * DAY_MS  # long enough to outlast a holiday
 NEARLY_FULL = 80  # per cent of the archive filled by unfetched results
+_SHARED_ARCHIVE_FULL = (  # shared tasks are never evicted, because that would forget their keys
+    "the archive of shared tasks is full: remove old ones with `zenmesh task rm --shared`, or raise"
+    " limits.task_archive_mib on every voter"
+)
 
 Removed = Callable[[ArchiveWritten, Instant, Outbox], None]
 
@@ -195,7 +200,11 @@ class TaskStore(Service):
                 Code.ARCHIVE_TROUBLE,
                 f"cannot write the task archive, so ended tasks are being kept in memory: {self._error}",
             )
-        if crowded := self.archive_full_message(batch=True):
+        crowded = self.archive_full_message(batch=True)
+        if self._context.me.peer == FLEET_PEER:
+            yield from [Coded(Code.ARCHIVE_TROUBLE, crowded)] if crowded else []
+            return
+        if crowded:
             yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. At 100%, the oldest results are removed")
         if evicted := self._context.counters["results_evicted"]:
             yield Coded(
@@ -219,6 +228,8 @@ class TaskStore(Service):
         Batches are rejected sooner than single tasks, once the archive is NEARLY_FULL.
         """
         limit, sizes = config_of(self._context).archive_bytes, self._totals.sizes
+        if self._context.me.peer == FLEET_PEER:
+            return _SHARED_ARCHIVE_FULL if sum(sizes) >= limit else ""
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
             return ""

@@ -63,6 +63,7 @@ from lending.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from lending.protocol.task_events import Event, Reviewed
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.names import NOBODY
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
@@ -478,7 +479,8 @@ class Tasks(Service):
     def _look(self, now: Instant, out: Outbox) -> None:
         """Fail queued tasks that can never start. Repeat the other tasks' lease requests, in case any were lost."""
         # A node that is not on the chain yet cannot determine which members have left.
-        if self._context.chain.member_state(self._context.me.swarm) is not None:
+        me = self._context.me
+        if me.peer == FLEET_PEER or self._context.chain.member_state(me.swarm) is not None:
             for group in self.queue.groups():
                 self._look_at(group, now, out)
         self._check_types(now, out)

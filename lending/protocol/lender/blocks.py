@@ -21,6 +21,7 @@ from lending.protocol.lender.notices import Reconfigured
 from lending.protocol.lender.roster import Roster
 from mesh.protocol.commands import Outcome, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_SWARM
 from mesh.protocol.core.names import swarm_named
 from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.effects import RecordKind
@@ -124,8 +125,11 @@ class Blocks(Service):
         """Return why this node distrusts a swarm, or an empty string if it does not.
 
         A swarm is distrusted if it is blocked, or if it joined through a blocked swarm. Such a swarm is excluded
-        wherever "any member" would otherwise be allowed.
+        wherever "any member" would otherwise be allowed. The fleet is distrusted while any member is, because that
+        member could evade the block by submitting a shared task.
         """
+        if swarm == FLEET_SWARM:
+            return self._why_fleet_distrusted()
         everyone = self._context.chain.state.membership.everyone
         if swarm is None or not (self._roster.blocked or self._begun) or swarm not in everyone:
             return ""
@@ -139,6 +143,14 @@ class Blocks(Service):
                 if self._means(block.name, guest.swarm):
                     return f"{everyone[swarm].name} joined through the blocked swarm {guest.name}"
         return ""
+
+    def _why_fleet_distrusted(self) -> str:
+        if not (self._roster.blocked or self._begun):
+            return ""
+        if self.is_blocked(FLEET_SWARM):
+            return f"{FLEET_NAME} is blocked"
+        why = next(filter(None, map(self.why_distrusted, self._context.others())), "")
+        return why and f"{FLEET_NAME} may have tasks from a distrusted member ({why})"
 
     def _means(self, name: str, swarm: SwarmId | None) -> bool:
         """Return True if `name`, a name or ID from the list of blocked swarms, refers to `swarm`.

@@ -27,6 +27,7 @@ from lending.protocol.messages import MAX_TRUSTED, MoveOffer, MoveOffers, Offer,
 from lending.protocol.senders import guarded
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.fleet_borrower import FLEET_SWARM
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Bytes16
@@ -151,7 +152,8 @@ class Destinations(Service):
         ]
 
     def _offer(self, pool: Pool) -> MoveOffer:
-        named = [swarm for swarm in self._context.others() if self._entitlement.is_named(swarm, pool.lend_to)]
+        borrowers = *self._context.others(), FLEET_SWARM
+        named = [swarm for swarm in borrowers if self._entitlement.is_named(swarm, pool.lend_to)]
         allowed = (swarm for swarm in named if not self._entitlement.is_blocked(swarm))
         return MoveOffer(pool.type, pool.cost_milli, tuple(allowed))
 

@@ -24,6 +24,7 @@ from mesh.protocol.config import DEFAULT_AGENTS as DEFAULT_AGENTS
 from mesh.protocol.config import DEFAULT_DURATION_S as DEFAULT_DURATION_S
 from mesh.protocol.core.agent_limit import max_agents_of
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_PEER, FLEET_SWARM
 from mesh.protocol.core.names import ambiguity, near_miss, swarm_named, unique_name
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
@@ -52,6 +53,8 @@ class Entitlement:
             return True
         swarm = self._context.swarm_behind(peer)
         if swarm is None or self._context.is_out() or pool.type == CHECKER or self.is_blocked(swarm):
+            return False
+        if peer == FLEET_PEER and (pool.works_on or not self._roster.fleet_namespace):
             return False
         types = self._context.chain.standing.policy_of(swarm).allowed_types
         if types is not None and pool.type not in types:
@@ -93,15 +96,16 @@ class Entitlement:
         A warning is issued for each name in `lend_to` or `move_to` that matches no member, and for each swarm that
         cannot use a public pool because it joined through a blocked swarm.
         """
-        chain = self._context.chain
+        chain, known = self._context.chain, ("*", FLEET_NAME, self._context.me.name)
+        borrowers = [*self._context.others(), *([FLEET_SWARM] if self._roster.fleet_namespace else [])]
         for pool in self._roster.pools.values():
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
-                if name not in ("*", self._context.me.name) and chain.member(swarm_named(chain, name)) is None:
+                if name not in known and chain.member(swarm_named(chain, name)) is None:
                     whom = f"{name}, but {self._why_nobody(name, pool)}"
                     yield frozen("warning", Code.POOL_NAMES_NOBODY, pool.type, whom)  # `lend` parses the type from it
             if "*" not in pool.lend_to:
                 continue
-            for swarm in self._context.others():
+            for swarm in borrowers:
                 if (why := self.blocks.why_distrusted(swarm)) and not (
                     self.is_blocked(swarm) or self.is_named(swarm, pool.lend_to)
                 ):

@@ -70,6 +70,7 @@ from lending.protocol.priorities import lease_priority
 from lending.protocol.senders import Sender, guarded
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.core.service import Inbound, OnNotice, Service
@@ -140,6 +141,16 @@ class Lending(Service):
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._offers.unlinked(link.peer)
+
+    def serve_fleet(self, namespace: bytes, now: Instant, out: Outbox) -> None:
+        """Start lending to the fleet, or repeat the offers. `namespace` is that of its idempotency keys."""
+        self._roster.fleet_namespace = namespace
+        self._offers.linked(FLEET_PEER, now, out)
+
+    def end_idle_leases(self, borrower: PeerId, now: Instant, out: Outbox) -> None:
+        for lent in list(self._roster.leases.values()):
+            if lent.borrower == borrower and lent.state is LentState.IDLE:
+                self.end(lent, "", now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
         for lent in [one for one in self._roster.leases.values() if one.borrower in departed.peers]:

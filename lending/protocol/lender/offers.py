@@ -21,6 +21,7 @@ from lending.protocol.lender.roster import LentLease, Roster
 from lending.protocol.messages import MAX_ABOUT, MAX_ATTACHED, AgentOffers, LeaseRequest, Offer, TaskOrder
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
@@ -66,10 +67,11 @@ class OwnOffers:
         return AgentOffers(offers=tuple(self._offer(peer, pool, now) for pool in pools))
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Send a member the current offers."""
+        """Send a member the current offers. The fleet expects an answer even if there are none."""
         self._last_sent.pop(peer, None)
         link = self._context.links.get(peer)
-        if link is not None and MessageType.AGENT_OFFERS in link.declarations.sent and not self.of(peer, now).offers:
+        is_expected = peer == FLEET_PEER or (link is not None and MessageType.AGENT_OFFERS in link.declarations.sent)
+        if is_expected and not self.of(peer, now).offers:
             self._direct.send(peer, MessageType.AGENT_OFFERS, AgentOffers(offers=()), now, out)  # withdraws them
         self._tell(peer, now, out)
 
@@ -109,7 +111,8 @@ class OwnOffers:
         """
         # Rank all peers first: a notified peer is no longer waiting, so the next one would move up.
         ranks = {peer: min(self._behind(peer, type_) for type_ in types) for peer, types in self._waiting.items()}
-        for peer in [self._context.me.peer, *(link.peer for link in self._context.links.members())]:
+        fleet = [] if self._context.fleet_host is None else [FLEET_PEER]
+        for peer in [self._context.me.peer, *fleet, *(link.peer for link in self._context.links.members())]:
             if behind := ranks.get(peer):
                 self._context.timers.set(("offers", peer), now + behind * HEAD_START, partial(self._tell, peer))
             else:

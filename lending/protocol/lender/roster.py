@@ -209,6 +209,7 @@ class Roster:
         self._context = context
         self.pools: dict[str, Pool] = {}  # by type
         self.blocked: tuple[str, ...] = ()  # swarm names and IDs
+        self.fleet_namespace = b""  # of the idempotency keys of shared tasks; empty until a leader announces it
         self.agents: dict[str, Agent] = {}  # retired ones too: they keep their epoch
         self.leases: dict[bytes, LentLease] = {}
         self.runs: dict[str, Run] = {}

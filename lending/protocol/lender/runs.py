@@ -77,6 +77,7 @@ from lending.protocol.step_messages import StepAnswer
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
 from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
@@ -309,6 +310,7 @@ class Runs(Service):
         words, attended = self._steering.start(run, duration_s, now)
         draft = self._lender.drafts.of_run(run)
         swarm = self._context.swarm_behind(run.borrower) or b""
+        namespace = self._roster.fleet_namespace if run.borrower == FLEET_PEER else swarm
         task = RunTask(
             agent=agent.name,
             run=run.name,
@@ -352,7 +354,7 @@ class Runs(Service):
             options=order.options,
             chat=_chat_for(run),
             read_only=order.read_only,
-            idempotency_key=sha256(swarm + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
+            idempotency_key=sha256(namespace + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
         )
         out.add(Instruct(order=task))
         if progress.state or state:

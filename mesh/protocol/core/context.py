@@ -14,6 +14,7 @@ from crdt.clock_corrections import made_at
 from crdt.ops import Author
 from crdt.replica import Replica
 from mesh.protocol.config import MeshConfig
+from mesh.protocol.core.fleet_borrower import FLEET_PEER, FLEET_SWARM
 from mesh.protocol.core.names import unique_name
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.core.verifier import MemoVerifier
@@ -115,6 +116,7 @@ class Context:
     signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
     abstains: bool = False  # this node does not vote
     forked_at: int | None = None  # a height at which two blocks are certified
+    fleet_host: PeerId | None = None  # the node that currently borrows this node's agents for shared tasks
     counters: Counter[str] = field(default_factory=Counter)
     loads: dict[SwarmId, int | None] = field(default_factory=dict)  # each member's announced load, in thousandths
     _neighbours: list[SwarmId] = field(default_factory=list)
@@ -174,6 +176,8 @@ class Context:
 
     def swarm_of(self, peer: PeerId) -> SwarmId | None:
         """Return the member swarm that has `peer` as its queen, backup or future queen; None for a non-member."""
+        if peer == FLEET_PEER:
+            return FLEET_SWARM
         member = self.chain.member_by_peer(peer) or self.chain.state.membership.by_backup(peer)
         if member is not None:
             return member.swarm

@@ -114,6 +114,9 @@ class Wrapped(Direct):
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
         return self._inner.send(peer, kind, body, now, out)
 
+    def knows(self, peer: PeerId, feature: Feature) -> bool:
+        return self._inner.knows(peer, feature)
+
     def reaches(self, peer: PeerId) -> bool:
         return self._inner.reaches(peer)
 

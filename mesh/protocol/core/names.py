@@ -16,6 +16,7 @@ from collections.abc import Collection
 from consensus.chain import Chain
 from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, FailureKind
+from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_SWARM
 from wire.ids import SwarmId
 
 NOBODY = SwarmId(bytes(16))  # no swarm has this ID, so a restriction to it matches nobody
@@ -26,6 +27,8 @@ _GONE = {MemberState.EXPELLED: "was expelled", MemberState.LEFT: "has left", Non
 
 def swarm_named(chain: Chain, text: str) -> SwarmId:
     """Resolve a name or ID to a swarm, even one that has left. Return NOBODY if it is unknown or ambiguous."""
+    if text == FLEET_NAME:
+        return FLEET_SWARM
     if _ID.fullmatch(text):
         return SwarmId(bytes.fromhex(text))
     bearers = _bearers(chain, text)
@@ -34,6 +37,8 @@ def swarm_named(chain: Chain, text: str) -> SwarmId:
 
 def unique_name(chain: Chain, swarm: SwarmId) -> str:
     """Return the swarm's name if it is unambiguous, otherwise its ID."""
+    if swarm == FLEET_SWARM:
+        return FLEET_NAME
     known = chain.state.membership.everyone.get(swarm)
     name = chain.earlier_names.get(swarm) if known is None else known.name
     return name if name is not None and swarm_named(chain, name) == swarm else swarm.hex()

@@ -73,6 +73,7 @@ from lending.protocol.migration.messages import (
 from lending.protocol.permits import permit_for
 from lending.protocol.request_messages import ReportedReview, RequestAck, RequestCancel, RequestReport, RunCost
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
+from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
 from lending.protocol.spending import Allowance, Usage
 from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
 from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
@@ -421,6 +422,12 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
             CallAnswer(run, 5, b'{"value": 1}'),
             CallAnswer(run, 5, b"null", "usage", "no key"),
         ],
+        MessageType.FLEET_HOST: [FleetHosting(12, True, _OTHER)],
+        MessageType.FROM_FLEET: [FleetEnvelope(12, int(MessageType.TASK_CANCEL), cbor.encode([run]))],
+        MessageType.TO_FLEET: [FleetEnvelope(12, int(MessageType.AGENT_OFFERS), cbor.encode([[]]))],
+        MessageType.PROGRESS_COPIED: [ProgressCopied(sha256(b"a directory"))],
+        MessageType.ARCHIVE_REQUEST: [ArchiveRequest(_OTHER, 0)],
+        MessageType.ARCHIVE_PAGE: [ArchivePage(_OTHER, 0, 4100, b"")],
         MessageType.MOVE_OFFERS: [MoveOffers((MoveOffer("indexer", 400, (SWARM,)),))],
         MessageType.TASK_MOVED: [TaskMoved(_permit(task), 2, "indexer-2")],
     }

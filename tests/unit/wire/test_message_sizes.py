@@ -10,6 +10,7 @@ from msgspec import inspect
 
 from consensus.bft.messages import Heard
 from consensus.bft.replica import BODIES
+from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetHosting, ProgressCopied
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
@@ -33,6 +34,10 @@ from wire.types import REGISTRY, Channel, MessageType
 
 BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     **BODIES,
+    MessageType.FLEET_HOST: FleetHosting,
+    MessageType.PROGRESS_COPIED: ProgressCopied,
+    MessageType.ARCHIVE_REQUEST: ArchiveRequest,
+    MessageType.ARCHIVE_PAGE: ArchivePage,
     MessageType.STEP: StepRequest,
     MessageType.STEP_ANSWER: StepAnswer,
     MessageType.HEARD: Heard,

@@ -1,0 +1,143 @@
+"""Copies the archive of finished shared tasks to a voter that needs entries which the log has already trimmed.
+
+The receiver asks for one page at a time, and stores it before asking for the next. Its own archive stays intact until
+the last page arrives. The sender reads from a snapshot, so it keeps applying the log in the meantime.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from lending.protocol.archive_io import ArchiveWritten
+from lending.protocol.shared.archive_io import ArchiveExport, CopiedPage, SharedTaskArchive
+from lending.protocol.shared.messages import PAGE_BYTES, ArchivePage, ArchiveRequest
+from lending.protocol.shared.replica import ArchiveReplica
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.shared_log.interface import Fetched
+from mesh.protocol.shared_log.service import SharedLog
+from wire.errors import StoreError
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import Channel, MessageType
+
+ASK_AGAIN = seconds(2)
+MAX_ASKS = 8  # for one page
+KEEP_EXPORT = seconds(30)  # after the last request
+
+
+@dataclass(slots=True)
+class _Outgoing:
+    export: ArchiveExport
+    last: ArchivePage
+
+
+@dataclass(slots=True)
+class _Incoming:
+    peer: PeerId
+    position: int  # the lowest that is acceptable
+    done: Fetched
+    asked: ArchiveRequest
+    is_storing: bool = False
+
+
+class ArchiveCopies(Service):
+    """Fetches the archive from another voter, and serves it to other voters."""
+
+    def __init__(self, context: Context, log: SharedLog, archive: SharedTaskArchive, replica: ArchiveReplica) -> None:
+        self._context = context
+        self._log = log
+        self._archive = archive
+        self._replica = replica
+        self._outgoing: dict[PeerId, _Outgoing] = {}
+        self._incoming: _Incoming | None = None
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {
+            MessageType.ARCHIVE_REQUEST: Inbound(ArchiveRequest, self._on_request),
+            MessageType.ARCHIVE_PAGE: Inbound(ArchivePage, self._on_page),
+        }
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._close(link.peer)
+        if self._incoming is not None and self._incoming.peer == link.peer:
+            self._finish(now, out)
+
+    def stop(self, now: Instant, out: Outbox) -> None:
+        for peer in list(self._outgoing):
+            self._close(peer)
+
+    # receiving
+
+    def fetch(self, peer: PeerId, position: int, done: Fetched, now: Instant, out: Outbox) -> None:
+        """Copy the archive of `peer`. Later, tell `done` whether this node's archive has reached `position`."""
+        self._finish(now, out)
+        self._incoming = _Incoming(peer, position, done, ArchiveRequest(self._context.rng.bytes(16), 0))
+        self._context.timers.set("archive copy", now + 1, partial(self._ask, self._incoming, MAX_ASKS))
+
+    def _ask(self, incoming: _Incoming, asks_left: int, now: Instant, out: Outbox) -> None:
+        if not asks_left or self._replica.position >= incoming.position:
+            self._finish(now, out)
+            return
+        out.send(incoming.peer, Channel.MESH, MessageType.ARCHIVE_REQUEST, incoming.asked)
+        self._context.timers.set("archive copy", now + ASK_AGAIN, partial(self._ask, incoming, asks_left - 1))
+
+    def _on_page(self, link: Link, page: ArchivePage, now: Instant, out: Outbox) -> None:
+        incoming, is_last = self._incoming, len(page.data) < PAGE_BYTES
+        if incoming is None or incoming.is_storing or link.peer != incoming.peer:
+            return
+        if ArchiveRequest(page.copy, page.page) != incoming.asked or page.position < incoming.position:
+            return
+
+        def stored(written: ArchiveWritten, then: Instant, late: Outbox) -> None:
+            if incoming is self._incoming:
+                incoming.asked, incoming.is_storing = ArchiveRequest(page.copy, page.page + 1), False
+                self._ask(incoming, 0 if is_last or written.error else MAX_ASKS, then, late)
+
+        incoming.is_storing = True
+        self._context.timers.cancel("archive copy")
+        copied = CopiedPage(number=page.page, data=page.data, is_last=is_last)
+        self._replica.store_page(page.position, copied, stored, out)
+
+    def _finish(self, now: Instant, out: Outbox) -> None:
+        incoming, self._incoming = self._incoming, None
+        self._context.timers.cancel("archive copy")
+        if incoming is not None:
+            incoming.done(self._replica.position >= incoming.position, now, out)
+
+    # sending
+
+    def _on_request(self, link: Link, request: ArchiveRequest, now: Instant, out: Outbox) -> None:
+        if not (self._log.is_replica(link) and self._replica.position):
+            return
+        try:
+            page = self._read_page(link.peer, request)
+        except StoreError:
+            page = None
+        if page is None:
+            self._close(link.peer)
+            return
+        out.send(link.peer, Channel.MESH, MessageType.ARCHIVE_PAGE, page)
+        self._context.timers.set(("archive export", link.peer), now + KEEP_EXPORT, lambda *_: self._close(link.peer))
+
+    def _read_page(self, peer: PeerId, request: ArchiveRequest) -> ArchivePage | None:
+        """Return the requested page, or None unless it is the first, the latest or the next. Raises StoreError."""
+        outgoing = self._outgoing.get(peer)
+        if outgoing is None or outgoing.last.copy != request.copy:
+            if request.page:
+                return None
+            self._close(peer)
+            export = self._archive.export(self._context.federation)
+            outgoing = self._outgoing[peer] = _Outgoing(export, ArchivePage(request.copy, -1, export.position, b""))
+        if request.page == outgoing.last.page + 1:
+            data = outgoing.export.read(PAGE_BYTES)
+            outgoing.last = ArchivePage(request.copy, request.page, outgoing.export.position, data)
+        return outgoing.last if request.page == outgoing.last.page else None
+
+    def _close(self, peer: PeerId) -> None:
+        if (outgoing := self._outgoing.pop(peer, None)) is not None:
+            outgoing.export.close()

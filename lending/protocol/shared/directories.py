@@ -1,0 +1,174 @@
+"""Copies the saved progress of shared tasks to the other voters.
+
+Saved progress is a directory, which can be too large for the log. The leader logs only its root hash, and each voter
+fetches it from the leader. The task keeps its previous progress until the connected voters have the new one.
+
+An agent is never told that its progress is stored, so a leader that lacks a directory lets the task start over.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+
+from lending.protocol.files import Arrived, Files
+from lending.protocol.shared.entries import Change, ChangeKind
+from lending.protocol.shared.messages import ProgressCopied
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.core.timers import Call
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.shared_log.service import SharedLog
+from wire.ids import PeerId
+from wire.manifest import MAX_SIZE
+from wire.time import Instant, seconds
+from wire.types import Channel, MessageType
+
+ROOT_BYTES = 32
+WAIT_FOR_VOTERS = seconds(5)
+OFFER_EVERY = seconds(2)  # to voters that have connected since
+
+Enter = Callable[[Call, Instant, Outbox], None]  # runs a call as a step of the fleet's borrower
+
+
+class SharedDirectories(Service):
+    """Keeps the directories that the log has listed since its last but one snapshot."""
+
+    def __init__(self, context: Context, log: SharedLog, files: Files) -> None:
+        self._context = context
+        self._log = log
+        self._files = files
+        self._recent: dict[bytes, None] = {}
+        self._older: dict[bytes, None] = {}
+        self._fetching: set[bytes] = set()
+        self._offered: set[tuple[bytes, PeerId]] = set()
+        self._awaited: dict[Call, tuple[bytes, set[PeerId]]] = {}  # the voters that have not confirmed a root
+        files.keep_found("shared tasks", lambda now: self._older | self._recent)
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.PROGRESS_COPIED: Inbound(ProgressCopied, self._on_copied)}
+
+    def apply(self, change: Change, now: Instant, out: Outbox) -> None:
+        """Take the next committed change."""
+        if change.kind == ChangeKind.SNAPSHOT:
+            self._older, self._recent = self._recent, {}
+        elif change.kind == ChangeKind.DIRECTORIES:
+            roots = [change.data[at : at + ROOT_BYTES] for at in range(0, len(change.data), ROOT_BYTES)]
+            self._recent |= dict.fromkeys(roots)
+            if (leader := self._log.leader()) is not None and leader.peer != self._context.me.peer:
+                for root in roots:
+                    self._fetching.add(root)
+                    self._files.fetch(root, leader.peer, partial(self._confirm, root, leader.peer), now, out)
+            self._offer(now, out)
+
+    def check(self, root: bytes, done: Arrived, now: Instant, out: Outbox) -> None:
+        """Call `done` with an error if this node lacks part of the directory."""
+        if root in self._fetching:
+            done("the previous leader was still sending it", now, out)
+        else:
+            self._files.fetch(root, self._context.me.peer, done, now, out)
+
+    def await_copies(self, root: bytes, done: Call, now: Instant, out: Outbox) -> None:
+        """Call `done` when the connected voters have fetched a directory that this leader is about to log."""
+        self._recent[root] = None
+        self._offer(now, out)
+        self._awaited[done] = root, (voters := set(self._voters()))
+        wait = WAIT_FOR_VOTERS if voters else 1
+        self._context.timers.set(("progress copies", done), now + wait, partial(self._end_wait, done))
+
+    def _voters(self) -> list[PeerId]:
+        return [link.peer for link in self._context.links.members() if self._log.is_replica(link)]
+
+    def _offer(self, now: Instant, out: Outbox) -> None:
+        voters = self._voters() if self._log.is_leading else []
+        wanted = {(root, peer) for root in self._older | self._recent for peer in voters}
+        for root, peer in sorted(self._offered - wanted):
+            self._files.withdraw(root, peer)
+        for root, peer in sorted(wanted - self._offered):
+            self._files.offer(root, peer)
+        self._offered = wanted
+        if self._log.is_leading and (self._older or self._recent):
+            self._context.timers.set("offer progress", now + OFFER_EVERY, self._offer)
+
+    def _confirm(self, root: bytes, leader: PeerId, error: str, now: Instant, out: Outbox) -> None:
+        self._fetching.discard(root)
+        if not error:
+            out.send(leader, Channel.MESH, MessageType.PROGRESS_COPIED, ProgressCopied(root))
+
+    def _on_copied(self, link: Link, copied: ProgressCopied, now: Instant, out: Outbox) -> None:
+        for done, (root, voters) in list(self._awaited.items()):
+            if root == copied.root:
+                voters.discard(link.peer)
+                if not voters:
+                    self._end_wait(done, now, out)
+
+    def _end_wait(self, done: Call, now: Instant, out: Outbox) -> None:
+        self._context.timers.cancel(("progress copies", done))
+        del self._awaited[done]
+        done(now, out)
+
+
+class FleetFiles:
+    """Implements `Files` for the fleet's borrower. `SharedDirectories` decides how long directories are kept."""
+
+    def __init__(self, files: Files, directories: SharedDirectories, enter: Enter) -> None:
+        self._files = files
+        self._directories = directories
+        self._enter = enter
+        self._offered: Counter[tuple[bytes, PeerId]] = Counter()
+        self.unlogged: list[bytes] = []  # roots for the next DIRECTORIES change
+
+    def fetch(
+        self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
+    ) -> None:
+        def arrived(error: str, then: Instant, late: Outbox) -> None:
+            if error:
+                done(error, then, late)
+            else:
+                self.unlogged.append(root)
+                self._directories.await_copies(root, partial(self._enter, partial(done, "")), then, late)
+
+        self._files.fetch(root, peer, self._as_step(arrived), now, out, limit)
+
+    def check(self, root: bytes, done: Arrived, now: Instant, out: Outbox) -> None:
+        self._directories.check(root, self._as_step(done), now, out)
+
+    def _as_step(self, done: Arrived) -> Arrived:
+        return lambda error, now, out: self._enter(partial(done, error), now, out)
+
+    def offer(self, root: bytes, peer: PeerId) -> None:
+        self._offered[root, peer] += 1
+        self._files.offer(root, peer)
+
+    def withdraw(self, root: bytes, peer: PeerId, *, arrived: bool = True) -> None:
+        if self._offered[root, peer]:
+            self._offered -= Counter([(root, peer)])
+            self._files.withdraw(root, peer, arrived=arrived)
+
+    def withdraw_all(self) -> None:
+        for root, peer in list(self._offered.elements()):
+            self.withdraw(root, peer, arrived=False)
+
+    def size(self, root: bytes) -> int:
+        return self._files.size(root)
+
+    def permille(self, root: bytes) -> int:
+        return self._files.permille(root)
+
+    def served(self, root: bytes, peer: PeerId) -> int:
+        return self._files.served(root, peer)
+
+    def keep(self, owner: str, roots: Sequence[bytes]) -> None:
+        pass
+
+    def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
+        pass
+
+    def cache_found(self, find: Callable[[], Iterable[bytes]]) -> None:
+        pass
+
+    def delete(self, roots: Iterable[bytes], done: Call | None, now: Instant, out: Outbox) -> None:
+        if done is not None:
+            done(now, out)

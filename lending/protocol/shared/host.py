@@ -1,0 +1,237 @@
+"""Hosts the fleet's borrower on this node while the log makes it the leader.
+
+    log.lead ──► the archive catches up ──► restore the borrower from the log ──► serve ──► log.step_down: discard it
+
+A takeover is a restart of the borrower on another machine, and uses the same code: the borrower asks its lenders
+about each run, and they resend what it has not acknowledged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import count
+
+from msgspec import Struct
+
+from lending.protocol.files import Files
+from lending.protocol.lender.lending import Lending
+from lending.protocol.notify_io import NotifyConfigured
+from lending.protocol.shared.archive_copy import ArchiveCopies
+from lending.protocol.shared.archive_io import SharedTaskArchive
+from lending.protocol.shared.borrower import FleetBorrower
+from lending.protocol.shared.directories import FleetFiles, SharedDirectories
+from lending.protocol.shared.entries import ChangeReader, replay_journal
+from lending.protocol.shared.lenders import FleetLending
+from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
+from lending.protocol.shared.replica import ArchiveReplica
+from lending.protocol.shared.term import Term
+from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.notices import Departed
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.events import RequestWithdrawn
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.shared_log.interface import Fetched
+from mesh.protocol.shared_log.service import SharedLog
+from wire import cbor
+from wire.errors import StoreError
+from wire.ids import PeerId, sha256
+from wire.time import Instant, seconds
+from wire.types import MessageType
+from zenmesh import results
+
+OPEN_AGAIN = seconds(5)  # after the archive could not be read
+DEPOSED = Failure(kind=FailureKind.NO_QUORUM, message="this node no longer leads the shared tasks", retry_after_s=1.0)
+
+OnOutcome = Callable[[Outcome, Instant, Outbox], None]
+
+
+class FleetHost(Service):
+    """The log's state machine. It must precede `Tasks`, to see the RESTORED record."""
+
+    name = "fleet-host"
+
+    def __init__(
+        self,
+        context: Context,
+        direct: Direct,
+        log: SharedLog,
+        archive: SharedTaskArchive,
+        files: Files,
+        lending: Lending,
+        fleet_lending: FleetLending,
+        memory: Iterable[type],
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._log = log
+        self._archive = archive
+        self._files = files
+        self._lending = lending
+        self._fleet_lending = fleet_lending
+        self._memory = memory
+        self.replica = ArchiveReplica(context, log, archive)
+        self.copies = ArchiveCopies(context, log, archive, self.replica)
+        self.directories = SharedDirectories(context, log, files)
+        self._reader = ChangeReader()
+        self._read = 0  # the index of the last committed entry that was applied
+        self._starting: int | None = None  # the term that waits for the archive
+        self._term: Term | None = None
+        self._replies: dict[int, OnOutcome] = {}
+        self._call_ids = count(1)
+        self._notifies: NotifyConfigured | None = None
+        self._is_restored = False  # this node's log is from an archive of its home, and may be outdated
+
+    @property
+    def is_serving(self) -> bool:
+        return self._term is not None
+
+    @property
+    def borrower(self) -> FleetBorrower | None:
+        return None if self._term is None else self._term.borrower
+
+    # API calls
+
+    def execute(self, operation: Operation, reply: OnOutcome, now: Instant, out: Outbox) -> int:
+        """Execute an operation on the shared tasks, and return the call's ID. Requires `is_serving`.
+
+        `reply` is called later: when a majority has the state that the outcome depends on, or when the term ends.
+        """
+        assert self._term is not None, "only the serving leader executes operations on shared tasks"
+        self._replies[call := next(self._call_ids)] = reply
+        self._term.run(partial(self._term.borrower.execute, call, operation), now, out)
+        return call
+
+    def withdraw(self, call: int, now: Instant, out: Outbox) -> None:
+        if self._replies.pop(call, None) is not None:
+            self._forward(RequestWithdrawn(call), now, out)
+
+    def _answer(self, call: int, outcome: Outcome, now: Instant, out: Outbox) -> None:
+        if (reply := self._replies.pop(call, None)) is not None:
+            reply(outcome, now, out)
+
+    # the log's callbacks
+
+    def committed(self, now: Instant, out: Outbox) -> None:
+        log = self._log
+        if (leader := log.leader()) is not None and leader.peer != self._context.me.peer:
+            self._forget_restore(out)
+        first, self._read = max(self._read, log.base) + 1, max(self._read, log.commit)
+        for index in range(first, log.commit + 1):
+            if (change := self._reader.add(index, log.entry(index))) is not None:
+                self.replica.apply(change, now, out)
+                self.directories.apply(change, now, out)
+
+    def covers(self, index: int) -> bool:
+        return self.replica.position >= index
+
+    def fetch(self, peer: PeerId, index: int, done: Fetched, now: Instant, out: Outbox) -> None:
+        self.copies.fetch(peer, index, done, now, out)
+
+    def lead(self, term: int, now: Instant, out: Outbox) -> None:
+        self._starting = term
+        self.committed(now, out)
+        self.replica.advance(self._log.commit, lambda written, then, late: self._serve(term, then, late), out)
+
+    def step_down(self, now: Instant, out: Outbox) -> None:
+        term, self._term, self._starting = self._term, None, None
+        if term is not None:
+            term.end(now, out)
+        for call in list(self._replies):
+            self._answer(call, DEPOSED, now, out)
+
+    def _serve(self, number: int, now: Instant, out: Outbox) -> None:
+        if self._starting != number:
+            return
+        context, log = self._context, self._log
+        files = FleetFiles(self._files, self.directories, lambda call, then, late: term.run(call, then, late))
+        try:
+            borrower = FleetBorrower(
+                context, number, self._direct, self._lending, files, self._archive, self._memory, now
+            )
+        except StoreError:
+            context.timers.set("fleet host", now + OPEN_AGAIN, partial(self._serve, number))
+            return
+        records = replay_journal((index, log.entry(index)) for index in range(log.base + 1, log.commit + 1))
+        assert records or not log.base, "a trimmed log must contain a snapshot"
+        namespace = next((body for kind, body in records if kind == RecordKind.FLEET_NAMESPACE), b"")
+        borrower.restore(record for record in records if record[0] != RecordKind.FLEET_NAMESPACE)
+        if self._is_restored:
+            borrower.restore([(RecordKind.RESTORED, cbor.encode(True))])
+        hosting = FleetHosting(number, True, namespace or self._first_namespace())
+        term = self._term = Term(context, self._direct, log, borrower, hosting, self._answer)
+        self._starting, self.replica.on_applied = None, term.on_applied
+        term.begin(now, out)
+        if self._is_restored:  # the term's first snapshot has marked the open tasks
+            log.barrier(lambda then, late: self._forget_restore(late), now, out)
+        if self._notifies is not None:
+            self._forward(self._notifies, now, out)
+
+    def _first_namespace(self) -> bytes:
+        """Return the namespace for a new log. A fleet that has moved to a new federation keeps its old one."""
+        secret = self._log.secret
+        seed = self._context.federation if secret is None else secret.id
+        return self._fleet_lending.namespace or sha256(b"zenmesh shared tasks\0", seed)[:16]
+
+    # the node's events
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind in (RecordKind.RESTORED, RecordKind.FLEET_RESTORED):
+            self._is_restored = bool(cbor.decode(body))
+        return kind is RecordKind.FLEET_RESTORED
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.FLEET_RESTORED, cbor.encode(True))] if self._is_restored else []
+
+    def _forget_restore(self, out: Outbox) -> None:
+        if self._is_restored:
+            self._is_restored = False
+            out.persist(RecordKind.FLEET_RESTORED, cbor.encode(False))
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return self._direct.table({MessageType.TO_FLEET: Heard(FleetEnvelope, self._on_envelope)})
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {Departed: self._forward, NotifyConfigured: self._on_notify_configured}
+
+    def _on_envelope(self, peer: PeerId, envelope: FleetEnvelope, now: Instant, out: Outbox) -> None:
+        if self._term is not None:
+            self._term.receive(peer, envelope, now, out)
+
+    def _on_notify_configured(self, notice: NotifyConfigured, now: Instant, out: Outbox) -> None:
+        self._notifies = notice
+        self._forward(notice, now, out)
+
+    def _forward(self, notice: Struct, now: Instant, out: Outbox) -> None:
+        if self._term is not None:
+            self._term.run(partial(self._term.borrower.notify, notice), now, out)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        if self._term is not None:
+            self._term.linked(link, now, out)
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        if self._term is not None:
+            self._term.run(partial(self._term.borrower.disconnect, link), now, out)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        if self._term is not None:
+            self._term.run(self._term.borrower.chain_grew, now, out)
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        leader = self._log.leader()
+        if leader is None and self._log.secret is None:
+            return {}
+        shown: results.SharedTasks = {
+            "leader": None if leader is None else self._context.name_of(leader.swarm),
+            "term": 0 if leader is None else leader.term,
+            "serving": self._context.fleet_host is not None,
+        }
+        return {"shared_tasks": shown}
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        return iter(()) if self._term is None else self._term.borrower.store.warnings(now)

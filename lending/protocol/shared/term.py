@@ -1,0 +1,177 @@
+"""One term of the fleet's leader: logs the borrower's changes, and releases its outputs once they are committed.
+
+    borrower ──Batch──► log.append ──► log.barrier ──a majority has it──► replies, and messages to lenders
+
+Every output waits for a barrier, even if nothing was written. A leader that is cut off therefore sends nothing: it
+cannot grant an action, acknowledge a result, or answer from outdated state. One batch is in flight at a time, and the
+next accumulates in the meantime.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from lending.protocol.archive_io import ArchiveWritten, WriteArchive
+from lending.protocol.shared.borrower import Batch, FleetBorrower
+from lending.protocol.shared.entries import ChangeKind, Record, encode_records, split_change
+from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
+from lending.protocol.usage import DAY_MS
+from mesh.protocol.commands import Outcome
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.timers import Call
+from mesh.protocol.effects import RecordKind, Reply
+from mesh.protocol.features import Feature
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.shared_log.service import SharedLog
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import MIB, MessageType
+
+KEEP_DAYS = 30  # after a shared task has ended; not configurable, so that no voter can forget a key early
+SNAPSHOT_BYTES = 4 * MIB  # of changes since the last snapshot, or that snapshot's size if it is larger
+SNAPSHOT_EVERY = seconds(600)  # lets the voters delete outdated saved progress
+FIRST_PAUSE = seconds(0.25)  # before FLEET_HOST is repeated to a lender that has not answered; it doubles each time
+ANNOUNCE_EVERY = seconds(10)  # each lender answers with its offers, in case a message was lost
+_NO_SIZE_LIMIT = 1 << 62
+
+Answer = Callable[[int, Outcome, Instant, Outbox], None]
+
+
+class Term:
+    """Connects one `FleetBorrower` to the log and to the lenders."""
+
+    def __init__(
+        self,
+        context: Context,
+        direct: Direct,
+        log: SharedLog,
+        borrower: FleetBorrower,
+        hosting: FleetHosting,
+        answer: Answer,
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._log = log
+        self.borrower = borrower
+        self._hosting = hosting
+        self._answer = answer
+        self._is_over = False
+        self._in_flight = False
+        self._write_index = 0  # of the borrower's unanswered `WriteArchive`
+        self._logged = 0  # bytes since the last snapshot
+        self._snapshot_bytes = 0
+
+    @property
+    def number(self) -> int:
+        return self._hosting.term
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        """Start the borrower, and append a snapshot."""
+        for call in self.borrower.begin, self.borrower.request_snapshot, partial(self._announce, FIRST_PAUSE):
+            self.borrower.step(call, now, out)
+        self._advance(now, out)
+        self.borrower.check_saved_progress(now, out)
+
+    def end(self, now: Instant, out: Outbox) -> None:
+        """Drop all pending outputs. The lenders keep the fleet's runs, as they do for any unreachable borrower."""
+        self._is_over = True
+        self._context.timers.cancel("fleet borrower")
+        self.borrower.files.withdraw_all()
+        for peer in self._lenders():
+            self._direct.send(peer, MessageType.FLEET_HOST, replace(self._hosting, serving=False), now, out)
+
+    def run(self, call: Call, now: Instant, out: Outbox) -> None:
+        """Run `call` as a step of the borrower, unless the term has ended."""
+        if not self._is_over:
+            self.borrower.step(call, now, out)
+            self._advance(now, out)
+
+    # the log
+
+    def _tick(self, now: Instant, out: Outbox) -> None:
+        self.borrower.tick(now, out)
+        self._advance(now, out)
+
+    def _advance(self, now: Instant, out: Outbox) -> None:
+        if self.borrower.has_output and not self._in_flight:
+            self._in_flight, batch = True, self.borrower.take_batch(now, out)
+            self._append_batch(batch, now, out)
+            self._log.barrier(partial(self._release, batch), now, out)
+        self._context.timers.set("fleet borrower", self.borrower.context.timers.next_deadline(), self._tick)
+
+    def _append_batch(self, batch: Batch, now: Instant, out: Outbox) -> None:
+        if batch.wants_snapshot or self._logged >= max(SNAPSHOT_BYTES, self._snapshot_bytes):
+            self._append_snapshot(now, out)
+        elif batch.records:
+            self._append(ChangeKind.RECORDS, encode_records(batch.records), now, out)
+        files = self.borrower.files
+        if files.unlogged:
+            self._append(ChangeKind.DIRECTORIES, b"".join(files.unlogged), now, out)
+            files.unlogged = []
+        if batch.write is not None:
+            write = msgpack.encode(self._with_retention(batch.write, now))
+            self._write_index = self._append(ChangeKind.ARCHIVE, write, now, out)
+
+    def _append_snapshot(self, now: Instant, out: Outbox) -> None:
+        namespace: Record = int(RecordKind.FLEET_NAMESPACE), self._hosting.namespace
+        data = encode_records([namespace, *self.borrower.snapshot()])
+        self._append(ChangeKind.SNAPSHOT, data, now, out)
+        self._logged, self._snapshot_bytes = 0, len(data)
+        self.borrower.files.unlogged += self.borrower.saved_roots()
+        self.borrower.context.timers.set("snapshot", now + SNAPSHOT_EVERY, self.borrower.request_snapshot)
+
+    def _append(self, kind: ChangeKind, data: bytes, now: Instant, out: Outbox) -> int:
+        self._logged += len(data)
+        return max(self._log.append(entry, now, out) for entry in split_change(kind, data))
+
+    def _with_retention(self, write: WriteArchive, now: Instant) -> WriteArchive:
+        """Replace the leader's own limits. A clock that jumps ahead must not empty the archive."""
+        oldest_ms = self._context.wall_ms(now) - KEEP_DAYS * DAY_MS if self._context.clock_agrees() else 0
+        return replace(write, oldest_ms=oldest_ms, max_bytes=_NO_SIZE_LIMIT)
+
+    def on_applied(self, index: int, written: ArchiveWritten, now: Instant, out: Outbox) -> None:
+        if index == self._write_index:
+            self.run(partial(self.borrower.notify, written), now, out)
+
+    def _release(self, batch: Batch, now: Instant, out: Outbox) -> None:
+        if self._is_over:
+            return
+        for peer, kind, body in batch.messages:
+            self._direct.send(peer, kind, body, now, out)
+        for effect in batch.effects:
+            if isinstance(effect, Reply):
+                self._answer(effect.request_id, effect.outcome, now, out)
+            else:
+                out.add(effect)
+        self._in_flight = False
+        self._advance(now, out)
+
+    # the lenders
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self.borrower.direct.lenders.discard(link.peer)
+        self.run(partial(self._announce, FIRST_PAUSE), now, out)
+
+    def receive(self, peer: PeerId, envelope: FleetEnvelope, now: Instant, out: Outbox) -> None:
+        if envelope.term != self.number:
+            return
+        if peer not in self.borrower.direct.lenders:
+            self.run(partial(self.borrower.connect, peer), now, out)
+        self.run(partial(self.borrower.receive, peer, envelope), now, out)
+
+    def _lenders(self) -> list[PeerId]:
+        peers = self._context.me.peer, *(link.peer for link in self._context.links.members())
+        return [peer for peer in peers if self._direct.knows(peer, Feature.SHARED_TASKS)]
+
+    def _announce(self, pause: Instant, now: Instant, out: Outbox) -> None:
+        direct = self.borrower.direct
+        peers = [peer for peer in self._lenders() if pause == ANNOUNCE_EVERY or peer not in direct.lenders]
+        direct.unsent += [(peer, MessageType.FLEET_HOST, self._hosting) for peer in peers]
+        again = partial(self._announce, min(2 * pause, ANNOUNCE_EVERY))
+        self.borrower.context.timers.set("announce", now + pause, again)

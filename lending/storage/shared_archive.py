@@ -1,0 +1,187 @@
+"""A voter's archive of finished shared tasks. Its interface is `lending.protocol.shared.archive_io`.
+
+It is a task archive with two more tables: its position in the shared log, and the pages of an incomplete copy. The
+file is created by the first update, so a node that never votes on shared tasks has none.
+
+A copy is a stream of length-prefixed MessagePack arrays `[table, columns, rows]`.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, closing
+from pathlib import Path
+from typing import Any
+
+from msgspec import DecodeError, msgpack
+
+from lending.protocol.archive_io import ArchiveWritten
+from lending.protocol.shared.archive_io import CopiedPage, SharedArchiveUpdated, UpdateSharedArchive
+from lending.storage.task_archive import MemoryArchive, SqliteArchive
+from wire.errors import StoreError
+
+ROWS_AT_ONCE = 16  # a row can have several megabytes
+
+_SCHEMA = """
+CREATE TABLE IF NOT EXISTS position (federation BLOB NOT NULL, entry INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS pages (number INTEGER PRIMARY KEY, data BLOB NOT NULL);
+"""
+_LOCAL = "position", "pages", "totals"  # not copied; triggers maintain the totals
+_ROWS = msgpack.Decoder(tuple[str, list[str], list[list[Any]]])
+
+
+class Export:
+    """Reads a copy of an archive from a connection that sees no later writes."""
+
+    def __init__(
+        self, database: sqlite3.Connection, federation: bytes, errors: Callable[[], AbstractContextManager[None]]
+    ) -> None:
+        self._database = database
+        self._errors = errors
+        self.position = _position(database, federation)
+        self._parts = _dump(database)
+        self._buffer = bytearray()
+
+    def read(self, size: int) -> bytes:
+        with self._errors():
+            while len(self._buffer) < size and (part := next(self._parts, None)) is not None:
+                self._buffer += part
+        data = bytes(self._buffer[:size])
+        del self._buffer[:size]
+        return data
+
+    def close(self) -> None:
+        self._database.close()
+
+
+class SharedArchive(SqliteArchive):
+    """The archive of shared tasks, stored in one SQLite file."""
+
+    @classmethod
+    def open(cls, path: Path) -> SharedArchive:
+        archive = super().open(path) if path.exists() else cls(path)
+        assert isinstance(archive, SharedArchive)
+        return archive
+
+    def _connect(self) -> sqlite3.Connection:
+        database = super()._connect()
+        database.executescript(_SCHEMA)
+        return database
+
+    def _exists(self) -> bool:
+        return self._path.exists()
+
+    def _snapshot(self) -> sqlite3.Connection:
+        database = self._connect()
+        database.execute("BEGIN")
+        return database
+
+    def position(self, federation: bytes) -> int:
+        with self._errors():
+            return _position(self._reader, federation) if self._exists() else 0
+
+    def export(self, federation: bytes) -> Export:
+        with self._errors():
+            return Export(self._snapshot(), federation, self._errors)
+
+    def update(self, order: UpdateSharedArchive) -> SharedArchiveUpdated:
+        """Apply `order` in one durable transaction. This blocks. A disk error is returned, not raised."""
+        written = ArchiveWritten()
+        try:
+            with self._errors(), self._writer as database:
+                position = _position(database, order.federation)
+                if order.page is not None:
+                    _store_page(database, order.page)
+                if order.position > position and (order.page is None or order.page.is_last):
+                    _advance(database, order, clear=not position or order.page is not None)
+                if order.write is not None:  # it commits the position with its own changes
+                    written = self.write(order.write)
+        except StoreError as error:
+            written = ArchiveWritten(error=str(error))
+        except DecodeError as error:
+            written = ArchiveWritten(error=f"the copy from another voter is invalid: {error}")
+        return SharedArchiveUpdated(written=written)
+
+
+class MemorySharedArchive(SharedArchive):
+    """An in-memory `SharedArchive` for simulations. It can be copied and pickled."""
+
+    def __init__(self, image: bytes = b"") -> None:
+        super().__init__(Path("shared archive"))
+        self._memory = MemoryArchive(image) if image else None
+
+    def _connect(self) -> sqlite3.Connection:
+        self._memory = self._memory or MemoryArchive()
+        database = self._memory._connect()
+        database.executescript(_SCHEMA)
+        return database
+
+    def _exists(self) -> bool:
+        return self._memory is not None
+
+    def _snapshot(self) -> sqlite3.Connection:
+        database = sqlite3.connect(":memory:")
+        self._reader.backup(database)
+        return database
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return MemorySharedArchive, (self._reader.serialize() if self._exists() else b"",)
+
+
+def _position(database: sqlite3.Connection, federation: bytes) -> int:
+    rows = database.execute("SELECT entry FROM position WHERE federation = ?", (federation,)).fetchall()
+    return int(rows[0][0]) if rows else 0
+
+
+def _tables(database: sqlite3.Connection) -> dict[str, list[str]]:
+    """Return the columns of each table that holds task data."""
+    names = database.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*'")
+    query = "SELECT name FROM pragma_table_info(?)"
+    return {
+        table: [column for (column,) in database.execute(query, (table,))]
+        for (table,) in names.fetchall()
+        if table not in _LOCAL
+    }
+
+
+def _store_page(database: sqlite3.Connection, page: CopiedPage) -> None:
+    database.execute("DELETE FROM pages WHERE number >= ?", (page.number,))
+    database.execute("INSERT INTO pages VALUES (?, ?)", (page.number, page.data))
+
+
+def _advance(database: sqlite3.Connection, order: UpdateSharedArchive, *, clear: bool) -> None:
+    for table in ("position", *(_tables(database) if clear else ())):
+        database.execute(f'DELETE FROM "{table}"')
+    database.execute("INSERT INTO position VALUES (?, ?)", (order.federation, order.position))
+    if order.page is not None:
+        with closing(database.execute("SELECT data FROM pages ORDER BY number")) as pages:
+            _load(database, (data for (data,) in pages))
+        database.execute("DELETE FROM pages")
+
+
+def _dump(database: sqlite3.Connection) -> Iterator[bytes]:
+    for table, columns in _tables(database).items():
+        cursor = database.execute(f'SELECT * FROM "{table}"')
+        while rows := cursor.fetchmany(ROWS_AT_ONCE):
+            part = msgpack.encode((table, columns, rows))
+            yield len(part).to_bytes(4) + part
+
+
+def _load(database: sqlite3.Connection, pages: Iterable[bytes]) -> None:
+    """Insert the rows of a copy. Tables and columns that only a newer version has are skipped. Raises DecodeError."""
+    known, buffer = _tables(database), bytearray()
+    for page in pages:
+        buffer += page
+        while len(buffer) >= (end := 4 + int.from_bytes(buffer[:4])):
+            table, columns, rows = _ROWS.decode(buffer[4:end])
+            del buffer[:end]
+            kept = [number for number, column in enumerate(columns) if column in known.get(table, ())]
+            if any(len(row) != len(columns) for row in rows):
+                raise DecodeError("a row has the wrong number of columns")
+            if kept:
+                names, marks = ", ".join(f'"{columns[number]}"' for number in kept), ", ".join("?" * len(kept))
+                values = ([row[number] for number in kept] for row in rows)
+                database.executemany(f'INSERT INTO "{table}" ({names}) VALUES ({marks})', values)
+    if buffer:
+        raise DecodeError("it is truncated")

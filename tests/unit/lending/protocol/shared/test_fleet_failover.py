@@ -1,0 +1,223 @@
+"""Shared tasks continue under a new leader, and a former leader can do nothing."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from chaos.scenarios.actions import Ask, Workflow
+from chaos.workloads.workers import Payment
+from lending.protocol.agent_io import RunCall, RunEnded, RunOutput, RunSaved
+from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskStop, TaskStream, TaskSubmit
+from lending.protocol.messages import TaskCancel
+from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
+from lending.protocol.streams import Written
+from mesh.protocol.commands import FailureKind, GetStatus
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.events import Command
+from mesh.protocol.parsing import Shared
+from tests.support import lenders
+from tests.support.lenders import ask, forge, needed, tell
+from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet
+from tests.support.simulated_agents import NOWHERE
+from wire import cbor
+from wire.frame import code_of
+from wire.time import SECOND
+from wire.types import MessageType
+
+PROGRESS = b"p" * 32
+
+
+@pytest.fixture
+def fleet() -> SharedFleet:
+    return shared_fleet()
+
+
+def lose_acknowledgements(fleet: SharedFleet) -> None:
+    """The leader stays connected to everyone, but can commit nothing."""
+    fleet.sim.world.tamper = lambda host, peer, send: (
+        None
+        if peer == fleet.sim[fleet.leader].peer and code_of(send.message) == MessageType.LOG_ACK
+        else send.message
+    )
+
+
+def test_a_running_task_continues_on_its_lender_through_a_failover(fleet: SharedFleet) -> None:
+    fleet.agents.takes = 20 * SECOND
+    task = fleet.start(key="ticket-1", swarm=fleet.one)
+    fleet.kill_leader()
+    assert fleet.submit(key="ticket-1")["id"] == task["id"]
+    done = fleet.wait(task)
+    assert (done["state"], done["attempt"], len(fleet.agents.runs)) == ("DONE", 1, 1)
+    assert (fleet.agents.runs[0].order.caller, done["result"]) == ("@fleet", {"by": fleet.one})
+
+
+@pytest.mark.long
+def test_the_leader_keeps_its_own_tasks_and_keys_when_it_loses_the_fleet(fleet: SharedFleet) -> None:
+    fleet.agents.takes = 15 * SECOND
+    own = lenders.submit(fleet.sim, fleet.leader, key="k", swarm=fleet.leader)
+    shared = fleet.start(key="k", swarm=fleet.one)
+    fleet.isolate_leader()
+    assert own["id"] != shared["id"]
+    assert len({run.order.idempotency_key for run in fleet.agents.runs}) == 2
+    assert (lenders.ended(fleet.sim, own, fleet.leader)["state"], fleet.wait(shared)["state"]) == ("DONE", "DONE")
+    assert [row["id"] for row in ask(fleet.sim, fleet.leader, TaskList())["tasks"]] == [own["id"]]
+    assert len(fleet.agents.runs) == 2
+
+
+def test_a_leader_without_a_majority_sends_nothing_to_lenders_or_clients(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    agents.takes, agents.effects = 2 * SECOND, ("pay",)
+    task = fleet.start(key="k", swarm=fleet.leader)
+    lose_acknowledgements(fleet)
+    sim.world.deliver(sim[fleet.leader], Command(request_id=1, operation=Shared(TaskSubmit(type="indexer", key="k"))))
+    sim.world.run_until(lambda: not fleet.host(fleet.leader).is_serving)
+    assert (agents.runs[0].granted, 1 in sim[fleet.leader].replies) == ([], False)
+    sim.world.tamper = None
+    fleet.serving()
+    assert fleet.wait(task)["state"] == "DONE"
+    assert [run.granted for run in agents.runs] == [[("pay", True, "")]]
+
+
+@pytest.mark.long
+def test_a_result_that_only_a_cut_off_leader_has_received_is_delivered_again(fleet: SharedFleet) -> None:
+    fleet.agents.takes = SECOND
+    task = fleet.start(swarm=fleet.one)
+    lose_acknowledgements(fleet)
+    fleet.sim.world.run_until(lambda: fleet.agents.runs[0].ended is not None)
+    fleet.sim.world.run(SECOND // 4)
+    fleet.isolate_leader()
+    fleet.serving(fleet.one, fleet.other)
+    assert (fleet.wait(task)["state"], len(fleet.agents.runs)) == ("DONE", 1)
+    assert fleet.refused(TaskList(), at=fleet.leader).kind is FailureKind.NO_QUORUM
+
+
+@pytest.mark.long
+def test_a_payment_in_progress_at_a_cut_off_leader_is_not_granted_again(fleet: SharedFleet) -> None:
+    agents = fleet.agents
+    agents.effects, agents.payment = ("pay",), Payment(50 * SECOND)
+    for name in fleet.one, fleet.other:
+        fleet.configure(name, lenders.pool(lend_to=()))
+    task = fleet.start(key="refund")
+    fleet.sim.world.run_until(lambda: agents.runs[0].pays)
+    fleet.configure(fleet.one, lenders.pool())
+    fleet.isolate_leader()
+    fleet.serving(fleet.one, fleet.other)
+    assert fleet.wait(task)["state"] == "DONE"
+    assert ([run.host for run in agents.runs], len(agents.charges)) == ([fleet.leader, fleet.one], 1)
+    assert agents.runs[0].order.idempotency_key == agents.runs[1].order.idempotency_key
+
+
+@pytest.mark.long
+def test_a_lender_refuses_an_older_term_and_any_other_sender(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    agents.takes = 100 * SECOND
+    fleet.start(swarm=fleet.one)
+    old = ask(sim, fleet.one, GetStatus())["shared_tasks"]["term"]
+    sim.world.crash(sim[fleet.leader])
+    successor = fleet.serving()
+    sim.world.start(sim[fleet.leader])
+    sim.settle()
+    status = ask(sim, fleet.one, GetStatus())["shared_tasks"]
+    assert (status["leader"], status["term"] > old, status["serving"]) == (successor, True, True)
+    cancel = cbor.encode_struct(TaskCancel(agents.runs[0].order.run.partition("@")[0]))
+    for term in old, status["term"]:
+        forge(sim, fleet.leader, fleet.one, MessageType.FLEET_HOST, FleetHosting(term, True, bytes(16)))
+        forge(sim, fleet.leader, fleet.one, MessageType.FROM_FLEET, FleetEnvelope(term, 116, cancel))
+    assert agents.runs[0].ended is None
+
+
+@pytest.mark.long
+def test_steps_questions_and_streams_survive_a_failover(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    asking = fleet.submit(input=msgspec.json.encode(Ask(at_ms=0, host="alpha")), swarm=fleet.other)
+    steps = Workflow(at_ms=0, host="alpha", steps=4, step_ms=3000)
+    sim.world.run(3 * SECOND)
+    working, question = fleet.start(input=msgspec.json.encode(steps), swarm=fleet.one), fleet.show(asking)["question"]
+    tell(sim, fleet.one, RunOutput(run=agents.runs[-1].order.run, lines=(), written=Written(1, b'"hello"\n')))
+    sim.world.run(7 * SECOND)
+    sim.world.crash(sim[fleet.leader])
+    sim.restart(fleet.one)
+    fleet.serving()
+    assert fleet.ask(TaskStream(task=working["id"]))["items"][0]["value"] == "hello"
+    assert fleet.wait(working)["state"] == "DONE"
+    assert agents.runs[-1].ended - agents.runs[-1].began < 7 * SECOND, "two steps were already stored"
+    fleet.ask(TaskAnswer(task=asking["id"], id=question["id"], value=b"7"))
+    assert fleet.wait(asking)["state"] == "DONE"
+
+
+@pytest.mark.long
+def test_a_subtask_is_shared_and_its_caller_finds_it_after_a_failover(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    agents.takes = 100 * SECOND
+    parent = fleet.start(swarm=fleet.one, subtask_depth=1)
+    body = msgspec.json.encode({"type": "indexer", "key": "child"})
+    tell(sim, fleet.one, RunCall(run=agents.runs[0].order.run, call=1, operation="task/submit", body=body))
+    fleet.kill_leader()
+    tell(sim, fleet.one, RunCall(run=agents.runs[0].order.run, call=2, operation="task/submit", body=body))
+    sim.world.run(3 * SECOND)
+    (child,) = fleet.ask(TaskList(parent=parent["id"]))["tasks"]
+    fleet.ask(TaskStop(task=parent["id"]))
+    assert fleet.wait(child)["state"] == "CANCELLED"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_directory", [True, False])
+def test_saved_progress_outlives_its_lender_and_the_leader(fleet: SharedFleet, has_directory: bool) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    agents.takes = 100 * SECOND
+    task = fleet.start(swarm=fleet.one)
+    tell(sim, fleet.one, RunSaved(run=agents.runs[0].order.run, files=None, state=PROGRESS))
+    sim.world.run(2 * SECOND)
+    assert all(PROGRESS in needed(sim, name) for name in NAMES)
+    if not has_directory:
+        agents.shelf.missing = lambda root: [NOWHERE]
+    agents.takes = SECOND
+    sim.world.crash(sim[fleet.leader])
+    sim.restart(fleet.one)
+    fleet.serving()
+    assert fleet.wait(task)["state"] == "DONE"
+    assert agents.runs[-1].order.progress == (PROGRESS if has_directory else None)
+
+
+@pytest.mark.long
+def test_a_run_migrates_with_the_permit_of_a_former_leader(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    agents.takes = 30 * SECOND
+    task = fleet.start(swarms=(fleet.one, fleet.other))
+    source = agents.runs[0].host
+    fleet.kill_leader()
+    sim.world.run(SECOND)
+    ask(sim, source, MoveAgent(agent="indexer-1", wait=True))
+    done = fleet.wait(task)
+    assert (done["state"], done["attempt"], done["swarm"] != source) == ("DONE", 1, True)
+    assert agents.runs[0].order.idempotency_key == agents.runs[1].order.idempotency_key
+
+
+@pytest.mark.long
+def test_open_tasks_of_restored_homes_never_run_again(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    agents.takes = 100 * SECOND
+    task = fleet.start()
+    for name in NAMES:
+        sim.world.stop(sim[name])
+        sim[name].records = [*sim[name].records, (RecordKind.RESTORED, cbor.encode(True))]
+    for name in NAMES:
+        sim.world.start(sim[name])
+    fleet.serving()
+    assert (fleet.wait(task)["error_code"], len(agents.runs)) == ("restored", 1)
+    later = fleet.start(swarm=fleet.other)
+    agents.takes = SECOND
+    for name in NAMES:
+        sim.restart(name)
+    fleet.serving()
+    assert fleet.wait(later)["state"] == "DONE"
+
+
+def test_a_result_that_needs_a_file_fails_with_the_limit(fleet: SharedFleet) -> None:
+    fleet.agents.takes = 100 * SECOND
+    task = fleet.start(swarm=fleet.one, retries=0)
+    tell(fleet.sim, fleet.one, RunEnded(run=fleet.agents.runs[0].order.run, value=b"null", output_files=PROGRESS))
+    failed = fleet.wait(task)
+    assert (failed["state"], failed["output_files"]) == ("FAILED", None)
+    assert "limited to 1,048,576 bytes" in failed["error"]

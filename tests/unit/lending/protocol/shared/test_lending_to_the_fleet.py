@@ -1,0 +1,74 @@
+"""The fleet is a borrower like any other: it has none of its leader's rights."""
+
+from __future__ import annotations
+
+import pytest
+
+from lending.protocol.agent_io import RunUsage
+from lending.protocol.commands import TaskSubmit
+from lending.protocol.usage import GetUsage
+from mesh.protocol.commands import GetStatus
+from mesh.protocol.features import Feature
+from tests.support.lenders import ask, pool, tell
+from tests.support.shared_fleet import SharedFleet, shared_fleet
+from wire.time import SECOND
+
+
+@pytest.fixture
+def fleet() -> SharedFleet:
+    return shared_fleet()
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("lend_to", "blocked", "is_lent"),
+    [
+        ((), "", False),
+        (("*",), "", True),
+        (("alpha", "beta", "gamma"), "", False),
+        (("@fleet",), "", True),
+        (("*",), "@fleet", False),
+        (("@fleet",), "@fleet", False),
+        (("*",), "a member", False),
+        (("@fleet",), "a member", True),
+    ],
+)
+def test_the_pools_that_the_leader_lends_to_the_fleet(
+    fleet: SharedFleet, lend_to: tuple[str, ...], blocked: str, is_lent: bool
+) -> None:
+    names = tuple(filter(None, [fleet.one if blocked == "a member" else blocked]))
+    fleet.configure(fleet.leader, pool(lend_to=lend_to), blocked=names)
+    if is_lent:
+        assert fleet.wait(fleet.submit(swarm=fleet.leader))["state"] == "DONE"
+    else:
+        fleet.sim.world.run(3 * SECOND)
+        assert (
+            "lent to every member or to @fleet"
+            in fleet.refused(TaskSubmit(type="indexer", swarm=fleet.leader)).message
+        )
+
+
+def test_a_lender_that_blocks_a_member_is_told_how_to_serve_the_fleet(fleet: SharedFleet) -> None:
+    fleet.configure(fleet.one, pool(), blocked=(fleet.other,))
+    assert any("lend indexer --add @fleet" in one for one in ask(fleet.sim, fleet.one, GetStatus())["warnings"])
+
+
+def test_no_task_waits_for_an_older_lender(fleet: SharedFleet) -> None:
+    sim = fleet.sim
+    fleet.configure(fleet.one)
+    link = sim.node(fleet.leader).context.links.get(sim[fleet.one].peer)
+    link.features = tuple(one for one in link.features if one != Feature.SHARED_TASKS)
+    fleet.host(fleet.leader).borrower.direct.lenders.discard(link.peer)
+    sim.world.run(3 * SECOND)
+    assert "zenmesh 0.9 or newer" in fleet.refused(TaskSubmit(type="indexer", swarm=fleet.one)).message
+
+
+def test_usage_is_charged_to_the_fleet_also_at_its_leader(fleet: SharedFleet) -> None:
+    fleet.agents.takes = 10 * SECOND
+    fleet.start(swarm=fleet.leader)
+    tell(fleet.sim, fleet.leader, RunUsage(run=fleet.agents.runs[0].order.run, input_tokens=70, output_tokens=0))
+    usage = ask(fleet.sim, fleet.leader, GetUsage())
+    assert ([(row["swarm"], row["input_tokens"]) for row in usage["lent"]], usage["borrowed"]) == (
+        [("@fleet", 70)],
+        [],
+    )
