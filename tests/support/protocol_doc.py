@@ -50,6 +50,7 @@ from mesh.protocol import messages
 from mesh.protocol.members.fleet import messages as fleet_messages
 from mesh.protocol.members.pairing import exchange
 from mesh.protocol.peers import relay_credentials
+from mesh.protocol.shared_log import messages as log_messages
 from tests.support import releases
 from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details
@@ -72,6 +73,7 @@ _SPOKEN = (
     schemas,
     step_messages,
     fleet_messages,
+    log_messages,
     delta,
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),
     *(snapshot, tickets, batch, ops, bft, proposals, accusations, permits, catalog, backup_messages),
