@@ -74,7 +74,7 @@ class ArchiveReplica(Service):
             self.on_applied(change.last, written, then, late)
 
         def trim(written: ArchiveWritten, then: Instant, late: Outbox) -> None:
-            self._log.trim(change.first - 1, then, late)
+            self._log.trim(change.first - 1, then, late, erase=self._has_erased)
             if self._has_erased:
                 self._has_erased = False
                 late.notify(CompactionDue())

@@ -145,14 +145,16 @@ class SharedLog(Service):
         """
         self._flushed_soon(now).barrier(then)
 
-    def trim(self, index: int, now: Instant, out: Outbox) -> None:
+    def trim(self, index: int, now: Instant, out: Outbox, *, erase: bool = False) -> None:
         """Allow the entries up to `index` to be discarded. The snapshot and later committed entries must cover them.
 
         A tail is kept, so that a replica that is slightly behind, or is copying the snapshot, can continue from it.
+        With `erase`, it is kept only for a replica that is catching up.
         """
         config = self._context.config
+        tail_bytes = 0 if erase else config.shared_log_tail_bytes
         is_needed = self._leadership is not None and self._leadership.has_lagging_follower(now)
-        self.storage.trim(index, config.shared_log_catch_up_bytes if is_needed else config.shared_log_tail_bytes, out)
+        self.storage.trim(index, config.shared_log_catch_up_bytes if is_needed else tail_bytes, out)
 
     def obstacle(self, now: Instant) -> str:
         """Return why shared tasks cannot work on this node until an operator acts, or ""."""
