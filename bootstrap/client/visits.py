@@ -63,14 +63,18 @@ class PairingVisit:
         self._addresses = tuple(addresses)
         self.newcomer = Newcomer(swarm, name, peer_id_of(self._key.public), peer, os.urandom(32))
 
-    def until(self, done: Callable[[Newcomer], object]) -> None:
+    def until(self, done: Callable[[Newcomer], object], on_waiting: Callable[[], None] | None = None) -> None:
         """Send the pairing request repeatedly until the `done` callback returns true.
+
+        `on_waiting` is called once, after the first response that does not end the wait.
 
         Raises Rejected, or Unavailable if the member does not respond.
         """
-        trio.run(self.repeat_until, done)
+        trio.run(self.repeat_until, done, on_waiting)
 
-    async def repeat_until(self, done: Callable[[Newcomer], object]) -> None:
+    async def repeat_until(
+        self, done: Callable[[Newcomer], object], on_waiting: Callable[[], None] | None = None
+    ) -> None:
         """Async version of `until`, for use inside a running node."""
         newcomer = self.newcomer
 
@@ -78,7 +82,11 @@ class PairingVisit:
             return None if done(newcomer) else pack(MessageType.PAIR_REQUEST, newcomer.request())
 
         def hear(payload: bytes) -> None:
+            nonlocal on_waiting
             newcomer.hear(cbor.decode_as(payload, PairResponse))
+            if on_waiting is not None and not done(newcomer):
+                on_waiting()
+                on_waiting = None
 
         talk = partial(_ask, self._peer, self._addresses, request, MessageType.PAIR_RESPONSE, hear)
         try:

@@ -40,6 +40,7 @@ def test_a_running_node_switches_and_keeps_pools_and_conversations(
             assert join.wait(TURN_S) == 0, bob.log()
         status = bob.wait_ready()
         assert (status["federation_id"], status["pid"]) == (alice.status()["federation_id"], pid)
+        assert "alice has approved your request." in bob.log_path.read_text()
         assert "will be able to use your count agents." in bob.log_path.read_text()
         (saved,) = bob.directory.glob("memory-test-*.json")
         assert json.loads(saved.read_text()) == {"own": {"plan": {"step": 1}}, "shared": {"visits": 1}}

@@ -185,8 +185,9 @@ def pair(
             "you did not confirm the code, so this swarm has not joined. If the codes differ, another machine"
             f" responded in place of {member}: try again, or get a ticket from `zenmesh invite`"
         )
-    _say(f"Waiting for {member} to run `{admit_command(name, code)}`.")
-    visit.until(lambda newcomer: newcomer.ticket)
+    waiting = f"Waiting for {member} to run `{admit_command(name, code)}`."
+    visit.until(lambda newcomer: newcomer.ticket, on_waiting=lambda: _say(waiting))
+    _say(f"{member} has approved your request.")
     assert visit.newcomer.ticket is not None, "expected a ticket after waiting for pairing to finish"
     return visit.newcomer.ticket
 
