@@ -96,11 +96,14 @@ class Summary:
         identities = set(map(id, written))
         reasons: dict[int, tuple[int, str]] = {}
         for performed, problem in problems:
-            action = self._originals.get(id(performed), (performed,))[0]
+            action = self._original(performed)
             if id(action) in identities:
                 text = f"{action.__struct_config__.tag} at {action.at_ms} ms {problem}"
                 reasons.setdefault(id(action), (action.at_ms, text))
         return [text for _, text in sorted(reasons.values())]
+
+    def _original(self, performed: AnyAction) -> AnyAction:
+        return self._originals.get(id(performed), (performed,))[0]
 
     def _shortfall(self, action: AnyAction, id_: str) -> str:
         """Return why the task, move or proposal with this ID did not achieve its purpose, or "" if it did."""
@@ -116,7 +119,9 @@ class Summary:
         """Return True if the task with this ID was never assigned an agent and was not cancelled."""
         return self._tasks.get(task) in (_Task(state="QUEUED"), _Task(state="FAILED"))
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self, written: Sequence[AnyAction] | None = None) -> dict[str, Any]:
+        """Return the summary as a JSON object. `written` contains the actions that the user wrote, if any."""
+        identities = set(map(id, written or ()))
         tasks = self._tasks.values()
         states = Counter(task.state for task in tasks)
         moves, decisions = Counter(self._moves.values()), Counter(self._decisions.values())
@@ -134,7 +139,12 @@ class Summary:
             "decisions": {outcome.lower(): decisions[outcome] for outcome in _OUTCOMES},
             "leaders": [{"at_ms": at_ms, "swarm": swarm} for at_ms, swarm in self._leaders],
             "did_nothing": [
-                {"do": action.__struct_config__.tag, "at_ms": action.at_ms, "why": why}
+                {
+                    "do": action.__struct_config__.tag,
+                    "at_ms": action.at_ms,
+                    "why": why,
+                    "generated": id(self._original(action)) not in identities,
+                }
                 for action, why in sorted(self._skipped.values(), key=lambda skipped: skipped[0].at_ms)
             ],
         }

@@ -261,6 +261,7 @@ _Happened = _object(
                 do=(str, "The action's `do` value in the scenario."),
                 at_ms=(int, "When the action was scheduled, in milliseconds since the start of the run."),
                 why=(str, "A human-readable reason."),
+                generated=(bool, "Whether zenmesh generated the action. Skipping such an action is normal."),
             )
         ],
         "The scenario's actions that had no effect.",

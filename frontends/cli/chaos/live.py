@@ -93,7 +93,8 @@ def live(
     outcome = verdict_fields(failed=bool(verdict.broken), untested=untested, strict=strict)
     if trace is not None:
         _write_page(trace, scenario, verdict, again, inconclusive_reasons(outcome))
-    result = {**outcome, **_result(scenario, verdict), "page": None if trace is None else str(trace), "file": saved}
+    page = None if trace is None else str(trace)
+    result = {**outcome, **_result(scenario, verdict, written), "page": page, "file": saved}
     print_result(result, as_json, _show)
     return EXIT_CODES[result["verdict"]]
 
@@ -151,7 +152,7 @@ def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str, in
     file.write_text(text, "utf-8")
 
 
-def _result(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
+def _result(scenario: Scenario, verdict: Verdict, written: Sequence[AnyAction] | None) -> dict[str, Any]:
     from chaos.live.lag import lags, waits
 
     evidence = verdict.evidence
@@ -185,7 +186,7 @@ def _result(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
             }
             for step, tasks in verdict.disturbed
         ],
-        "happened": verdict.summary.as_json(),
+        "happened": verdict.summary.as_json(written),
         "results": list(evidence.own_tasks),
         "latency_ms": {name: _spread(times) for name, times in took.items()},
         "swarms": [

@@ -172,7 +172,7 @@ def _run(
         "virtual_s": report.virtual / 1e6,
         "settled_s": None if report.settled is None else report.settled / 1e6,
         "events": report.events,
-        "happened": report.summary.as_json(),
+        "happened": report.summary.as_json(written),
         "violations": [] if report.violation is None else [as_dict(report.violation)],
         "trace_digest": report.digest,
         "page": None if trace is None else str(trace),

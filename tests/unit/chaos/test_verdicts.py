@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +58,18 @@ def test_edited_built_in_scenario_is_judged_by_the_edits(tmp_path: Path) -> None
     saved = json.loads(dump(named("happy-path", swarms=2, faults_s=3)))
     assert replay(tmp_path, saved) == (0, "passed", [])
     assert replay(tmp_path, saved | {"actions": [*saved["actions"], SKIPPED]}) == (9, "inconclusive", ["start"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "line"),
+    [("random", "2 generated actions that did not apply"), ("mine", "start at 500 ms and 1 more had no effect")],
+)
+def test_only_written_actions_are_listed_when_skipped(tmp_path: Path, name: str, line: str) -> None:
+    scenario = {"name": name, "seed": 1, "swarms": 2, "faults_s": 1, "actions": [SKIPPED, SKIPPED | {"at_ms": 600}]}
+    (file := tmp_path / "mine.json").write_text(json.dumps(scenario))
+    printed = command("chaos", "replay", str(file), "--no-strict").out
+    assert re.search(rf"^skipped +{line}.*\ntook", printed, re.MULTILINE), printed
 
 
 @pytest.mark.long
