@@ -24,6 +24,7 @@ from mesh.protocol.core.shared_leader import LEAD, MAX_VOTERS, Lead, lead_detail
 from mesh.protocol.core.versions import needs_newer_nodes
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.shared_log.messages import LogVoters
 from mesh.protocol.shared_log.peers import LogPeers
 from mesh.protocol.shared_log.replica import LogReplica
 from wire.errors import Overloaded, RemoteError
@@ -50,14 +51,13 @@ class Nomination:
         self._attempts = 0  # this voter's proposals since it last saw a working leader
         self._silent_terms = 0  # consecutive terms in which it saw none
 
-    def obstacle(self) -> str:
-        """Return why no leader can be named until an operator acts, or ""."""
+    def obstacle(self, *, unknown_too: bool = True) -> str:
+        """Return why no leader can be named, or "". With `unknown_too`, a node of unknown version counts as old."""
         context = self._context
         if len(context.chain.validators()) > MAX_VOTERS:
             return f"shared tasks support at most {MAX_VOTERS} voters"
         if context.chain.standing.protocol_version < CUSTOM_ACTIONS:
-            is_voter = context.me.peer in self._peers.chain_voters()  # a worker does not know every node's version
-            return needs_newer_nodes(context, "a shared task", CUSTOM_ACTIONS, unknown_too=is_voter)
+            return needs_newer_nodes(context, "a shared task", CUSTOM_ACTIONS, unknown_too=unknown_too)
         return ""
 
     def leader_changed(self, now: Instant) -> None:
@@ -78,7 +78,7 @@ class Nomination:
         if not is_vacant and self._replica.heard_at is not None:
             self._attempts = 0
         is_due = (is_vacant and is_wanted) or (is_leading and self._is_nearly_forgotten())
-        if not is_due or self._voting.refusal("", now) is not None or self.obstacle():
+        if not is_due or not self._could_pass(now):
             self._due_since = None
         elif self._is_my_turn(now):
             self._propose(now, out)
@@ -86,6 +86,13 @@ class Nomination:
             if self._context.me.swarm not in entry.ballots and self._approves(entry.proposal.body, is_leading, now):
                 vote = Vote(proposal=entry.proposal.id.hex(), choice=Choice.APPROVE.name, reason=_REASON)
                 self._voting.vote(vote, now, out)
+
+    def _could_pass(self, now: Instant) -> bool:
+        """Whether a proposal could be approved. Older voters would pass it to their operators instead."""
+        voters = self._peers.chain_voters()
+        capable = [peer for peer in voters if peer == self._context.me.peer or self._peers.is_linked(peer)]
+        is_majority = LogVoters(voters).have_majority(capable)
+        return is_majority and self._voting.refusal("", now) is None and not self.obstacle()
 
     def _is_vacant(self, now: Instant) -> bool:
         """Whether the named leader appears to be gone. A leader that has stepped down never resumes its term."""
@@ -96,7 +103,7 @@ class Nomination:
         if not self._peers.is_linked(leader.peer):
             patience = profile.probe
         elif heard_at is None:
-            patience <<= min(self._silent_terms, _MOST_DOUBLINGS)
+            patience <<= min(max(0, self._silent_terms - 1), _MOST_DOUBLINGS)
         return now >= (self._named_at if heard_at is None else heard_at) + patience
 
     def _is_nearly_forgotten(self) -> bool:

@@ -160,12 +160,17 @@ class SharedLog(Service):
         """Return why shared tasks cannot work on this node until an operator acts, or ""."""
         if self.secret is None:
             return "shared tasks require a fleet: start every node with the same --secret-file"
-        return "" if self._is_in_use else self._nomination.obstacle()
+        return "" if self._is_in_use else self._nomination.obstacle(unknown_too=False)
 
     def waiting_reason(self, now: Instant) -> str:
         """Explain why no leader may be serving at the moment."""
         recovery, own = self._recovery, self.storage.voters
+        is_voter = self._context.me.peer in self._peers.chain_voters()  # a worker does not know every node's version
+        if is_voter and not self._is_in_use and (obstacle := self._nomination.obstacle()):
+            return obstacle
         if recovery is not None and recovery.has_majority:
+            if not self._replica.is_covered:
+                return "the leader's archive of shared tasks is damaged, and must be copied from another voter"
             return "the new leader is copying the shared tasks from another voter"
         voters = recovery.voters if recovery else own if self._replica.is_current else None
         peers = voters.everyone if voters else self._peers.chain_voters()
