@@ -1,6 +1,7 @@
 """Compares a node with many finished tasks to the same node with 1,000: memory, startup, submit and list times.
 
-All tasks really run, as batches on two agents of another swarm. That also measures the throughput of `map`.
+All tasks really run, as batches on two agents of another swarm. That also measures the throughput of `map`. A search
+that matches nothing is the slowest kind, because it reads a whole index.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from statistics import median
 from uuid import uuid4
@@ -21,6 +23,7 @@ FEW, MANY = 1_000, 100_000
 STEP = 3_000
 MAX_RATIO = 1.5
 MAX_RSS = 100_000_000
+MAX_SEARCH_S = 0.1
 
 
 def run(most: int = MANY) -> Iterator[Figure]:
@@ -46,6 +49,7 @@ def run(most: int = MANY) -> Iterator[Figure]:
                 limit=2,
             )
         yield _memory(home, "memory after a restart")
+        yield from _searches(home, many)
 
 
 def _map(home: Home, count: int) -> None:
@@ -61,11 +65,26 @@ def _costs(home: Home) -> dict[str, float]:
         home.kill()
         home.run(listen=[address]).wait_until(lambda status: True, "it answers", 60)
 
+    home.call("task/submit", {"type": "echo", "key": "ticket/1", "wait_s": 60})
     return {
         "a submit": _timed(200, lambda: home.call("task/submit", {"type": "echo", "key": uuid4().hex, "wait_s": 60})),
         "a page of 100": _timed(200, lambda: home.call("task/list", {"limit": 100})),
+        "a lookup by key": _timed(200, lambda: home.call("task/find", {"key": "ticket/1"})),
+        "a list of failures": _timed(200, lambda: home.call("task/list", {"unresolved": True, "limit": 100})),
         "a start after kill -9": _timed(5, restart),
     }
+
+
+def _searches(home: Home, count: int) -> Iterator[Figure]:
+    filters = {"key prefix": {"key_prefix": "none/"}, "type": {"type": "none"}, "time": {"until_ms": 1}}
+    for name, fields in filters.items():
+        took = _timed(20, partial(home.call, "task/list", {"limit": 100, **fields}))
+        yield Figure(
+            name=f"a search by {name}, {count:,} ended tasks",
+            value=milliseconds(took),
+            aim="< 100 ms",
+            broken="OVER 100 ms" * (took > MAX_SEARCH_S),
+        )
 
 
 def _timed(times: int, act: Callable[[], object]) -> float:

@@ -477,6 +477,10 @@ class TaskInfo(TypedDict):
     """The IDs of the change requests that the agent made to other projects."""
     requested_from: NotRequired[str | None]
     """The project, if this task is a change request made by an agent; otherwise null."""
+    retried_as: NotRequired[str | None]
+    """If this task failed or was cancelled, the ID of the newest task that has reused its key; otherwise null."""
+    retried_state: NotRequired[TaskState | None]
+    """The state of the task `retried_as`."""
 
 
 class TaskReview(TypedDict):
@@ -749,6 +753,43 @@ class TaskOutput(TypedDict):
     """For large output, the root hash of a directory that contains the file `output`; otherwise null."""
     warnings: list[str]
     """Warnings to show to the user."""
+
+
+class TaskInput(TypedDict):
+    """The input that a task was submitted with."""
+
+    id: str
+    """The task ID."""
+    input: str | None
+    """The input, in base64; null if it is not returned inline."""
+    input_files: str | None
+    """For a large input, the root hash of a directory that contains the file `input`; otherwise null."""
+    json: bool
+    """Whether the input is JSON text. Otherwise it is raw text or bytes."""
+
+
+class RetriedTask(TypedDict):
+    """What happened to one task that you asked to retry."""
+
+    id: str
+    """The ID of the failed task."""
+    key: str
+    """Its key, which the new task shares."""
+    started: bool
+    """Whether this request started a new task, or in a dry run, would start one."""
+    retried_as: str | None
+    """The ID of the task that runs it again, even if an earlier request started that task; otherwise null."""
+    reason: str | None
+    """Why the task cannot be retried; otherwise null."""
+
+
+class Retried(TypedDict):
+    """The result of retrying tasks."""
+
+    started: int
+    """The number of tasks that were started, or in a dry run, would be started."""
+    tasks: list[RetriedTask]
+    """One entry for each selected task."""
 
 
 class TaskEvents(TypedDict):
@@ -2796,6 +2837,9 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/events": (TaskEvents,),
     "task/output": (TaskOutput,),
     "task/stream": (StreamPage,),
+    "task/find": (TaskInfo,),
+    "task/input": (TaskInput,),
+    "task/retry": (Retried,),
     "task/submit-many": (TaskList,),
     "task/wait-many": (TaskList,),
     "task/standby": (StandbyAsked,),

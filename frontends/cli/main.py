@@ -95,6 +95,8 @@ COMMANDS = _Commands(
         "task say": "work.task_talk.say",
         "task answer": "work.task_talk.answer",
         "task questions": "work.task_talk.questions",
+        "task input": "work.task_reruns.input_",
+        "task retry": "work.task_reruns.retry",
         "task cancel": "work.tasks.cancel",
         "task check": "work.tasks.check",
         "task diff": "work.task_changes.diff",

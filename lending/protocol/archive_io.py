@@ -24,7 +24,7 @@ class Retention(IntEnum):
 
 
 class ArchivedTask(NamedTuple):
-    """An archived task: its searchable columns, a small `head` for listings, and a `body` with the agent's output."""
+    """An archived task: its searchable columns, a small `head` for lists, and a `body` with its input and output."""
 
     id: str
     number: int
@@ -70,6 +70,10 @@ class Search(Struct, frozen=True, kw_only=True):
     retention: Retention | None = None
     origin: str | None = None  # only for reads
     last_turn: Literal[True] | None = None  # only each conversation's last archived turn
+    key_prefix: str | None = None
+    ended_since_ms: int | None = None
+    top_level: Literal[True] | None = None  # only tasks without a parent
+    last_of_key: Literal[True] | None = None  # only tasks whose key no later archived task has reused
 
 
 class Totals(Struct, frozen=True, kw_only=True):

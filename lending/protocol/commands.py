@@ -274,6 +274,19 @@ class TaskList(ServiceOperation):
     """The `next` cursor of the previous response. If null, start with the newest entries."""
     results: bool = True
     """Include results. If false, `result` is null in every task."""
+    key: Key | None = None
+    """Only list the tasks with this key. There are several if a task was run again."""
+    key_prefix: Key | None = None
+    """Only list tasks whose key starts with this text."""
+    since_ms: Cursor | None = None
+    """Only list tasks that ended at or after this Unix time, in milliseconds, or that have not ended."""
+    until_ms: Cursor | None = None
+    """Only list tasks that ended before this Unix time, in milliseconds."""
+    top_level: bool = False
+    """Omit subtasks, best-of attempts and checks."""
+    unresolved: bool = False
+    """Only list failures that need attention: those that `task/retry` applies to, and that have not been run again.
+    `state` defaults to `FAILED`, and may also be `CANCELLED`."""
 
 
 @operation("task/rm")

@@ -35,6 +35,7 @@ from lending.protocol.borrower.reports import Reports
 from lending.protocol.borrower.requests import (
     LeaseRequests,
 )
+from lending.protocol.borrower.reruns import Reruns
 from lending.protocol.borrower.reservations import Reservations
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.submission import Submission
@@ -228,6 +229,7 @@ def borrower_services(
         calls,
         steps,
         questions,
+        Reruns(context, store, tasks, answers, submission),
         asking,
         requesting,
         sent,

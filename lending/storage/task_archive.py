@@ -11,7 +11,7 @@ import os
 import sqlite3
 import zlib
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -75,6 +75,7 @@ COMMIT;
 _TURNS = """
 BEGIN;
 CREATE INDEX IF NOT EXISTS turns ON tasks (number, conversation) WHERE conversation IS NOT NULL;
+CREATE INDEX IF NOT EXISTS listing ON tasks (number, state, type, swarm, ended_ms, key, parent);
 CREATE TABLE IF NOT EXISTS origins (number INTEGER PRIMARY KEY, origin TEXT NOT NULL);
 CREATE INDEX IF NOT EXISTS by_origin ON origins (origin);
 CREATE TRIGGER IF NOT EXISTS turn_removed AFTER DELETE ON tasks BEGIN
@@ -110,7 +111,15 @@ _CONDITIONS = {
     "last_turn": """conversation IS NOT NULL AND NOT EXISTS (
         SELECT 1 FROM tasks AS later WHERE later.conversation = tasks.conversation AND later.number > tasks.number
     )""",
+    "key_prefix": "key >= :key_prefix AND key < :key_prefix || x'ff'",  # UTF-8 never contains this byte
+    "ended_since_ms": "ended_ms >= :ended_since_ms",
+    "top_level": "parent IS NULL",
+    "last_of_key": """NOT EXISTS (
+        SELECT 1 FROM tasks AS later INDEXED BY by_key WHERE later.key = tasks.key AND later.number > tasks.number
+    )""",
 }
+_SELECTIVE = frozenset({"prefix", "key", "parent", "conversation", "last_turn", "retention"})
+_LISTED = frozenset({"type", "swarm", "key_prefix", "ended_since_ms", "ended_by_ms", "top_level"})
 
 
 class SqliteArchive:
@@ -188,7 +197,7 @@ class SqliteArchive:
 
     def heads(self, search: Search, limit: int) -> list[bytes]:
         where, values = _where(search)
-        tables = "tasks" if search.origin is None else "origins CROSS JOIN tasks USING (number)"
+        tables = _source(search, values.keys())
         query = f"SELECT id, head FROM {tables} WHERE {where} ORDER BY number DESC LIMIT :limit"
         return self._checked(query, {**values, "limit": limit})
 
@@ -310,6 +319,19 @@ def _with_checksum(value: bytes) -> bytes:
 def _where(search: Search) -> tuple[str, dict[str, object]]:
     values = {name: value for name in _CONDITIONS if (value := getattr(search, name)) is not None}
     return " AND ".join(_CONDITIONS[name] for name in values) or "TRUE", values
+
+
+def _source(search: Search, conditions: Set[str]) -> str:
+    """Return the FROM clause for a search.
+
+    A filter that may match most tasks, or none, scans the small index `listing`. Without statistics, SQLite would
+    read or sort every candidate row.
+    """
+    if search.origin is not None:
+        return "origins CROSS JOIN tasks USING (number)"
+    if conditions & _SELECTIVE or not conditions & _LISTED:
+        return "tasks"
+    return f"tasks INDEXED BY {'listing' if search.state in (None, 'DONE') else 'by_state'}"
 
 
 def _totals(database: sqlite3.Connection) -> Totals:

@@ -227,6 +227,8 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "task questions": (OpenQuestions,),
     **dict.fromkeys(("task wait", "task say", "task answer"), (Delivered,)),
     **dict.fromkeys(("task show", "task check", "project check"), (results.TaskInfo,)),
+    "task input": (results.TaskInput,),
+    "task retry": (results.Retried,),
     "task cancel": (results.TaskInfo, results.CancelledBatch),
     "task diff": (Changes,),
     "task apply": (Changes, Branched, Undone),

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, Unpack, cast
 
+import zenmesh.client.finding as finding
 import zenmesh.client.listing as listing
 from zenmesh.client.batch import Batch
 from zenmesh.client.memory import Memory
@@ -44,7 +45,7 @@ from zenmesh.errors import MessagesMissed, NoQuorum, Rejected, UsageError
 from zenmesh.project.command_text import check_commands
 
 if TYPE_CHECKING:
-    from datetime import datetime
+    from datetime import datetime, timedelta
 
     import zenmesh.results as results
     from zenmesh.client.helper import Helper
@@ -53,7 +54,6 @@ if TYPE_CHECKING:
     from zenmesh.plans.plan import Plan
     from zenmesh.plans.plan_file import PlanFile
 
-_PAGE = 200
 _LOOK_S = 0.2  # polling interval for a migration or a drain
 
 
@@ -241,11 +241,16 @@ class Client:
             continues.refresh()
         return continues.wait_for_checkpoint()
 
-    def task(self, id: str) -> Task:
-        """Return the task with the given ID or ID prefix. Raises `UsageError` if there is no such task.
+    def task(self, id: str | None = None, *, key: str | None = None) -> Task:
+        """Return the task with the given ID or ID prefix, or the newest task with the given `key`.
 
-        "last" selects the latest turn submitted from the current directory.
+        The ID "last" selects the latest turn submitted from the current directory. Raises `UsageError` if there is
+        no such task.
         """
+        if (id is None) == (key is None):
+            raise UsageError("specify either a task ID or a key")
+        if key is not None:
+            id = self._session.retry("task/find", {"key": key})["id"]
         if id == listing.LAST:
             id = listing.last_in(self._session, None)["last_turn"]["id"]
         return Task(self._session, self._session.retry("task/show", {"task": id}))
@@ -257,18 +262,44 @@ class Client:
         type: str | None = None,
         swarm: str | None = None,
         parent: str | None = None,
+        key: str | None = None,
+        key_prefix: str | None = None,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
+        unresolved: bool = False,
     ) -> Generator[results.TaskInfo]:
         """Yield information about the matching tasks, newest first, without their results.
 
-        Filter by `state`, agent `type`, the `swarm` that runs the task, or the ID of the `parent` task.
+        Filter by `state`, agent `type`, the `swarm` that runs the task, the ID of the `parent` task, the exact
+        `key`, or a `key_prefix`. `since` and `until` select tasks by when they ended, and accept a `datetime`, or a
+        `timedelta` before now. With `unresolved`, yield only the failed tasks that have not been run again.
         """
-        fields = without_none(state=state, type=type, swarm=swarm, parent=parent, limit=_PAGE, results=False)
-        while True:
-            page = self._session.retry("task/list", fields)
-            yield from reversed(page["tasks"])
-            if page["next"] is None:
-                return
-            fields["before"] = page["next"]
+        fields = without_none(state=state, type=type, swarm=swarm, parent=parent, unresolved=unresolved or None)
+        yield from finding.matching(self._session, fields | finding.filters(key, key_prefix, since, until))
+
+    def retry_tasks(
+        self,
+        ids: str | Sequence[str] | None = None,
+        *,
+        state: Literal["FAILED", "CANCELLED"] | None = None,
+        type: str | None = None,
+        swarm: str | None = None,
+        key: str | None = None,
+        key_prefix: str | None = None,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
+        dry_run: bool = False,
+    ) -> results.Retried:
+        """Run failed tasks again, as `Task.retry` does, and report what happened to each of them.
+
+        Select the tasks by their `ids`, or with the filters of `tasks`. Without either, all unresolved failures are
+        retried. With `dry_run`, nothing is started.
+        """
+        fields = without_none(state=state, type=type, swarm=swarm) | finding.filters(key, key_prefix, since, until)
+        if ids is not None and fields:
+            raise UsageError("specify either task IDs or filters, not both")
+        chosen = finding.unresolved_ids(self._session, fields) if ids is None else as_list(ids)
+        return finding.retry(self._session, chosen, dry_run=dry_run)
 
     def questions(self) -> Generator[results.OpenQuestion]:
         """Yield the open questions that workers have asked with `task.ask`, oldest first.

@@ -10,6 +10,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from zenmesh.client.finding import read_input, retry
 from zenmesh.client.questions import NO_VALUE, json_answer, open_questions
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.stream import Stream
@@ -387,6 +388,26 @@ class Task:
             yield from read_file(bytes.fromhex(found["output_files"]), self._session.chunks(deadline))
         else:
             yield base64.b64decode(found["output"] or "")
+
+    def input(self) -> Any:
+        """Return the task's full input: the JSON value, or `bytes` if it was submitted as `text` or `data`.
+
+        Raises `Rejected` if the input is no longer stored.
+        """
+        is_json, chunks = read_input(self._session, self.id)
+        return json.loads(b"".join(chunks)) if is_json else b"".join(chunks)
+
+    def retry(self) -> Task:
+        """Run this failed or cancelled task again, and return the new task.
+
+        The new task has the same key, input and options, and does not repeat finished steps or once-only actions. If
+        the task has already been run again, nothing is started, and the newest task with its key is returned. Raises
+        `Rejected` if the task cannot be retried.
+        """
+        (row,) = retry(self._session, [self.id])["tasks"]
+        if row["reason"]:
+            raise Rejected(f"cannot retry task {self.id[:8]}: {row['reason']}")
+        return Task(self._session, self._session.retry("task/show", {"task": row["retried_as"]}))
 
     def logs(self) -> str:
         """Return the tail of the agent's log. The log contains all of the agent's output except the result."""

@@ -7,6 +7,8 @@ Older nodes treat it as an ordinary key.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
 from zlib import crc32
 
 RANDOM_BYTES = 12
@@ -23,3 +25,9 @@ def is_default_key(key: str) -> bool:
         return key == default_key(bytes.fromhex(key[: 2 * RANDOM_BYTES]))
     except ValueError:
         return False
+
+
+def chosen_key(row: Mapping[str, Any]) -> str:
+    """Return the key in a task's row if the user chose it. Return "" for a generated key or a subtask's hash."""
+    key = row.get("key") or ""
+    return "" if row.get("parent") or key == row["id"] or is_default_key(key) else key

@@ -96,7 +96,7 @@ def _outcome_item(row: ChangeRequest) -> Waiting:
 
 def _items(client: Client, row: ConversationInfo) -> Iterator[Waiting]:
     last = row["last_turn"]
-    if not last["ended_ms"] or last.get("dismissed") or row["type"] == CHECKER:
+    if not last["ended_ms"] or last.get("dismissed") or last.get("retried_as") or row["type"] == CHECKER:
         return
     resume = f"zenmesh chat --resume {row['id'][:8]}"
     if last["state"] == "FAILED" and not last.get("read"):

@@ -19,9 +19,11 @@ from wire.text import shortened
 from zenmesh import Task
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import field_code
+from zenmesh.common.keys import chosen_key
 from zenmesh.common.times import expected_text
 
 CHECK_LINES = 20
+SUMMARY = 200  # characters of the input in a task's row
 BRIEF = 60  # characters in a list
 
 
@@ -90,8 +92,10 @@ def show_task(task: Result) -> None:
         {
             "task": task["id"],
             "type": task["type"],
-            "input": _input(task),
+            "key": chosen_key(task) or None,
+            "input": _shown_input(task),
             "state": state,
+            "retried as": task.get("retried_as") and f"{task['retried_as']} ({task['retried_state'].lower()})",
             "agent": f"{task['agent']} on {task['swarm']}" if task["agent"] else None,
             "model": task.get("model"),
             "effort": task.get("effort"),
@@ -177,7 +181,12 @@ def show_tasks(result: Result, filtered: bool) -> None:
         [row["id"][:8], row["type"], row["state"], row["swarm"], row["agent"], f"{row['progress']:.0%}", _brief(row)]
         for row in result["tasks"]
     ]
-    table(["task", "type", "state", "swarm", "agent", "progress", "note"], rows)
+    columns = ["task", "type", "state", "swarm", "agent", "progress", "note"]
+    if any(keys := [chosen_key(row) or None for row in result["tasks"]]):
+        columns.insert(-1, "key")
+        for cells, key in zip(rows, keys, strict=True):
+            cells.insert(-1, key)
+    table(columns, rows)
     if result.get("next") is not None:
         warn(f"to see older tasks, add --before {result['next']}")
 
@@ -190,7 +199,16 @@ def _brief(task: Result) -> str | None:
     """
     said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
     said = "waiting for your answer" if task.get("question") else said or review_text(task) or _input(task)
+    if task.get("retried_as"):
+        said = f"retried as {task['retried_as'][:8]} ({task['retried_state'].lower()}){f': {said}' if said else ''}"
     return said and shortened(said, BRIEF)
+
+
+def _shown_input(task: Result) -> str | None:
+    """Return the start of a task's input, and how to read the rest."""
+    if len(task.get("summary", "")) < SUMMARY or "retried_as" not in task:  # an older node keeps no input
+        return _input(task)
+    return f"{_input(task)}… (see `zenmesh task input {task['id'][:8]}`)"
 
 
 def _input(task: Result) -> str | None:

@@ -16,6 +16,7 @@ from frontends.cli.asking import Result, node_of, print_json, print_result, type
 from frontends.cli.console import can_ask, confirm, on_terminal, say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from frontends.cli.work import pull_requests as pulls
+from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
 from frontends.cli.work import task_text
 from frontends.cli.work.conversations import show_removed
@@ -280,13 +281,16 @@ def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
 
 
 def show(
-    task: shared.TaskArgument,
+    task: Annotated[str | None, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    key: Annotated[
+        str | None, typer.Option("--key", metavar="K", help="Show the newest task with this key, instead of an ID.")
+    ] = None,
 ) -> None:
     """Show a task's state, attempts and result."""
-    print_result(node_of(home, credentials).task(task).info, as_json, task_text.show_task)
+    print_result(node_of(home, credentials).task(task, key=key).info, as_json, task_text.show_task)
 
 
 def list_(
@@ -311,12 +315,20 @@ def list_(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    key: filters.KeyFilter = None,
+    key_prefix: filters.KeyPrefixFilter = None,
+    since: filters.SinceFilter = None,
+    until: filters.UntilFilter = None,
+    unresolved: Annotated[
+        bool, typer.Option("--unresolved", help="Include only failed tasks that have not been run again.")
+    ] = False,
 ) -> None:
     """List the tasks that this node submitted, newest last."""
     node = node_of(home, credentials)
     fields = without_none(
         state=shared.state_of(state), type=type_, swarm=swarm, parent=parent, limit=limit, before=before
     )
+    fields |= filters.fields_of(key, key_prefix, since, until) | without_none(unresolved=unresolved or None)
     brief = {} if as_json else without_none(results=False, limit=PAGE if on_terminal() else None)
     try:
         page = node.call("task/list", brief | fields)
@@ -454,20 +466,20 @@ def rm(
     print_result(node.call("task/rm", fields or {"all": True}), as_json, show_removed)
 
 
-def _unapplied(node: Client, filters: Result) -> list[str]:
-    """List the conversations with unapplied changes that `task/rm` might delete, given these `filters`.
+def _unapplied(node: Client, fields: Result) -> list[str]:
+    """List the conversations with unapplied changes that `task/rm` might delete, given its request `fields`.
 
     The `fetched` filter is ignored, because only the node can evaluate it. The list may therefore include
     conversations that will not be deleted.
     """
-    ended_by_ms = (time.time() - filters.get("older_than_s", 0)) * 1000
+    ended_by_ms = (time.time() - fields.get("older_than_s", 0)) * 1000
     return [
         f"{work['id'][:8]}  {row['title']}"
         for row in node.conversations()
         if row.get("applied") is False
         and (work := row["last_work"])
-        and filters.get("state") in (None, work["state"])
-        and filters.get("type") in (None, work["type"])
+        and fields.get("state") in (None, work["state"])
+        and fields.get("type") in (None, work["type"])
         and (work["ended_ms"] or 0) <= ended_by_ms
     ]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -10,6 +11,7 @@ import msgspec
 from lending.protocol.agent_io import check_shown, check_warnings
 from lending.protocol.archive_io import Search
 from lending.protocol.borrower.attempt import Attempt
+from lending.protocol.borrower.failures import rerun_of
 from lending.protocol.borrower.live import event_rows
 from lending.protocol.borrower.questions.rows import question_row
 from lending.protocol.borrower.store import TaskStore
@@ -111,6 +113,9 @@ class Answers:
         live = self._store.live(task)
         kept = task.roots if self._store.has_files(task, now) else []
         reason = None if task.ended else self.reason(task)
+        rerun = None
+        with suppress(StoreError):  # a task in memory is shown even if the archive is damaged
+            rerun = rerun_of(self._store, task)
         return {
             "id": task.id,
             "type": task.type,
@@ -174,6 +179,8 @@ class Answers:
             "commit": task.commit or None,
             "requests": list(task.requests),
             "requested_from": task.requested or None,
+            "retried_as": rerun and rerun.id,
+            "retried_state": rerun and rerun.state.value,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:

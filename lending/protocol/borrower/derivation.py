@@ -1,7 +1,7 @@
 """Derives a new task (a next turn, an attempt, a check or a subtask) from its parent task.
 
-`zenmesh.common.settings` defines which settings each kind inherits. No other code copies a setting between tasks. A
-retry is not a derived task. It runs the same task again, with the remaining budget (see `Task.order`).
+`zenmesh.common.settings` defines which settings each kind inherits. No other code copies a setting between tasks. An
+automatic retry is not a derived task. It runs the same task again, with the remaining budget (see `Task.order`).
 """
 
 from __future__ import annotations
@@ -53,6 +53,14 @@ def derive_replacement(task: Task, last: Task) -> None:
     """
     _inherit(Derived.CHAT, task, last)
     task.budget.count_replaced(last)
+
+
+def derive_rerun(task: Task, failed: Task) -> None:
+    """Give the task that `task/retry` starts all the settings that `failed` was submitted with."""
+    for setting in _STORED:
+        set_setting(task, setting, get_setting(failed, setting))
+    task.retries += failed.retries_used
+    task.batch, task.in_batch = failed.batch, failed.in_batch
 
 
 def charge_to(task: Task, requester: Task, limits: Limits) -> None:

@@ -4,7 +4,8 @@ A step is an `Effect` record, so it is journaled, replicated, archived and remov
 includes a hash of the task's input: a task that reuses a key with the same input inherits the steps, and one with
 other input does not. A once-only step is instead stored in the record of its effect, which ignores the input.
 
-The first result that is stored under a name is final.
+The first result that is stored under a name is final. A failed call and a question that timed out are final only for
+their task, so that a task that reruns it tries them again.
 """
 
 from __future__ import annotations
@@ -74,6 +75,15 @@ class Steps(Service):
         effect = self._store.effect(task.key, task.step_prefix + name)
         return None if effect is None else effect.step
 
+    def outcome(self, task: Task, name: str) -> StoredStep | None:
+        """Like `get`, but also find the failure of a call or question. Raises StoreError."""
+        return self.get(task, name) or self.get(task, _failure_name(task, name))
+
+    def settle(self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
+        """Like `put`, for the outcome of a call or question."""
+        stored_as = _failure_name(task, name) if result.failed else name
+        return self.outcome(task, name) or self.put(task, stored_as, result, now, out)
+
     def put(self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
         """Persist a step unless it already exists, and return the stored step. Raises StepLimit and StoreError."""
         if (stored := self.get(task, name)) is None:
@@ -122,7 +132,7 @@ class Steps(Service):
             answer = self.on_subtask(task, request, request.subtask, now, out)
             return None if answer is None else replace(answer, count=self._tally(task).repeatable)
         if not request.once and request.result is None:
-            stored = self.get(task, request.name)
+            stored = (self.get if request.question is None else self.outcome)(task, request.name)
             if stored is None and request.question is not None:
                 self.on_question(task, request.name, request.question, now, out)
         elif not request.once and request.result is not None:
@@ -178,3 +188,8 @@ class Steps(Service):
                 del self._tallies[next(iter(self._tallies))]
             self._tallies[task.id, task.run] = tally
         return tally
+
+
+def _failure_name(task: Task, name: str) -> str:
+    """Return the name under which a failure is stored, which other tasks with the same key do not share."""
+    return f"{name}\x1e{task.id}"

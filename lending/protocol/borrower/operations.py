@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from msgspec import Struct
@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from lending.protocol.archive_io import Search
 from lending.protocol.borrower.answers import Answers, Refused, output_of, refusable
+from lending.protocol.borrower.failures import is_unresolved
 from lending.protocol.borrower.live import event_rows, plain_lines
 from lending.protocol.borrower.notices import Attached
 from lending.protocol.borrower.store import TaskStore
@@ -19,6 +20,7 @@ from lending.protocol.borrower.task import Line, Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.borrower.waiters import GRACE_S
 from lending.protocol.commands import (
+    MAX_PAGE,
     CancelBatch,
     TaskEvents,
     TaskGetOutput,
@@ -50,7 +52,7 @@ ROW_BYTES = 1024  # an estimate, without the result
 
 
 class TaskOperations(Service):
-    """Handles every `task/…` operation except those that submit or remove tasks."""
+    """Handles every `task/…` operation except those that submit, rerun or remove tasks."""
 
     def __init__(
         self,
@@ -117,13 +119,21 @@ class TaskOperations(Service):
         self, request_id: int, operation: TaskList, now: Instant, out: Outbox, room: int = PAGE_BYTES
     ) -> None:
         search = Search(
-            state=operation.state,
+            state=operation.state or (TaskState.FAILED if operation.unresolved else None),
             type=operation.type,
             parent=None if operation.parent is None else self._answers.find(operation.parent).id,
             before=operation.before,
+            key=operation.key,
+            key_prefix=operation.key_prefix,
+            ended_since_ms=operation.since_ms,
+            ended_by_ms=None if operation.until_ms is None else operation.until_ms - 1,
+            top_level=operation.top_level or operation.unresolved or None,
+            last_of_key=operation.unresolved or None,
         )
-        count, swarm = operation.limit + 1, operation.swarm
-        found = self._store.search(search, count) if swarm is None else self._at_swarm(swarm, search, count)
+        tests: list[Callable[[Task], bool]] = [partial(is_unresolved, self._store)] if operation.unresolved else []
+        if operation.swarm is not None:
+            search = self._at_swarm(operation.swarm, search, tests)
+        found = self._search(search, tests, operation.limit + 1)
         page: Iterable[Task] = found[: operation.limit]
         if operation.results:
             page = _within(room, (self._store.whole(task) or task for task in page))
@@ -131,24 +141,30 @@ class TaskOperations(Service):
         cursor = found[len(rows) - 1].number if len(rows) < len(found) else None
         self._answers.reply(request_id, results.TaskList(tasks=rows[::-1], next=cursor), now, out)
 
-    def _at_swarm(self, text: str, search: Search, count: int) -> list[Task]:
-        """Search for the tasks that ran at one swarm.
+    def _search(self, search: Search, tests: Sequence[Callable[[Task], bool]], count: int) -> list[Task]:
+        """Return the newest `count` tasks that match `search` and pass all `tests`."""
+        found, size = list[Task](), count
+        while True:
+            page = self._store.search(search, size)
+            found += (task for task in page if all(test(task) for test in tests))
+            if len(found) >= count or len(page) < size:
+                return found[:count]
+            search, size = replace(search, before=page[-1].number), min(4 * size, MAX_PAGE)
 
-        The archive stores only swarm names. If several swarms share the name, the results are filtered by the
-        lender's peer ID.
+    def _at_swarm(self, text: str, search: Search, tests: list[Callable[[Task], bool]]) -> Search:
+        """Narrow a search to the tasks that ran at one swarm.
+
+        The archive stores only swarm names. If several swarms share the name, a test of the lender's peer ID is
+        added to `tests`.
         """
         chain = self._context.chain
         if (unclear := ambiguity(chain, text)) is not None:
             raise Refused(unclear.kind, unclear.message)
         member = chain.state.membership.everyone.get(swarm_named(chain, text))
-        search = replace(search, swarm=text if member is None else member.name)
-        if member is None or unique_name(chain, member.swarm) == member.name:
-            return self._store.search(search, count)
-        nodes, found = {term.peer for term in member.terms.values()}, list[Task]()
-        while len(found) < count and (page := self._store.search(search, count)):
-            found += (task for task in page if self._lender_of(task) in nodes)
-            search = replace(search, before=page[-1].number)
-        return found[:count]
+        if member is not None and unique_name(chain, member.swarm) != member.name:
+            nodes = {term.peer for term in member.terms.values()}
+            tests.append(lambda task: self._lender_of(task) in nodes)
+        return replace(search, swarm=text if member is None else member.name)
 
     def _lender_of(self, task: Task) -> str:
         """Return the peer ID of the lender that API results show in the task's `swarm` field."""

@@ -84,6 +84,7 @@ class _Body(Struct, frozen=True, array_like=True):
     log: str = ""
     lines: tuple[Line, ...] = ()
     diff: str = ""
+    input: bytes = b""
 
 
 _BODY = msgpack.Decoder(_Body)
@@ -649,6 +650,11 @@ def _matching(tasks: Iterable[Task], search: Search) -> list[Task]:
         and (search.last_turn is None or task.turn.conversation_id)
         and (search.prefix is None or task.id.startswith(search.prefix))
         and (search.before is None or task.number < search.before)
+        and (search.top_level is None or not task.parent)
+        and search.key in (None, task.key)
+        and (search.key_prefix is None or task.key.startswith(search.key_prefix))
+        and (search.ended_since_ms is None or not task.ended or task.ended_ms >= search.ended_since_ms)
+        and (search.ended_by_ms is None or (task.ended and task.ended_ms <= search.ended_by_ms))
     ]
 
 
@@ -673,7 +679,7 @@ def checksum(task: Task) -> int:
 
 
 def _head(task: Task) -> bytes:
-    return msgpack.encode(replace(task, value=None, output=None, log="", lines=(), diff=""))
+    return msgpack.encode(replace(task, value=None, output=None, log="", lines=(), diff="", input=b""))
 
 
 def _for_archive(task: Task) -> ArchivedTask:
@@ -691,6 +697,6 @@ def _for_archive(task: Task) -> ArchivedTask:
         retention=Retention.FETCHED if task.state is TaskState.CANCELLED else unfetched,
         roots=b"".join(task.roots) or None,
         head=_head(task),
-        body=msgpack.encode(_Body(task.value, task.output, task.log, task.lines, task.diff)),
+        body=msgpack.encode(_Body(task.value, task.output, task.log, task.lines, task.diff, task.input)),
         origin=task.origin,
     )

@@ -120,6 +120,10 @@ class Submission(Service):
         """Queue the subtask for a `task.call`, or return the one that has its key. Raises Refused."""
         return self._accept(options, [TaskItem(input=Raw(options.input), key=options.key)], parent, now, out)[0][0]
 
+    def check_new(self, task: Task, now: Instant) -> None:
+        """Raise Refused unless a task that was built elsewhere can run, and fits within the node's limits."""
+        self._admit(TaskOptions(), [task], now)
+
     def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
         """Queue the turn that follows `last`, with the first steering message as its prompt. Raises Refused.
 

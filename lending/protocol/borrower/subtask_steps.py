@@ -70,7 +70,7 @@ class SubtaskSteps:
         answer = partial(StepAnswer, request.run, request.number)
         if self._offers.why_blocked(task, self._context.swarm_of(PeerId(task.lender))):
             return answer(error="the borrower no longer accepts calls from this task")
-        if stored := self._steps.get(task, request.name) or self._steps.get(task, _failure_name(task, request)):
+        if stored := self._steps.outcome(task, request.name):
             return answer(stored)
         key = f"{task.step_prefix}{call.arguments}:{request.name}"
         subtask = self._store.with_key(subtask_key(task, key))
@@ -114,7 +114,7 @@ class SubtaskSteps:
     def _store_outcome(
         self, task: Task, request: StepRequest, call: SubtaskRequest, subtask: Task, now: Instant, out: Outbox
     ) -> StoredStep:
-        value, name = subtask.value or b"null", request.name
+        value = subtask.value or b"null"
         is_too_large = subtask.output_files is not None and value == b"null"
         failed = subtask.state is not TaskState.DONE or is_too_large
         if failed:
@@ -129,16 +129,11 @@ class SubtaskSteps:
                 "error_type": subtask.error_type or None,
                 "exit_status": subtask.exit_status,
             }
-            value, name = msgspec.json.encode(failure, enc_hook=str), _failure_name(task, request)
+            value = msgspec.json.encode(failure, enc_hook=str)
         result = StepResult(value, call.arguments, "call", failed, max(0, subtask.ended_ms - subtask.submitted_ms))
-        stored = self._steps.put(task, name, result, now, out)
+        stored = self._steps.settle(task, request.name, result, now, out)
         self._store.mark_fetched(subtask, now)
         return stored
-
-
-def _failure_name(task: Task, request: StepRequest) -> str:
-    """Return the name under which a call's failure is stored, which other tasks with the same key do not share."""
-    return f"{request.name}\x1e{task.id}"
 
 
 def _has_outcome(subtask: Task, caller: Task) -> bool:

@@ -82,7 +82,7 @@ class Task(Struct, array_like=True, kw_only=True):
     number: Natural  # in the order of submission
     key: str
     type: str
-    input: bytes  # empty once the task has ended
+    input: bytes  # see `has_input`
     submitted_ms: Natural
     priority: Natural = 1
     files: Bytes32 | None = None
@@ -223,7 +223,7 @@ class Task(Struct, array_like=True, kw_only=True):
     finished_ms: Natural = 0  # when its run ended at the lender, if the result arrived much later
     decided_alone: tuple[str, ...] = ()  # its agent's unanswered questions
     read: bool = False  # a user has seen its failure or its unanswered questions
-    dismissed: bool = False  # the user has dismissed its reminder
+    dismissed: bool = False  # the user has dismissed its reminder, or has removed the task that reran it
 
     error_code: str = ""  # use `code` and `error_type` instead; empty in records from earlier versions
     noted: tuple[TaskWarning, ...] = ()  # see `warn`
@@ -250,6 +250,10 @@ class Task(Struct, array_like=True, kw_only=True):
     news: bytes = b""  # the new outcomes, appended to its input; cleared when it ends
 
     awaits_code: str = ""  # the code for `awaits`
+
+    # for running it again as a new task
+    kept_input: bool = False  # earlier versions erased the input when a task ended
+    retries_used: Natural = 0
 
     @property
     def budget(self) -> Budget:
@@ -342,6 +346,10 @@ class Task(Struct, array_like=True, kw_only=True):
         return self.state in ENDED
 
     @property
+    def has_input(self) -> bool:
+        return self.kept_input or not self.ended
+
+    @property
     def is_suspended(self) -> bool:
         """True while the task waits for an answer or a subtask, without an agent or a place in the queue."""
         return bool(self.asked_ms) and self.state is TaskState.QUEUED and self.attempts[-1].was_suspended
@@ -394,6 +402,8 @@ class Task(Struct, array_like=True, kw_only=True):
         roots = [] if self.ended else self.sent_roots
         if self.files and (self.want_files or self.conversation):  # a diff and a next turn need what was sent
             roots.append(self.files)
+        if self.input_files and self.kept_input:
+            roots.append(self.input_files)
         roots += filter(None, (self.best_of.start, self.result_files, self.output_files))
         if self.checkpoint is not None:
             roots += self.checkpoint.roots
@@ -481,21 +491,21 @@ class Task(Struct, array_like=True, kw_only=True):
             self.attempts[-1].cause_code = code_in(cause)
 
     def close(self, error: str, wall_ms: int) -> None:
-        """Record that the task has ended, and clear the fields that are needed only to run it again."""
+        """Record that the task has ended, and clear the fields that are needed only for another attempt."""
         self.leave(error or self.state.lower(), self.finished_ms or wall_ms)
         self.error = str(error)
         self.error_code = join_code(error)
         self.ended_ms = wall_ms
         self.revision += 1
         self.prompt = self.turn.whole_prompt if self.turn.conversation_id else ""
-        self.input = b""
+        self.kept_input = True
         self.given = None
         self.chat = None
         self.saved_progress = None
         self.news = b""
 
     def describe(self) -> None:
-        """Compute the task's summary and digest. Both are kept after the task's input is discarded."""
+        """Compute the task's summary and digest. Unlike the input, both are part of its archived head."""
         self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 

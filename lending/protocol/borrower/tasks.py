@@ -1024,6 +1024,7 @@ class Tasks(Service):
 
     def _retry_failed(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
         task.retries -= 1
+        task.retries_used += 1
         task.lost = 0
         self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
 

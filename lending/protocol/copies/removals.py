@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from lending.protocol.archive_io import ArchiveWritten, Retention, Search
 from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.failures import keep_resolved
 from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.task import ENDED, Task
@@ -228,6 +229,7 @@ class Removals(Service):
                 if len(found) < room:
                     removal.searches.popleft()
             self._keep_costs(tasks, now)
+            keep_resolved(self._store, tasks, now)
             requests = list(self._requests_for(removal, tasks, now)) if tasks or damaged else []
         except StoreError as error:
             self._fail(removal, str(error), now, out)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import gzip
 import signal
 import subprocess
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+import zenmesh
 from bootstrap.home.home import Home as HomeOnDisk
 from tests.support.commands import Machine
 from tests.support.processes import ZENMESH, Home
@@ -81,6 +83,47 @@ def test_a_failure_shows_its_report_and_attempts(cli: Machine) -> None:
     assert cli("task", "logs", row["id"], "--follow").out == "test_2 broke\n"
     assert cli.json("task", "rm", row["id"][:8])["removed"] == 1
     assert cli("task", "show", row["id"]).code == 2
+
+
+def test_failures_are_found_and_retried(cli: Machine, alpha: Home, tmp_path: Path) -> None:
+    script = f"cat {tmp_path}/fix # {'x' * 300}"
+    for key in "job/1", "job/2":
+        assert cli("task", "submit", "--type", "shell", "--text", script, "--key", key, "--wait").code == 6
+    first = cli.json("task", "show", "--key", "job/1")["id"]
+    assert "job/2 " in cli("task", "list", "--unresolved", "--key-prefix", "job/", "--since", "1h").out
+    assert cli.json("task", "list", "--key-prefix", "job/", "--until", "2020-01-31T09:00")["tasks"] == []
+    assert f"task input {first[:8]}" in cli("task", "show", "--key", "job/1").out
+    assert (piped(alpha, "input", first), cli.json("task", "input", first)["json"]) == (script.encode(), False)
+    for wrong in (), (first, "--all"), ("--since", "yesterday"), ("--state", "done"), ("--key-prefix", ""):
+        assert cli("task", "retry", *wrong).code == 2
+
+    (tmp_path / "fix").write_text("fixed")
+    assert cli("task", "retry", "--key-prefix", "job/", "--dry-run").out == "would start 2 tasks\n"
+    rerun = cli.json("task", "retry", first[:8])["tasks"][0]["retried_as"]
+    assert cli("task", "retry", "--key-prefix", "job/").out.startswith("retrying 1 task\nstarted task ")
+    assert cli("task", "wait", rerun).out == "fixed\n"
+    assert f"already been retried as {rerun[:8]}" in cli("task", "retry", first).out
+    assert f"retried as {rerun[:8]} (done)" in cli("task", "list", "--key", "job/1").out
+    refused = cli("task", "retry", rerun)
+    assert (refused.code, "it has succeeded" in refused.err) == (6, True)
+
+
+async def test_a_large_input_is_read_back_and_retried_from_python(alpha: Home, tmp_path: Path) -> None:
+    script = f"cat {tmp_path}/fix # {'x' * 2_000_000}"
+    async with zenmesh.AsyncClient(alpha.directory) as node:
+        await (await node.submit("shell", text=script, key="large")).wait()
+        failed = await node.task(key="large")
+        assert await failed.input() == script.encode()
+        assert await (await node.submit("cat", {"a": [1]})).input() == {"a": [1]}
+        assert [row["id"] async for row in node.tasks(key="large", since=timedelta(hours=1))] == [failed.id]
+
+        (tmp_path / "fix").write_text("fixed")
+        assert (await node.retry_tasks([]))["started"] == 0
+        assert (await node.retry_tasks(key="large"))["started"] == 1
+        rerun = await failed.retry()
+        assert await rerun.result() == "fixed"
+        with pytest.raises(zenmesh.Rejected, match="it has succeeded"):
+            await rerun.retry()
 
 
 @pytest.mark.smoke

@@ -201,7 +201,7 @@ class DurableQuestions(Service):
         assert task is not None, "a question is closed when its task ends"
         result = StepResult(value or b"null", arguments=question.arguments, kind="ask", failed=value is None)
         try:
-            stored = self._steps.put(task, question.name, result, now, out).result
+            stored = self._steps.settle(task, question.name, result, now, out).result
         except StepLimit as error:
             self._tasks.terminate(task, TaskState.FAILED, str(error), now, out)
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has failed: {error}") from None

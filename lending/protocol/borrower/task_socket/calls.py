@@ -20,7 +20,7 @@ from lending.protocol.borrower.answers import Refused, refusable
 from lending.protocol.borrower.attempt import task_of
 from lending.protocol.borrower.operations import TaskOperations
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import Submission, subtask_keys
+from lending.protocol.borrower.submission import Submission, subtask_key, subtask_keys
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
@@ -187,7 +187,8 @@ class Calls(Service):
                 self._check_subtasks(task, operation.task)
                 self._on_tasks[type(operation)](request_id, operation, now, out)
             case TaskList():
-                self._operations.list_page(request_id, replace(operation, parent=task.id), now, out, MAX_VALUE // 2)
+                own = replace(operation, parent=task.id, key=operation.key and subtask_key(task, operation.key))
+                self._operations.list_page(request_id, own, now, out, MAX_VALUE // 2)
             case PublishMessage() | PublishMessages():
                 _check_topic(task, operation.topic)
                 self._memory[type(operation)](request_id, operation, now, out)

@@ -19,6 +19,7 @@ from lending.protocol.agent_io import (
     SubtaskRequest,
 )
 from lending.protocol.borrower import durable_steps
+from lending.protocol.borrower.reruns import TaskRetry
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskRemove, TaskStop
 from lending.protocol.step_messages import StepRequest
@@ -243,6 +244,33 @@ def test_a_failure_is_final_for_the_task_but_not_for_its_key(caller: Worker) -> 
     caller.cancel()
     caller.submit(subtask_depth=2)
     assert caller.answer(caller.call("start")).subtask not in ("", None, started)
+
+
+def test_a_retry_runs_a_failed_subtask_again_with_its_steps(caller: Worker) -> None:
+    sim, agents = caller.sim, caller.agents
+    agents.fails = lambda run: "a bad release"
+    caller.put("plan", b"1")
+    subtask = caller.answer(caller.call("start")).subtask
+    sim.world.run(SECOND)
+    parent, caller.run = caller.run, agents.runs[-1]
+    caller.put("assess", b"2")
+    tell(sim, "gamma", EffectAsked(run=caller.run.order.run, key="pay"))
+    caller.put("pay", b"3", once=True)
+    caller.run = parent
+    assert caller.answer(caller.call("wait")).result.failed
+    caller.cancel()
+
+    agents.takes = 1000 * SECOND
+    refusal, retried = ask(sim, "alpha", TaskRetry(tasks=(subtask, caller.task["id"])))["tasks"]
+    assert (caller.task["id"][:8] in refusal["reason"], retried["started"]) == (True, True)
+    sim.world.run(SECOND)
+    assert [row["key"] for row in ask(sim, "alpha", TaskList(top_level=True))["tasks"]] == ["order"] * 2
+    caller.run = agents.runs[-1]
+    assert caller.get("plan") == b"1"
+    assert caller.answer(caller.call("start")).subtask not in ("", None, subtask)
+    sim.world.run(SECOND)
+    caller.run = agents.runs[-1]
+    assert (caller.run.host, caller.get("assess"), caller.get("pay", once=True)) == ("gamma", b"2", b"3")
 
 
 def test_a_cancelled_call_can_start_again_but_a_users_cancellation_is_its_outcome(caller: Worker) -> None:

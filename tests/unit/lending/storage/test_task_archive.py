@@ -106,8 +106,11 @@ def last_turns(archive: SqliteArchive, **fields: object) -> list[int]:
 def test_conversations_are_found_by_their_last_turns_also_in_a_file_of_an_earlier_version(tmp_path: Path) -> None:
     with closing(SqliteArchive.open(tmp_path / "tasks.db")) as archive:
         archive.write(order(turn(1, 1), turn(2, 2), task(3), turn(4, 1)))
-        archive._writer.executescript("DROP INDEX turns; DROP TRIGGER turn_removed; DROP TABLE origins")
+        archive._writer.executescript(
+            "DROP INDEX turns; DROP INDEX listing; DROP TRIGGER turn_removed; DROP TABLE origins"
+        )
     with closing(SqliteArchive.open(tmp_path / "tasks.db")) as archive:
+        assert archive.heads(Search(key_prefix="k3"), 10) == [task(3).head]
         assert (last_turns(archive), last_turns(archive, before=4)) == ([4, 2], [2])
         archive.write(order(turn(5, 2), turn(6, 6, "there")))
         assert (last_turns(archive), last_turns(archive, origin="here")) == ([6, 5, 4], [5])
@@ -142,6 +145,8 @@ def test_everyday_reads_and_writes_scan_no_table() -> None:
             {"state": "QUEUED"},
             {"parent": "a"},
             {"before": 20},
+            {"key_prefix": "k", "type": "t", "ended_since_ms": 1},
+            {"key_prefix": "k", "state": "FAILED", "last_of_key": True},
         ):
             archive.heads(Search(**fields), 10)
         archive.roots(0)

@@ -47,7 +47,7 @@ def answer(task, value: bytes) -> TaskAnswer:
 
 def stored(sim, task) -> StepResult:
     services = sim["alpha"].machine.services
-    return services.find(Steps).get(services.find(TaskStore).get(task["id"]), "amount").result
+    return services.find(Steps).outcome(services.find(TaskStore).get(task["id"]), "amount").result
 
 
 def open_questions(sim, **fields) -> list[str]:
@@ -127,6 +127,18 @@ def test_a_timeout_is_counted_across_a_restart_and_is_final(world) -> None:
     assert 0 <= wait(sim, task)["ended_ms"] - task["question"]["expires_ms"] < 1000
     assert stored(sim, task).failed
     assert "timed out" in refused(sim, "alpha", answer(task, b"7")).message
+
+
+def test_a_new_task_with_the_same_key_repeats_a_question_only_if_it_timed_out(world) -> None:
+    sim, agents = world
+    task = suspended(sim, timeout_s=10, key="refund")
+    agents.takes = 100 * SECOND
+    sim.world.run_until(lambda: show(sim, task)["question"] is None)
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    again = suspended(sim, timeout_s=10, key="refund")
+    ask(sim, "alpha", answer(again, b"7"))
+    ask(sim, "alpha", TaskStop(task=again["id"]))
+    assert stored(sim, submit(sim, input=asking(10), key="refund")).value == b"7"
 
 
 def test_cancelling_a_task_closes_its_question(world) -> None:

@@ -1,0 +1,109 @@
+"""`zenmesh task input` and `zenmesh task retry`: read what a task was given, and run it again."""
+
+from __future__ import annotations
+
+import sys
+from collections import defaultdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from frontends.cli.asking import node_of, print_json, warn
+from frontends.cli.console import can_ask, confirm, say, show_text
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work import task_filters as filters
+from frontends.cli.work import task_options as shared
+from wire.errors import FailureKind
+from wire.text import counted
+from zenmesh import UsageError
+from zenmesh.client import finding
+from zenmesh.client.session import session_of, without_none
+
+if TYPE_CHECKING:
+    from zenmesh.results import Retried
+
+MAX_NAMED = 3  # task IDs in one message
+
+
+def input_(
+    task: shared.TaskArgument,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Print the full input that a task was submitted with."""
+    node = node_of(home, credentials)
+    id_ = node.task(task).id if task == "last" else task
+    if as_json:
+        print_json(node.call("task/input", {"task": id_}))
+        return
+    _, chunks = finding.read_input(session_of(node), id_)
+    if sys.stdout.isatty():  # the input may come from a customer, so control characters are replaced
+        show_text(b"".join(chunks).decode(errors="replace"))
+    else:
+        sys.stdout.buffer.writelines(chunks)
+
+
+def retry(
+    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Task IDs, or prefixes of them.")] = None,
+    state: Annotated[
+        str | None, typer.Option("--state", metavar="STATE", help="Retry failed (the default) or cancelled tasks.")
+    ] = None,
+    type_: shared.TypeFilter = None,
+    swarm: Annotated[
+        str | None, typer.Option("--swarm", metavar="SWARM", help="Include only tasks that ran on this swarm.")
+    ] = None,
+    key: filters.KeyFilter = None,
+    key_prefix: filters.KeyPrefixFilter = None,
+    since: filters.SinceFilter = None,
+    until: filters.UntilFilter = None,
+    all_: Annotated[bool, typer.Option("--all", help="Retry all failed tasks that have not been run again.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only print how many tasks would be started.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation on a terminal.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Run failed tasks again, without repeating their finished steps.
+
+    Each new task has the same key, input and options. Tasks that have already been run again are skipped. Exits with
+    6 if a task cannot be retried.
+    """
+    fields = without_none(state=shared.state_of(state), type=type_, swarm=swarm)
+    fields |= filters.fields_of(key, key_prefix, since, until)
+    if bool(tasks) == bool(fields or all_):
+        raise UsageError("specify either task IDs, or filters such as --type, --key-prefix, --since or --all")
+    session = session_of(node_of(home, credentials))
+    ids = tasks or finding.unresolved_ids(session, fields)
+    if not (tasks or dry_run or as_json) and (count := finding.retry(session, ids, dry_run=True)["started"]):
+        if yes or not can_ask():
+            say(f"retrying {counted(count, 'task')}")
+        elif not confirm(f"Retry {counted(count, 'task')}?"):
+            raise UsageError("nothing was retried")
+    result = finding.retry(session, ids, dry_run=dry_run)
+    if as_json:
+        print_json(result)
+    else:
+        _show_retried(result, dry_run)
+    return int(FailureKind.REJECTED) if any(row["reason"] for row in result["tasks"]) else 0
+
+
+def _show_retried(result: Retried, dry_run: bool) -> None:
+    refused = defaultdict[str, list[str]](list)
+    for row in result["tasks"]:
+        if row["reason"]:
+            refused[row["reason"]].append(row["id"][:8])
+        elif row["retried_as"] and not row["started"]:
+            say(f"task {row['id'][:8]} has already been retried as {row['retried_as'][:8]}")
+    new = [row["retried_as"][:8] for row in result["tasks"] if row["started"] and row["retried_as"]]
+    if not result["tasks"]:
+        say("no matching task is waiting to be retried")
+    elif dry_run:
+        say(f"would start {counted(result['started'], 'task')}")
+    elif len(new) == 1:
+        say(f"started task {new[0]}: run `zenmesh task wait {new[0]}` for the result")
+    elif new:
+        say(f"started {len(new)} tasks: run `zenmesh task list` to follow them")
+    for reason, ids in refused.items():
+        more = f" and {len(ids) - MAX_NAMED} more" if len(ids) > MAX_NAMED else ""
+        warn(f"cannot retry {', '.join(ids[:MAX_NAMED])}{more}: {reason}")

@@ -1,0 +1,77 @@
+"""Helpers for searching tasks, reading their input, and retrying them."""
+
+from __future__ import annotations
+
+import base64
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from zenmesh.client.session import Session, without_none
+from zenmesh.errors import UsageError
+
+if TYPE_CHECKING:
+    from datetime import datetime, timedelta
+
+    from zenmesh.results import Retried, TaskInfo
+
+_PAGE = 200
+_MAX_RETRIED = 100  # the node's limit for one request
+
+
+def filters(
+    key: str | None, key_prefix: str | None, since: datetime | timedelta | None, until: datetime | timedelta | None
+) -> dict[str, object]:
+    """Return the `task/list` fields for these filters. Raises UsageError."""
+    times = {f"{name}_ms": _unix_ms(name, moment) for name, moment in without_none(since=since, until=until).items()}
+    return without_none(key=key, key_prefix=key_prefix) | times
+
+
+def _unix_ms(name: str, moment: object) -> int:
+    from datetime import datetime, timedelta
+
+    if not isinstance(moment, datetime | timedelta):
+        raise UsageError(f"{name} must be a datetime or a timedelta, not {type(moment).__name__}")
+    try:
+        seconds = moment.timestamp() if isinstance(moment, datetime) else time.time() - moment.total_seconds()
+    except (ValueError, OverflowError) as error:
+        raise UsageError(f"{name} is out of range: {error}") from None
+    return max(0, round(seconds * 1000))
+
+
+def matching(session: Session, fields: Mapping[str, object]) -> Iterator[TaskInfo]:
+    """Yield the tasks that match the `task/list` fields, newest first, without their results."""
+    request = {**fields, "limit": _PAGE, "results": False}
+    while True:
+        page = session.retry("task/list", request)
+        yield from reversed(page["tasks"])
+        if page["next"] is None:
+            return
+        request["before"] = page["next"]
+
+
+def unresolved_ids(session: Session, fields: Mapping[str, object]) -> list[str]:
+    """Return the IDs of the matching tasks that are waiting to be retried, oldest first."""
+    if fields.get("state", "FAILED") not in ("FAILED", "CANCELLED"):
+        raise UsageError("only failed or cancelled tasks can be retried")
+    return [row["id"] for row in matching(session, {**fields, "unresolved": True})][::-1]
+
+
+def retry(session: Session, ids: Sequence[str], *, dry_run: bool = False) -> Retried:
+    """Retry any number of tasks."""
+    result: Retried = {"started": 0, "tasks": []}
+    for start in range(0, len(ids), _MAX_RETRIED):
+        page = session.retry("task/retry", {"tasks": ids[start : start + _MAX_RETRIED], "dry_run": dry_run})
+        result["started"] += page["started"]
+        result["tasks"] += page["tasks"]
+    return result
+
+
+def read_input(session: Session, task: str) -> tuple[bool, Iterable[bytes]]:
+    """Return whether a task's input is JSON, and its bytes in chunks."""
+    found = session.retry("task/input", {"task": task})
+    if not found["input_files"]:
+        return found["json"], [base64.b64decode(found["input"])]
+    from zenmesh.files import read_file
+
+    return found["json"], read_file(bytes.fromhex(found["input_files"]), session.chunks())
