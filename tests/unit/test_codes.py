@@ -50,6 +50,8 @@ OLD = [
     ("error", "the conversation reached its limit in dollars (--conversation-usd)", "conversation_limit"),
     ("error", "this machine has no closed sandbox: bubblewrap is not installed", "no_sandbox"),
     ("error", "it needs 'api', which failed: its parent has ended", "dependency_failed"),
+    ("result", "the run was stopped before it finished", "cancelled"),
+    ("result", "AttributeError: 'Task' object has no attribute 'step'", "lender_too_old"),
     ("reason", "it waits for 'api'", "waits_for_task"),
     ("reason", "again, since coder-1 of alice: the model server refuses the lender's API key (401)", "bad_key"),
     ("cause", "moved to carol", "moved"),

@@ -258,7 +258,7 @@ class Steps:
             await wait(has_room)
 
     def _send(self, op: str, name: str, **fields: object) -> int:
-        if not self._is_supported:
+        if not self._is_supported:  # an old lender forwards only this text: see `old_sentences.py`
             raise Failed("the lender's node is too old to store steps: the lender must upgrade zenmesh")
         with self._task._changes:
             id_ = next(self._ids)

@@ -1,4 +1,4 @@
-"""The only place that reads our own sentences: those of versions before 0.7, which had no codes.
+"""The only place that reads our own sentences: those of earlier versions, which had no codes for them.
 
 Old homes hold these sentences, and old nodes send them. Old nodes and clients also look for some of them in what they
 get from us, so `frozen` still writes those. Never change or remove a row. A new error or warning needs none.
@@ -31,6 +31,16 @@ SENTENCES: Mapping[str, tuple[tuple[Code, str], ...]] = {
         (Code.CONVERSATION_LIMIT, "the conversation reached its limit in dollars (--conversation-usd)"),
         (Code.NO_SANDBOX, "this machine has no closed sandbox: {}"),
         (Code.DEPENDENCY_FAILED, "it needs {}"),
+    ),
+    "result": (  # the error of a run, from a lender before 0.9
+        (Code.CANCELLED, "the run was stopped{}"),
+        (Code.CANCELLED, "cancelled"),
+        (Code.LENDER_TOO_OLD, "the lender's node is too old to store steps{}"),
+        (Code.LENDER_TOO_OLD, "the lender's node is too old to forward a stream{}"),
+        *(
+            (Code.LENDER_TOO_OLD, f"AttributeError: 'Task' object has no attribute '{name}'{{}}")
+            for name in ("step", "step_async", "ask", "ask_async", "call", "call_sync", "write", "caller")
+        ),
     ),
     "reason": (  # why a task waits
         (Code.WAITS_FOR_TASK, "it waits for '{}"),

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import re
+from msgspec.structs import replace
 
 from lending.protocol.borrower.task import Task
 from lending.protocol.error_types import with_type
 from lending.protocol.messages import TaskResult
+from mesh.protocol.features import Feature, needed_for
 from zenmesh.codes import Code, Coded
 from zenmesh.common.old_sentences import recognise
 
 OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the error codes that a lender may set on a task
-
-_LACKS_STEPS = re.compile(
-    r"AttributeError: 'Task' object has no attribute '(step|step_async|ask|ask_async|call|call_sync|write|caller)'"
-    r"|the lender's node is too old to (store steps|forward a stream)"
-)
 
 
 def keep_result(task: Task, result: TaskResult) -> None:
@@ -34,12 +30,15 @@ def keep_result(task: Task, result: TaskResult) -> None:
     task.turn.keep_state(result)
 
 
-def lacks_steps(result: TaskResult) -> bool:
-    """Return True if a Python worker reports that its lender is too old for a part of `Task`.
-
-    Only the worker knows what it uses, and an older lender has no error code for this.
-    """
-    return not result.lost and _LACKS_STEPS.match(result.error) is not None
+def with_code(result: TaskResult) -> TaskResult:
+    """Add the code that a lender before 0.9 does not send: the run was cancelled, or its worker needs steps."""
+    code = recognise("result", result.error)
+    if code == Code.CANCELLED:
+        return replace(result, error_code=code)
+    if code == Code.LENDER_TOO_OLD and not result.lost:
+        error = Coded(code, f"the worker requires {needed_for(Feature.STEPS)} at its lender: {result.error}")
+        return replace(result, unfit=True, error=error)
+    return result
 
 
 def error_of(task: Task, result: TaskResult) -> str:

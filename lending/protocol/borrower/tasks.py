@@ -50,7 +50,7 @@ from lending.protocol.borrower.notices import (
 from lending.protocol.borrower.offers import NAMED_HAVE_LEFT, ONLY_OWN, ReceivedOffers, Requirements
 from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.queue import Group, Queue, requirements_of
-from lending.protocol.borrower.run_results import error_of, keep_result, lacks_steps
+from lending.protocol.borrower.run_results import error_of, keep_result, with_code
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
 from lending.protocol.borrower.waiters import AttachedClients, Waiters
@@ -112,8 +112,6 @@ NOT_REMEMBERED = (
     "this message starts a new change request, and the agent will not remember the earlier turns. To keep the agent's"
     f" history, the owner needs {needed_for(Feature.REQUESTS)}"
 )
-CANCELLED_RUN = ("the run was stopped", "cancelled")  # a lender's errors for TASK_CANCEL, which have no code
-TOO_OLD_FOR_STEPS = f"the worker requires {needed_for(Feature.STEPS)} at its lender"
 SUSPENDED = Coded(Code.SUSPENDED, "suspended until an answer arrives")
 RESTORED = Coded(
     Code.RESTORED,
@@ -901,7 +899,9 @@ class Tasks(Service):
 
     def finish(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """Process the result of a run, after its files have arrived."""
-        if task.on is None and result.error.startswith(CANCELLED_RUN):  # this node abandoned and cancelled the run
+        if not self._direct.knows(PeerId(stay.lender), Feature.STEPS):
+            result = with_code(result)
+        if task.on is None and result.error_code == Code.CANCELLED:  # this node abandoned and cancelled the run
             result = replace(result, lost=True)
         if result.is_good or task.turn.takes(stay.lender, result.run, LAST):
             task.turn.keep_work(result)
@@ -910,8 +910,6 @@ class Tasks(Service):
             # This loss was already counted.
             self._regroup(task, now)
             return
-        if lacks_steps(result) and not self._direct.knows(PeerId(stay.lender), Feature.STEPS):
-            result = replace(result, unfit=True, error=f"{TOO_OLD_FOR_STEPS}: {result.error}")
         stay.answer(result)
         if result.run == task.run:
             self._finish_current(task, stay, result, now, out)
@@ -1233,9 +1231,9 @@ class Tasks(Service):
 
 def _needs_steps(attempt: Attempt) -> bool:
     """Return True if an attempt shows that its worker uses steps, even if it has stored none."""
-    return attempt.was_suspended or attempt.cause.startswith(TOO_OLD_FOR_STEPS)
+    return attempt.was_suspended or attempt.cause_code == Code.LENDER_TOO_OLD
 
 
 def _awaits_newer_lender(task: Task, result: TaskResult) -> bool:
     """Return True if the task moved or failed over to a lender that is too old. Its earlier lender can return."""
-    return result.error.startswith(TOO_OLD_FOR_STEPS) and any(one.lender != task.lender for one in task.attempts)
+    return code_in(result.error) == Code.LENDER_TOO_OLD and any(one.lender != task.lender for one in task.attempts)

@@ -398,6 +398,7 @@ class Lending(Service):
 
     def _overdue(self, lent: LentLease, now: Instant, out: Outbox) -> None:
         if lent.run is not None and lent.ends <= now < lent.stops_by:
+            lent.run.is_stopping = True
             out.add(Instruct(order=StopRun(run=lent.run.name)))
             self._context.timers.set(("lease", lent.lease.id), now + SECOND, partial(self._overdue, lent))
         elif now >= lent.ends:

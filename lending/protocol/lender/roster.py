@@ -162,6 +162,7 @@ class Run:
     saves_progress: bool = False  # its borrower receives checkpoints even though its agent is not a coding agent
     edits: dict[str, tuple[int, int]] = field(default_factory=dict)  # the lines added and removed so far, by path
     checking: bool = False
+    is_stopping: bool = False  # its borrower has cancelled it, or its lease is over
     uses_steps: bool = False  # it can migrate only to a node that relays steps
     preface: int = 0  # bytes of instructions for the agent that this node has put before the input
     release: str = ""  # that of its agent, once it has started

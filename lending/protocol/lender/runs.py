@@ -628,10 +628,12 @@ class Runs(Service):
 
     def _on_cancel(self, peer: PeerId, cancel: TaskCancel, now: Instant, out: Outbox) -> None:
         self._backlogs.cancel(name := run_name(peer, cancel.run))
-        run = self._roster.runs.get(name)
-        if run is not None and run.started:
+        if (run := self._roster.runs.get(name)) is None:
+            return
+        run.is_stopping = True
+        if run.started:
             out.add(Instruct(order=StopRun(run=run.name)))
-        elif run is not None:
+        else:
             self._finish(run, RunEnded(run=run.name, error="cancelled"), now, out)
 
     # reports from agents
@@ -831,7 +833,7 @@ class Runs(Service):
             result,
             value=ended.value,
             error=str(error),
-            error_code=code_in(error) or (Code.INVALID_INPUT.value if ended.invalid_input else ""),
+            error_code=code_in(error) or _error_code(run, ended),
             error_type=ended.error_type,
             lost=ended.lost and not ended.out_of_tokens,
             trouble=ended.interrupted and ended.lost,
@@ -894,6 +896,12 @@ class Runs(Service):
                 owner=owner_of(borrower, order.conversation, order.task),
             )
             out.add(Instruct(order=expected))
+
+
+def _error_code(run: Run, ended: RunEnded) -> str:
+    if ended.invalid_input:
+        return Code.INVALID_INPUT.value
+    return Code.CANCELLED.value if ended.error and run.is_stopping else ""
 
 
 def _changes_for(order: TaskOrder) -> bytes | None:

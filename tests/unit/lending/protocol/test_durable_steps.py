@@ -341,6 +341,8 @@ def test_a_first_step_at_an_old_lender_uses_no_retry() -> None:
     )
     failed = wait(sim, submit(sim, swarms=("beta",)))
     assert (failed["error_code"], "zenmesh 0.9 or newer" in failed["error"]) == ("pool_unfit", True)
+    agents.fails = lambda run: NO_STEP
+    assert wait(sim, submit(sim, swarms=("gamma",), retries=0))["error_code"] == "run_failed"
 
 
 def test_a_run_that_fails_after_moving_to_an_old_lender_waits_for_a_newer_one() -> None:

@@ -12,13 +12,14 @@ from lending.protocol.borrower.questions.service import MAX_OF_TASK, ListQuestio
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskAnswer, TaskStop, TaskWait
-from lending.protocol.messages import TaskResult
+from lending.protocol.messages import TaskCancel, TaskResult
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol.commands import FailureKind
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import overhear, pool, refused, restart, running, says, show, sim_of, submit, wait
-from tests.support.lenders import ask
+from tests.support.lenders import ask, forget_feature
 from wire import cbor
 from wire.time import SECOND
 from wire.types import MessageType
@@ -204,11 +205,19 @@ def test_a_backup_inherits_a_question_and_its_suspended_task() -> None:
     assert ask(sim, SPARE, TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
 
 
-def test_a_task_does_not_fail_because_its_abandoned_run_was_cancelled(world, monkeypatch) -> None:
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_task_does_not_fail_because_its_abandoned_run_was_cancelled(world, monkeypatch, is_old) -> None:
     sim, agents = world
     task, run = running(sim, agents, swarms=("beta",))
     tasks = sim["alpha"].machine.services.find(Tasks)
     monkeypatch.setattr(tasks, "may_begin", lambda now, out: None)  # as if the queue were long
     tasks.give_up(tasks._store.active(task["id"]), "the lender stopped responding", sim.world.now, Outbox())
-    says(sim, "beta", MessageType.TASK_RESULT, TaskResult(run, None, "the run was stopped"))
+    if is_old:
+        forget_feature(sim, "beta", Feature.STEPS)
+        says(sim, "beta", MessageType.TASK_RESULT, TaskResult(run, None, "the run was stopped"))
+    else:
+        results = overhear(sim, MessageType.TASK_RESULT)
+        sim.world.hear(sim["beta"], sim["alpha"], Channel.MESH, pack(MessageType.TASK_CANCEL, TaskCancel(run=run)))
+        sim.world.run(10 * SECOND)
+        assert cbor.decode_struct(results[0], TaskResult).error_code == "cancelled"
     assert show(sim, task)["state"] == "QUEUED"
