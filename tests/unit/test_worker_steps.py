@@ -9,7 +9,7 @@ from datetime import date
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import anyio
 import pydantic
@@ -83,16 +83,66 @@ def test_a_once_only_step_returns_its_result_after_any_crash() -> None:
     assert [run.crash.point for run in runs if run.error] == ["before_action", "after_action"]
 
 
-def test_an_action_whose_result_cannot_be_stored_is_not_repeated() -> None:
+def test_an_action_whose_result_is_too_large_is_not_repeated() -> None:
     def worker(task: Task) -> object:
-        with pytest.raises(TypeError, match="step 'pay'"):
-            task.step("pay", lambda: object(), once=True)
+        with pytest.raises(Failed, match=r"step 'pay'.*will not run again"):
+            task.step("pay", lambda: "x" * (1 << 20), once=True)
         with pytest.raises(UnknownOutcome, match="without storing a result"):
             task.step("pay", lambda: 1, once=True)
         return task.step("pay", lambda: 1, once=True, happened=lambda: 2)
 
     run = run_worker(worker)
     assert (run.result, run.actions) == (2, ["pay"])
+
+
+class Cents(pydantic.BaseModel):
+    amount: Annotated[int, pydantic.AfterValidator(lambda dollars: 100 * dollars)]  # each conversion changes it
+
+
+@pytest.mark.parametrize(
+    ("result", "retry", "recovered"),
+    [
+        (Cents(amount=5), {"result_type": Cents, "happened": lambda: Cents(amount=5)}, Cents(amount=5)),
+        (Cents(amount=5), {"result_type": Any}, {"amount": 500}),
+        (Cents(amount=5), {"result_type": Cents}, None),
+        ({"amount": "five"}, {"result_type": Any}, {"amount": "five"}),
+        (object(), {"result_type": Any}, None),
+    ],
+)
+def test_an_action_returns_a_result_that_cannot_be_converted(result, retry, recovered, capsys) -> None:
+    seen: list[object] = []
+
+    def worker(task: Task) -> None:
+        seen.append(task.step("pay", lambda: result, once=True, **(retry if seen else {"result_type": Cents})))
+        task.ask("Continue?")  # starts a second attempt
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert (run.actions, seen) == (["pay"], [result, recovered] if recovered else [result])
+    assert ("has completed and will not run again" in str(run.error)) == (recovered is None)
+    assert "warning: cannot store the result of step 'pay'" in capsys.readouterr().err
+
+
+def test_an_action_does_not_start_if_its_result_type_cannot_be_stored() -> None:
+    class Key(pydantic.BaseModel):
+        token: pydantic.SecretStr
+
+    class Account(pydantic.BaseModel):
+        key: Key
+
+    class Hidden(pydantic.BaseModel):
+        pin: int = pydantic.Field(exclude=True)
+
+    class Revealed(Key):
+        reveal = pydantic.field_serializer("token")(lambda self, token: token.get_secret_value())
+
+    def run_for(kind: type) -> Any:
+        step = partial(Task.step, name="open", function=lambda: {"token": "t"}, once=True, result_type=kind)
+        return run_worker(lambda task: type(step(task)).__name__, allow=TypeError)
+
+    for kind, field in (Account, "key.token"), (Hidden, "pin"):
+        run = run_for(kind)
+        assert (run.actions, field in str(run.error)) == ([], True)
+    assert run_for(Revealed).result == "Revealed"
 
 
 def test_an_exception_is_not_stored_and_frees_the_name() -> None:

@@ -13,6 +13,8 @@ from typing import Any
 
 _SCALARS = (str, int, float, bytes, Decimal, Enum)
 _SEQUENCES = (list, tuple, deque)
+_MAX_DEPTH = 5  # of the nested models that are checked in advance; a model may contain itself
+_SECRET = "a secret would be stored as asterisks: obtain it outside the step, or return it as a plain string"
 
 
 def use_validation_names(data: object, value: object) -> None:
@@ -54,13 +56,34 @@ def find_change(before: Any, after: Any, *, exact: bool, path: tuple[object, ...
             " Literal field that identifies it"
         )
     elif exact and _is_secret(before) and not (_is_secret(after) and before == after):
-        problem = "a secret would be stored as asterisks: obtain it outside the step, or return it as a plain string"
+        problem = _SECRET
     elif exact and _differs(before, after):
         problem = "the value would change in its conversion to JSON and back: check its aliases and validators"
     if problem:
         return f"{'.'.join(map(str, path))}: {problem}" if path else problem
     changes = (find_change(old, new, exact=exact, path=(*path, key)) for key, old, new in _pairs(before, after))
     return next(filter(None, changes), "")
+
+
+def find_certain_change(annotation: Any, path: tuple[str, ...] = ()) -> str:
+    """Describe why no value of a type can be converted to JSON and back, or return "" if one might be."""
+    if isinstance(annotation, type) and hasattr(annotation, "get_secret_value"):
+        return f"{'.'.join(path)}: {_SECRET}" if path else _SECRET
+    hooks = getattr(annotation, "__pydantic_decorators__", None)
+    if hooks is None or hooks.field_serializers or hooks.model_serializers or hooks.model_validators:
+        return ""
+    if (
+        len(path) > _MAX_DEPTH
+        or hooks.root_validators
+        or getattr(annotation, "model_config", {}).get("json_encoders")
+    ):
+        return ""
+    for name, field in getattr(annotation, "__pydantic_fields__", {}).items():
+        if field.exclude and field.is_required():
+            return f"{'.'.join((*path, name))}: a required field is excluded from JSON: give it a default"
+        if not (field.exclude or field.metadata) and (change := find_certain_change(field.annotation, (*path, name))):
+            return change
+    return ""
 
 
 def _fields(value: object) -> Mapping[str, Any] | None:

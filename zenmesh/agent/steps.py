@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -16,6 +17,7 @@ from typing import Any, NamedTuple, Protocol
 
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
 from zenmesh.agent.introspection import read_signature
+from zenmesh.agent.round_trip import find_certain_change
 from zenmesh.agent.step_signatures import hash_arguments, result_type_of
 from zenmesh.agent.stream import recording_writes
 from zenmesh.agent.suspension import ENCLOSING_STEPS, Suspension
@@ -24,6 +26,9 @@ from zenmesh.agent.waiting import Changes, running_trio
 
 MAX_RESULT = 1 << 20  # bytes of JSON
 WITH_WRITES = "streamed"  # the kind of a step whose stored value is the pair of its result and its writes
+# The kind of a once-only step whose result does not survive its conversion to JSON and back. The stored value is like
+# that of `WITH_WRITES`, but its first item is an object with the `problem` and, if there is one, the result's `json`.
+INEXACT = "inexact"
 _MAX_OPEN = 8  # unanswered requests; further steps wait
 
 Answer = dict[str, Any]  # the node's `step` message
@@ -106,14 +111,22 @@ class Steps:
             raise ValueError("`happened` requires once=True")
         result_type, arguments = result_type_of(step.function, step.result_type), hash_arguments(step.args)
         self._check()
+        originals: list[object] = []  # a once-only step's result, if this attempt has obtained it
         with self.claim(step.name), self._task._suspension.working(step.name), recording_writes() as writes:
-            run = self._run_once if step.once else self._run_repeatable
-            stored = await run(step, runner, partial(_describe, step.name, result_type, arguments, writes))
-        check_same(step.name, stored, WITH_WRITES if stored.get("kind") == WITH_WRITES else "step", arguments)
+            if step.once:
+                describe = partial(_describe_action, step.name, result_type, arguments, writes)
+                stored = await self._run_once(step, runner, describe, result_type, originals)
+            else:
+                describe = partial(_describe, step.name, result_type, arguments, writes)
+                stored = await self._run_repeatable(step, runner, describe)
+        kind = stored.get("kind", "step")
+        check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", arguments)
         result, stored_writes = split_value(stored)
         if not writes:  # each attempt's stream starts empty
             for value in stored_writes:
                 self._task.write(value)
+        if kind == INEXACT:
+            return originals[0] if originals else await _recover(step, runner, result_type, result)
         return load_result(step.name, result, result_type)
 
     async def _run_repeatable(self, step: Step, runner: Runner, describe: Callable[..., Answer]) -> Answer:
@@ -125,13 +138,16 @@ class Steps:
             raise Interrupted
         return await self.put(step.name, describe(result, began), runner.wait)
 
-    async def _run_once(self, step: Step, runner: Runner, describe: Callable[..., Answer]) -> Answer:
+    async def _run_once(
+        self, step: Step, runner: Runner, describe: Callable[..., Answer], result_type: Any, results: list[object]
+    ) -> Answer:
         task, name, began = self._task, step.name, time.monotonic()
         happened = _bind_happened(step)
         # This lookup also confirms, before the action starts, that the borrower can store its result.
         if (answer := await self.get(name, runner.wait, once=True))["found"]:
             return answer
-        results: list[object] = []
+        if change := find_certain_change(result_type):
+            raise TypeError(f"step {name!r} was not started, because its result could not be stored: {change}")
         sent: list[tuple[int, Answer]] = []
 
         async def act() -> None:
@@ -299,7 +315,7 @@ def check_same(name: str, stored: Answer, kind: str, arguments: str) -> None:
 
 def split_value(stored: Answer) -> tuple[Any, list[object]]:
     """Return a stored step's result, and the values that the step passed to `Task.write`."""
-    result, writes = stored["value"] if stored.get("kind") == WITH_WRITES else (stored["value"], [])
+    result, writes = stored["value"] if stored.get("kind") in (WITH_WRITES, INEXACT) else (stored["value"], [])
     return result, writes
 
 
@@ -343,6 +359,44 @@ def _describe(
             f" {MAX_RESULT >> 20} MiB: split the step, or write outside it"
         )
     return {**fields, "value": value, "kind": WITH_WRITES}
+
+
+def _describe_action(
+    name: str, result_type: Any, arguments: str, writes: list[object], result: object, began: float
+) -> Answer:
+    """Like `_describe`, but record a result that cannot be converted instead of raising, since the action has run."""
+    try:
+        return _describe(name, result_type, arguments, writes, result, began)
+    except Failed as error:
+        raise Failed(f"{error}. The step's action has completed, and will not run again") from None
+    except Exception as error:  # a validator or a serializer may raise anything
+        record = {"problem": str(error).encode(errors="replace")[:1000].decode(errors="ignore")}
+    print(
+        f"warning: {record['problem']}. The action has completed, and this attempt continues with its result. A later"
+        " attempt needs `happened` to obtain the result",
+        file=sys.stderr,
+    )
+    candidates: list[list[object]] = [[record, list(writes)], [record, []]]
+    with suppress(Exception):
+        size_of(data := to_json(result))  # raises for invalid Unicode
+        candidates.insert(0, [{**record, "json": data}, list(writes)])
+    value = next(one for one in candidates if size_of(one) <= MAX_RESULT)
+    return {**_describe(name, Any, arguments, [], None, began), "value": value, "kind": INEXACT}
+
+
+async def _recover(step: Step, runner: Runner, result_type: Any, record: Answer) -> object:
+    """Return the result of an action that an earlier attempt has completed, but could not store exactly."""
+    if (happened := _bind_happened(step)) is not None:
+        found = await runner.resolve(happened())
+        if found is not None and found is not False:
+            return found
+    if result_type is Any and "json" in record:
+        return record["json"]
+    as_json = ", or result_type=Any to receive its JSON form" if "json" in record else ""
+    raise Failed(
+        f"the action of step {step.name!r} has completed and will not run again, but its result is not available"
+        f" ({record['problem']}). Pass a `happened` callback that returns the result{as_json}"
+    )
 
 
 def _bind_happened(step: Step) -> Callable[[], object] | None:

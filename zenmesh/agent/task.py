@@ -261,7 +261,8 @@ class Task:
                 step with different arguments.
             UnknownOutcome: See `Task.once`.
             TypeError: The result has no JSON form, or `function` is async. Use `step_async` for async functions.
-            ValueError: `name` is invalid or already used, or the result does not match its type.
+            ValueError: `name` is invalid or already used, or the result does not match its type. With `once`, a
+                result that cannot be converted is returned as it is, with a warning.
         """
         if inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(happened):
             raise TypeError(_NEEDS_AWAIT.format("step"))
