@@ -43,8 +43,8 @@ from lending.agents.local_time import local_time
 from lending.agents.run.lines import RUN_ENDED, LinesAgent
 from lending.agents.run.once import OnceAgent
 from lending.agents.run.standby import Standbys
-from lending.agents.shared.process import Suspects
 from lending.agents.shared.slot import Slot, SlotGroup
+from lending.agents.shared.suspects import Suspects
 from lending.common.log import delete_lines
 from lending.common.threads import in_thread
 from lending.gateway.control import UpstreamError

@@ -1,12 +1,7 @@
 """One shared process: it is restarted when it ends, and it serves one borrower at a time.
 
 When the process ends, the tasks in it are interrupted, and resume without using a retry. One of them has usually
-caused the exit, and would cause it again. That task runs alone from then on. It is identified in one of three ways:
-
-- The node killed the process because of it, for example because it did not stop in time.
-- The agent's activity file names it as the task that was running (see `zenmesh/agent/activity.py`). The cause may
-  really have been another task's thread or memory, so a task also runs alone after ten such interruptions.
-- Otherwise all tasks are suspects, and a task runs alone after it has been a suspect twice.
+caused the exit, and would cause it again. That task runs alone from then on (see `suspects.py`).
 """
 
 from __future__ import annotations
@@ -21,38 +16,19 @@ from lending.agents.context import LOGGER, AgentContext, Backoff, Notifier
 from lending.agents.run.lines import DRAIN_S, MOVE_DRAIN_S, PROVED_S, load_timeout, not_ready_reason
 from lending.agents.run.run import MEASURE_SHARE, Run
 from lending.agents.shared.dialogue import SharedDialogue, TaskDialogue
+from lending.agents.shared.suspects import Suspects
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import AgentReady, RunTask
+from lending.protocol.agent_io import AgentReady
 from wire.errors import ZenmeshError
 
 BLOCKED_S = 30  # how long one task may block the event loop while other tasks are waiting for it
 STALLED_S = 2  # after this time, a blocked loop explains why another task has not stopped
-MAX_SUSPECTS = 20_000
 INTERRUPTED = "the task was interrupted, because the process that it shared with other tasks ended"
 UNSUPPORTED = (
     'concurrency above 1 requires an async Python function, or a program whose "ready" message has "concurrency"'
 )
 _ACTIVITY_FILE = ".activity"  # in the process's `state` directory
 _COUNTER_BYTES, _ID_BYTES = 8, 128
-_ALONE = 10  # the number of strikes after which a task runs alone
-_SUSPECT = 5  # the strikes for an exit whose cause is unknown
-_BYSTANDER = 1  # the strikes for a crash while another task was running
-
-
-class Suspects:
-    """Remembers the tasks that may have ended one of a pool's shared processes."""
-
-    def __init__(self) -> None:
-        self._strikes: dict[tuple[str, str], int] = {}
-
-    def add(self, order: RunTask, strikes: int) -> None:
-        key = order.borrower, order.task
-        self._strikes[key] = self._strikes.pop(key, 0) + strikes
-        if len(self._strikes) > MAX_SUSPECTS:
-            del self._strikes[next(iter(self._strikes))]
-
-    def runs_alone(self, order: RunTask) -> bool:
-        return self._strikes.get((order.borrower, order.task), 0) >= _ALONE
 
 
 class SharedProcess:
@@ -67,6 +43,8 @@ class SharedProcess:
         self.on_change: Callable[[], None] = lambda: None  # called when `ready` or `problem` changes
         self.waiting: set[Notifier] = set()  # notified when `admits` may have become true
         self._runs: dict[str, Run] = {}  # the runs that have files in the workspace, by task
+        self._joined_at: dict[str, float] = {}  # for the same tasks
+        self._turns: dict[str, tuple[int, float]] = {}  # for those in a cohort: the cohort, and when its turn ends
         self._has_served = False
         self._authority = 0
         self._activity = -1  # a descriptor of the activity file
@@ -80,11 +58,21 @@ class SharedProcess:
             self.restart("the gateway has new CA certificates")
         other = next(iter(self._runs.values()), run)
         is_compatible = other.order.borrower == run.order.borrower and self._runs.get(run.order.task, run) is run
-        return self.dialogue is not None and is_compatible
+        return self.dialogue is not None and is_compatible and not self.awaits_turn(run)
+
+    def awaits_turn(self, run: Run) -> bool:
+        """Return True if the task is suspected of ending the process, and it is another cohort's turn."""
+        if not self._turns or run.order.task in self._runs or not (suspect := self.suspects.find(run.order)):
+            return False
+        now = trio.current_time()
+        return any(suspect.cohort not in (0, cohort) and now < ends for cohort, ends in self._turns.values())
 
     def join(self, run: Run) -> None:
         """Reserve the process for the borrower of `run`, which `admits` has accepted."""
         self._runs[run.order.task], self._has_served = run, True
+        now = self._joined_at[run.order.task] = trio.current_time()
+        if (suspect := self.suspects.find(run.order)) and suspect.cohort:
+            self._turns[run.order.task] = suspect.cohort, now + suspect.turn_s
         if (log := self.context.log).owner != run.order.borrower:
             log.begin()
             log.owner = run.order.borrower
@@ -92,7 +80,8 @@ class SharedProcess:
     def leave(self, run: Run) -> None:
         """Record that the files of `run` have been removed."""
         if self._runs.get(run.order.task) is run:
-            del self._runs[run.order.task]
+            del self._runs[run.order.task], self._joined_at[run.order.task]
+            self._turns.pop(run.order.task, None)
             self._wake()
 
     def restart(self, reason: str) -> None:
@@ -228,6 +217,8 @@ class SharedProcess:
             activity = self._read_activity(dialogue)
             self._blocked_s = self._blocked_s + 1 if activity[1] is not None and activity == last else 0
             last = activity
+            if self._turns:  # one may have ended
+                self._wake()
         self.restart(f"a task blocked the event loop for {BLOCKED_S} s")
 
     async def _watch_disk(self, dialogue: SharedDialogue) -> None:
@@ -265,12 +256,15 @@ class SharedProcess:
         is_crash = not (killed_for or dialogue.fault)
         culprit = running if is_crash else blocker or killed_for
         tasks = [task for task in dialogue.tasks.values() if task.run.outcome is None and task.ended is None]
+        if culprit is None and not dialogue.leaving:
+            now, orders = trio.current_time(), [task.run.order for task in tasks]
+            self.suspects.narrow_down([(order, now - self._joined_at[order.task]) for order in orders])
         for task in tasks:
             run, is_held_up = task.run, blocker not in (None, task)
             if culprit is task:
-                self.suspects.add(run.order, _ALONE)
-            elif (is_crash or culprit is None) and not dialogue.leaving:
-                self.suspects.add(run.order, _SUSPECT if culprit is None else _BYSTANDER)
+                self.suspects.blame(run.order)
+            elif is_crash and culprit is not None and not dialogue.leaving:
+                self.suspects.count_exit(run.order)
             if task.fault or run.aborted or (run.reason and not is_held_up):
                 run.fail(task.fault or run.reason)
             elif len(tasks) == 1 and killed_for is None and not task.leaving:

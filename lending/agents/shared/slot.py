@@ -12,15 +12,17 @@ from lending.agents.context import LOGGER, AgentContext, Notifier, PoolContext, 
 from lending.agents.run.dialogue import Dialogue
 from lending.agents.run.lines import MOVE_DRAIN_S, LinesAgent, Move
 from lending.agents.run.run import Run
-from lending.agents.shared.alone import AloneQueue
+from lending.agents.shared.alone import SLACK_S, AloneQueue
 from lending.agents.shared.dialogue import TaskDialogue
-from lending.agents.shared.process import INTERRUPTED, SharedProcess, Suspects
+from lending.agents.shared.process import INTERRUPTED, SharedProcess
+from lending.agents.shared.suspects import Suspects
 from lending.common.log import AgentLog
 from lending.protocol.agent_io import AgentGone, RunCopied, RunTask
 from lending.sandbox.program import View
 from lending.workspaces.task_workspace import TaskWorkspace
 
 NOT_STARTED = "the task did not start, because other tasks were using the agent's process"
+CUT_SHORT = "the task ran out of time, because it had to wait while the cause of a crash was being isolated"
 
 
 class SlotGroup:
@@ -147,19 +149,23 @@ class Slot(LinesAgent):
     async def _run_shared(self, run: Run) -> None:
         process, space = self._process, self.context.workspace
         assert isinstance(space, TaskWorkspace), "`begin` has created the workspace"
-        has_joined = is_node_stopping = False
+        has_joined = is_node_stopping = has_waited = False
+        arrived = trio.current_time()
         try:
             while self.run is run:
                 if await self._await_process(run) and not has_joined:
                     process.join(run)
                     has_joined = True
+                    has_waited = trio.current_time() - arrived > SLACK_S and bool(process.suspects.find(run.order))
                     self._create_directories(run, space)
                 if run.outcome is None and not run.is_arriving:
                     await self._work_shared(run, space)
                 if run.outcome is None:
                     await self._settle(run, "")
-                else:
-                    await self._finish(run)
+                    continue
+                if has_waited and _has_timed_out(run):  # the time that it has waited must not cost it a retry
+                    run.outcome = replace(run.outcome, error=CUT_SHORT, lost=True, interrupted=True)
+                await self._finish(run)
         except BaseException as error:
             is_node_stopping = not isinstance(error, Exception)
             raise
@@ -247,3 +253,8 @@ class Slot(LinesAgent):
         finally:
             self.alone = None
             queue.leave(changes)
+
+
+def _has_timed_out(run: Run) -> bool:
+    has_failed = run.outcome is not None and run.outcome.value is None
+    return has_failed and bool(run.reason) and not run.aborted and trio.current_time() > run.deadline - SLACK_S

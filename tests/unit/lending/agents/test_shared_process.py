@@ -12,7 +12,7 @@ import trio
 
 from bootstrap.home.config import check_config
 from lending.agents import pacing
-from lending.agents.shared import process
+from lending.agents.shared import process, suspects
 from lending.agents.shared.slot import Slot
 from lending.protocol.agent_io import (
     After,
@@ -27,6 +27,7 @@ from lending.protocol.agent_io import (
     RunCall,
     RunEnded,
     RunProgress,
+    RunTask,
     StopRun,
     ThawRun,
 )
@@ -168,7 +169,7 @@ async def test_a_task_that_ends_the_process_runs_alone(tmp_path: Path, monkeypat
 
 
 async def test_a_task_that_ends_the_process_runs_alone_even_if_others_are_blamed(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(process, "_BYSTANDER", process._ALONE // 2)
+    monkeypatch.setattr(suspects, "MAX_EXITS", 2)
     code = """
 if 'ZENMESH_CONCURRENCY' not in os.environ: return 'alone'
 executor.submit(lambda: (shared.setdefault('busy', threading.Event()).wait(), os._exit(1)))
@@ -181,6 +182,36 @@ task.progress(0.5); await task.sleep_async(600)
             await end_of(driver, await driver.start("test-2", busy, task=f"busy{number}"))
             assert (await end_of(driver, bad)).interrupted
         assert await result_of(driver, "test-1", code, task="bad") == "alone"
+
+
+@pytest.mark.parametrize("guilty", [{0}, {999}, {3, 500}])
+def test_elimination_finds_only_the_guilty_tasks(guilty: set[int]) -> None:
+    known = suspects.Suspects()
+    orders = [RunTask(agent="", run="", task=str(number), key="", input=b"") for number in range(1000)]
+    waiting = list(orders)
+    while waiting := [order for order in waiting if not known.runs_alone(order)]:
+        cohorts = [(suspect := known.find(order)) and suspect.cohort for order in waiting]
+        running = [order for order, cohort in zip(waiting, cohorts, strict=True) if cohort == cohorts[0]]
+        if any(int(order.task) in guilty for order in running):
+            known.narrow_down([(order, 1.0) for order in running])
+        else:
+            waiting = [order for order, cohort in zip(waiting, cohorts, strict=True) if cohort != cohorts[0]]
+    assert {int(order.task) for order in orders if known.runs_alone(order)} == guilty
+
+
+async def test_suspects_of_two_crashes_take_turns_until_the_guilty_one_is_found(tmp_path: Path) -> None:
+    crash = "executor.submit(lambda: (time.sleep(0.2), os._exit(1))); await task.sleep_async(600)"
+    bad = f"if 'ZENMESH_CONCURRENCY' not in os.environ: return 'alone'\n{crash}"
+    async with working(tmp_path, pool_of()) as driver:
+        for _ in range(2):
+            good = await waiting(driver, "test-1", task="good")
+            await end_of(driver, await driver.start("test-2", bad, task="bad"))
+            await end_of(driver, good)
+        good = await waiting(driver, "test-1", task="good")
+        third = await driver.start("test-2", bad, task="bad")
+        assert await result_of(driver, "test-3", GO) == json.loads((await end_of(driver, good)).value)
+        assert (await end_of(driver, third)).lost
+        assert await result_of(driver, "test-2", bad, task="bad") == "alone"
 
 
 async def test_a_task_that_is_starting_when_the_process_ends_uses_no_retry(tmp_path: Path, monkeypatch) -> None:
