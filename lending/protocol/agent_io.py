@@ -521,6 +521,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
         None  # root of what a `lines` agent saved in an earlier attempt; with `repo`, its `state`
     )
     was_here: bool = False  # the last attempt ran on this node, so its local state is newer than `progress`
+    subtask_depth: int = 0  # greater than that of any of the task's subtasks; always 0 from a borrower before 0.9
 
     @property
     def owner(self) -> str:

@@ -453,6 +453,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     follows: Annotated[tuple[Conversation, ...], Meta(max_length=MAX_FOLLOWS)] = ()
     continues: Conversation = ""  # the previous change request, whose agent history this request takes over
     state: Bytes32 | None = None  # root of the state that a program saved in the previous turn
+    subtask_depth: Annotated[int, Meta(ge=0, le=255)] = 0  # how many levels of subtasks the task may start
 
     EARLIER_FIELDS = 18
 

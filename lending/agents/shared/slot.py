@@ -18,6 +18,7 @@ from lending.agents.shared.process import INTERRUPTED, SharedProcess
 from lending.agents.shared.suspects import Suspects
 from lending.common.log import AgentLog
 from lending.protocol.agent_io import AgentGone, RunCopied, RunTask
+from lending.protocol.commands import MAX_DEPTH
 from lending.sandbox.program import View
 from lending.workspaces.task_workspace import TaskWorkspace
 
@@ -31,14 +32,19 @@ class SlotGroup:
     def __init__(self, type_: str, number: int, shared: PoolContext, suspects: Suspects) -> None:
         self.number = number
         self.process = SharedProcess(AgentContext(f"{type_}@process-{number}", shared), suspects)
-        # A task that can start subtasks has its own queue, or it would wait for a subtask that is behind it.
-        self.alone = [AloneQueue(f"{type_}@{role}-{number}", shared) for role in ("alone", "caller")]
+        # A task shares no queue with its subtasks, or it would wait for one that is behind it.
+        roles = ["alone", *(f"caller{depth}" for depth in range(MAX_DEPTH + 1))]
+        self.alone = [AloneQueue(f"{type_}@{role}-{number}", shared) for role in roles]
         self.slots: set[Slot] = set()
         self.process.on_change = self._refresh_slots
 
     @property
     def logs(self) -> list[AgentLog]:
         return [self.process.context.log, *(queue.agent.context.log for queue in self.alone if queue.agent)]
+
+    def queue_for(self, order: RunTask) -> AloneQueue:
+        """Return the queue of a task that runs alone. An older borrower reveals only whether it has a socket."""
+        return self.alone[1 + min(order.subtask_depth, MAX_DEPTH) if order.calls else 0]
 
     def detach(self, slot: Slot) -> None:
         """Remove a slot. After the last one, the processes exit and `live` returns."""
@@ -234,7 +240,7 @@ class Slot(LinesAgent):
     # in a process of its own
 
     async def _run_alone(self, run: Run) -> None:
-        queue, changes = self._group.alone[run.order.calls], self.context.changes
+        queue, changes = self._group.queue_for(run.order), self.context.changes
         queue.enter(changes)
         try:
             await self._wait_to_start(run, lambda: queue.agent_for(changes), lambda: queue.problem)

@@ -551,6 +551,7 @@ class Task(Struct, array_like=True, kw_only=True):
             max_tokens=free.tokens,
             max_micro_usd=free.micro_usd,
             calls=self.calls,
+            subtask_depth=self.subtask_depth,
             ahead=ahead,
             history=self.history,
             takes_checkpoints=True,

@@ -335,6 +335,7 @@ class Runs(Service):
             quota=self._lender.metering.open(run, now, out),
             exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
             calls=order.calls,
+            subtask_depth=order.subtask_depth,
             saves=turn is not None,
             saves_meanwhile=run.saves_progress or (turn is not None and not turn.private),
             progress=progress.state,

@@ -214,6 +214,14 @@ async def test_suspects_of_two_crashes_take_turns_until_the_guilty_one_is_found(
         assert await result_of(driver, "test-2", bad, task="bad") == "alone"
 
 
+async def test_a_subtask_that_runs_alone_does_not_wait_for_its_parent(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(suspects.Suspects, "runs_alone", lambda self, order: True)
+    async with working(tmp_path, pool_of()) as driver:
+        await waiting(driver, "test-1", calls=True, subtask_depth=2)
+        await waiting(driver, "test-2", calls=True, subtask_depth=1)
+        assert await result_of(driver, "test-3", "return 1", calls=True) == 1
+
+
 async def test_a_task_that_is_starting_when_the_process_ends_uses_no_retry(tmp_path: Path, monkeypatch) -> None:
     read_input, entered, replaced = Slot._input, trio.Event(), trio.Event()
 
