@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
-from msgspec.structs import replace
 
 from consensus.certificates import MemberCert, parse_member_cert
 from consensus.fields import NAME_RULE, Natural, Sealed, is_name
@@ -27,9 +26,6 @@ VERSION = 2  # the default rules version of a new federation; old nodes can join
 NEWEST = 8  # the highest rules version that a genesis can specify
 MAX_GENESIS = 32 * KIB
 MAX_ENTRIES_PER_OWNER = 10_000_000
-# A genesis with this `bytes_per_owner`, one more than the default, marks a federation whose members all have the same
-# operator. The mark is not a field of its own, because older nodes would reject the genesis and be unable to join.
-ONE_OPERATOR_BYTES = 4 * 1024 * 1024 + 1
 
 
 class Params(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -45,10 +41,6 @@ class Params(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     @property
     def quorum_setting(self) -> QuorumSetting:
         return QuorumSetting(self.quorum)
-
-    def for_one_operator(self) -> Params:
-        """Return a copy for the genesis of a fleet or a local federation. See `Genesis.has_one_operator`."""
-        return replace(self, bytes_per_owner=ONE_OPERATOR_BYTES)
 
 
 class _Body(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -75,11 +67,6 @@ class Genesis:
     def creator(self) -> SwarmId:
         """The swarm that founded the federation. It governs alone until it transfers governance to the queens."""
         return self.members[0].swarm
-
-    @property
-    def has_one_operator(self) -> bool:
-        """Whether one operator runs all members, so that they need no default limit on borrowing from each other."""
-        return self.params.bytes_per_owner == ONE_OPERATOR_BYTES
 
 
 def make_genesis(

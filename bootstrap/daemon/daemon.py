@@ -37,6 +37,7 @@ from bootstrap.daemon.systemd import notify
 from bootstrap.daemon.task_worker import TaskWorker
 from bootstrap.daemon.trace_file import open_trace
 from bootstrap.home.config import Config, override
+from bootstrap.home.fleet_defaults import lift_agent_limit
 from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
@@ -148,6 +149,7 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
     allow_open_files(config)
     with ExitStack() as stack:
         stack.enter_context(home.lock())
+        config = lift_agent_limit(home, config)
         trace_file = stack.enter_context(open_trace(options.trace)) if options.trace else None
         while _run_once(home, config, Reporting(trace_file, show), between):
             LOGGER.info("restarting in the new federation")
@@ -473,6 +475,7 @@ class Daemon:
             compact_bytes=config.limits.journal_bytes,
             archive_bytes=config.limits.task_archive_bytes,
             archive_days=config.limits.task_archive_days,
+            agents_per_borrower=config.limits.agents_per_borrower,
             govern=config.govern,
             gossip_writes=config.gossip_writes,
             voting=config.voting,

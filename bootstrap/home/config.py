@@ -43,7 +43,7 @@ from lending.protocol.agent_io import (
 )
 from lending.protocol.schedule import parse_schedule
 from lending.sandbox.packages import index_host
-from mesh.protocol.config import ProfileName, VotingPolicy
+from mesh.protocol.config import DEFAULT_AGENTS, ProfileName, VotingPolicy
 from mesh.protocol.core.fleet_borrower import FLEET_NAME
 from mesh.protocol.members.fleet.messages import MAX_EXPECT
 from mesh.protocol.messages import Capabilities
@@ -77,7 +77,7 @@ _PROJECT_RULE = f"expected letters, digits and . _ -, starting with a letter or 
 _NEWER = (
     *("gossip_writes", "relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
     *("secret_file", "expect", "seed_hosts", "federation"),
-    *("autopilot", "replace_voter_after_s", "expire_worker_after_s"),
+    *("autopilot", "replace_voter_after_s", "expire_worker_after_s", "limits.agents_per_borrower"),
 )
 _SHOWN = 80  # characters of an invalid line to include in the error
 _VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
@@ -103,7 +103,7 @@ _EXAMPLE = """\
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """The `[limits]` table: limits on connections, non-member connections, the journal and the task archive."""
+    """The `[limits]` table: limits on connections, disk space and lent agents."""
 
     max_links: int = 256
     max_strangers: int = 16
@@ -111,6 +111,7 @@ class Limits:
     task_archive_bytes: int = 4096 * MIB
     task_archive_days: int = 90
     chunk_cache_bytes: int = 4096 * MIB
+    agents_per_borrower: int = DEFAULT_AGENTS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -910,6 +911,11 @@ FIELDS: dict[str, _Field] = {
     "limits.chunk_cache_mib": _Field(
         _number(0, 1 << 20, MIB), 4096, "Disk space for cached files that no task currently needs, in MiB."
     ),
+    "limits.agents_per_borrower": _Field(
+        _number(0, 100_000),
+        DEFAULT_AGENTS,
+        "How many agents each swarm may borrow concurrently, unless a policy sets max_agents. 0 means no limit.",
+    ),
     "agents": _Field(_pools, [], "Agent pools that run on this node, for this swarm and for others."),
 }
 
@@ -983,6 +989,7 @@ def check_config(values: Mapping[str, object]) -> Config:
         task_archive_bytes=checked.pop("limits.task_archive_mib"),
         task_archive_days=checked.pop("limits.task_archive_days"),
         chunk_cache_bytes=checked.pop("limits.chunk_cache_mib"),
+        agents_per_borrower=checked.pop("limits.agents_per_borrower"),
     )
     hook = Hook(program=checked.pop("voting.hook"), timeout_s=checked.pop("voting.hook_timeout_s"))
     voting = VotingPolicy(

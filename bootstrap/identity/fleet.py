@@ -55,7 +55,7 @@ def signer_of(home: Home, config: Config, applicant: Applicant, wall_ms: Callabl
         root, now_ms = root_of(home), wall_ms()
         term = max(queen_terms(home.keys))
         certificate = certificate_of(home, None, root, term, Claims.of(config), year_from(now_ms))
-        params = Params(admission="ticket", profile=config.profile.value).for_one_operator()
+        params = Params(admission="ticket", profile=config.profile.value)
         rules = AUTOPILOT if config.autopilot else NON_VOTERS  # older nodes cannot join under newer rules
         return make_genesis(config.federation or DEFAULT_NAME, params, certificate, now_ms, root, rules)
 

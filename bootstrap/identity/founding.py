@@ -84,7 +84,6 @@ def found_federation(
     wall_ms: int,
     invites: int = INVITES,
     rules: int = VERSION,
-    has_one_operator: bool = False,
 ) -> Genesis:
     """Create a federation with this home as its only member, and drop any pending join.
 
@@ -103,7 +102,6 @@ def found_federation(
         config, root, ends_ms = home.config(), root_of(home), year_from(wall_ms)
         certificate = certificate_of(home, None, root, max(queen_terms(home.keys)), Claims.of(config), ends_ms)
         params = Params(admission=admission, profile=config.profile.value, max_unvouched_per_inviter=invites)
-        params = params.for_one_operator() if has_one_operator else params
         genesis = parse_genesis(make_genesis(name, params, certificate, wall_ms, root, rules))
         home.write_genesis(genesis.raw)
         home.clear_pending_join()

@@ -76,7 +76,6 @@ class LiveCluster:
         *,
         name: str = "chaos",
         observed: bool = True,
-        has_one_operator: bool = False,
     ) -> None:
         """Start the federation `name`, and wait until all swarms are converged voters whose agents are ready.
 
@@ -97,8 +96,7 @@ class LiveCluster:
             swarm.launch = self._network.launch(number)
         new = [swarm for swarm in self.swarms if Home(swarm.path).genesis() is None]
         if new == self.swarms:
-            home, wall_ms = Home.open(new.pop(0).path), time.time_ns() // 1_000_000
-            found_federation(home, name, "ticket", wall_ms, invites=1000, has_one_operator=has_one_operator)
+            found_federation(Home.open(new.pop(0).path), name, "ticket", time.time_ns() // 1_000_000, invites=1000)
         for swarm in self.swarms:
             self._start(swarm)
         members = [swarm for swarm in self.swarms if swarm not in new]

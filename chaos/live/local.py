@@ -15,7 +15,7 @@ from typing import Any
 from bootstrap.home.config import check_new_config
 from chaos.live.cluster import STARTUP_POLL_S, LiveCluster, Stuck, has_its_agents
 from chaos.live.networks import DirectNetwork, LoopbackNetwork
-from chaos.live.settings import MAX_SWARMS, RESERVED
+from chaos.live.settings import MAX_SWARMS, RESERVED, merged
 from chaos.live.swarm import Launch
 from lending.protocol.agent_io import Pool
 from wire.errors import Busy, UsageError
@@ -51,8 +51,8 @@ def local_cluster(
         stack.callback(network.close)
         cluster = LiveCluster(names, network, directory, lambda step: None)
         stack.callback(cluster.end_all)
-        settings = {name: {"project": name, **config} for name in names}
-        cluster.form(settings=settings, name="local", observed=faults, has_one_operator=True)
+        settings = {name: merged({"project": name, "limits": {"agents_per_borrower": 0}}, config) for name in names}
+        cluster.form(settings=settings, name="local", observed=faults)
         yield cluster
 
 

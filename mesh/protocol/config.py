@@ -198,6 +198,7 @@ class MeshConfig:
     checkpoint_every: int = 100  # in blocks; state sync goes to one of the last two checkpoints
     leap_from: int = 256  # up to this many blocks are replayed instead of using state sync
     replica: ReplicaConfig = field(default_factory=ReplicaConfig)
+    agents_per_borrower: int = DEFAULT_AGENTS  # unless a policy sets `max_agents`; 0: no limit
     voting: VotingPolicy = field(default_factory=VotingPolicy)
     claim_patience: int = seconds(10)  # how long to believe an unproven claim by less than a third of the weight
     startup_patience: int = seconds(3)  # after a crash, how long to wait for a majority to confirm an intact log

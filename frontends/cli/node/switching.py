@@ -203,7 +203,6 @@ def create_and_switch(
     """Create a federation with this swarm as its only member, and leave the current one."""
     check_name("federation", name)
     if leaving.abandons:
-        params = params.for_one_operator() if leaving.genesis.has_one_operator else params
         params = _with_room_for_import(params, leaving)
     certificate = next_certificate(home, leaving, root, None, year_from(clock.wall_ms()))
     genesis = parse_genesis(make_genesis(name, params, certificate, clock.wall_ms(), root, rules))

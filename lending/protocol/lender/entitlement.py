@@ -181,7 +181,7 @@ class Entitlement:
         return 0 if swarm is None else self._most_agents(swarm)
 
     def _most_agents(self, swarm: SwarmId) -> int:
-        return max_agents_of(self._context.chain, swarm)
+        return max_agents_of(self._context, swarm)
 
     def why_no_room(self, peer: PeerId) -> str:
         """Tell a borrower that it has reached its limit on agents, and how to raise the limit.

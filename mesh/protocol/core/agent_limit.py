@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from consensus.chain import Chain
-from mesh.protocol.config import DEFAULT_AGENTS
+from mesh.protocol.core.context import Context
 from wire.ids import SwarmId
 
 UNLIMITED_AGENTS = 100_000  # the highest `max_agents` that a policy can set
 
 
-def max_agents_of(chain: Chain, swarm: SwarmId) -> int:
-    """Return the limit that a policy sets for `swarm`, or else the federation's default."""
-    if (most := chain.standing.policy_of(swarm).max_agents) is not None:
+def max_agents_of(context: Context, swarm: SwarmId) -> int:
+    """Return the limit that a policy sets for `swarm`, or else the one in this node's configuration."""
+    if (most := context.chain.standing.policy_of(swarm).max_agents) is not None:
         return most
-    return UNLIMITED_AGENTS if chain.genesis.has_one_operator else DEFAULT_AGENTS
+    return context.config.agents_per_borrower or UNLIMITED_AGENTS

@@ -707,7 +707,7 @@ class Voting(Service):
         if not isinstance(details, AllocateAgents):
             return Choice.APPROVE
         chain, borrower = self._context.chain, SwarmId(bytes.fromhex(details.borrower))
-        limits, most = chain.standing.policy_of(borrower), max_agents_of(chain, borrower)
+        limits, most = chain.standing.policy_of(borrower), max_agents_of(self._context, borrower)
         longest_ms = DEFAULT_DURATION_S * 1000 if limits.max_duration_ms is None else limits.max_duration_ms
         within = (
             details.count <= most

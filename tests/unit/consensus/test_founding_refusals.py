@@ -152,9 +152,3 @@ def test_a_certificate_with_a_flipped_bit_is_refused(at: int) -> None:
     raw[at] ^= 1
     with pytest.raises(RemoteError):
         parse_member_cert(bytes(raw), FEDERATION)
-
-
-def test_mark_of_one_operator_adds_no_field_that_older_nodes_would_refuse() -> None:
-    for params, marked in ((Params(), False), (Params().for_one_operator(), True)):
-        genesis = parse_genesis(make_genesis("meadow", params, certificate(None, "alpha"), 0, root("alpha")))
-        assert (genesis.has_one_operator, len(genesis.params.__struct_fields__)) == (marked, 6)

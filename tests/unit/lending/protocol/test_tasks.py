@@ -7,7 +7,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from consensus.genesis import Genesis
 from consensus.governance.state import Policy
 from lending.protocol.agent_io import AgentGone, Pool
 from lending.protocol.borrower.store import TaskStore
@@ -292,16 +291,18 @@ def test_every_waiting_task_reports_a_reason() -> None:
     assert mentions(str(*(reasons - {None})), "beta", "per-member limit", '{"swarm": "alpha", "max_agents": N}')
 
 
-def test_federation_with_one_operator_has_no_agent_limit_until_a_policy_sets_one(monkeypatch) -> None:
-    monkeypatch.setattr(Genesis, "has_one_operator", True)
-    sim, agents = sim_of({"beta": (pool(count=8),)})
+def test_a_lender_can_have_no_agent_limit_until_a_policy_sets_one() -> None:
+    sim = SimFederation("alpha", "beta", config=NodeConfig(agents_per_borrower=0))
+    agents = SimulatedAgents(sim, {"beta": (pool(count=8),)})
+    sim.form()
+    sim.world.run(SECOND)
     agents.takes = 5 * SECOND
     tasks = [submit(sim) for _ in range(7)]
     sim.world.run(SECOND)
     assert len(agents.runs) == 7
-    chain = sim.node("beta").context.chain
-    limited = chain.standing.ruled(None, Policy(max_agents=2, read=False))
-    assert max_agents_of(SimpleNamespace(standing=limited, genesis=chain.genesis), chain.genesis.creator) == 2
+    context = sim.node("beta").context
+    chain = SimpleNamespace(standing=context.chain.standing.ruled(None, Policy(max_agents=2, read=False)))
+    assert max_agents_of(SimpleNamespace(chain=chain, config=context.config), context.chain.genesis.creator) == 2
     assert {wait(sim, task)["state"] for task in tasks} == {"DONE"}
 
 
