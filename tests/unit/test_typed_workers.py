@@ -78,6 +78,12 @@ def test_invalid_input_fails_before_the_function_runs():
     assert run.saves == []
 
 
+@pytest.mark.parametrize(("text", "has_hint"), [('{"id": 7}', True), ("seven", False)])
+def test_json_that_was_sent_as_text_gets_a_hint(text, has_hint):
+    run = run_worker(defined_before_its_types, text, allow=InvalidInput)
+    assert ("--input instead of --text" in str(run.error)) == has_hint
+
+
 def test_result_is_validated():
     def worker(task, value) -> Reply:
         return value

@@ -59,7 +59,8 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     scope = hash_arguments((arguments, *steps)) if (steps := ENCLOSING_STEPS.get()) else arguments
     names = (f"{call.type[:64]}:{scope[:16]}:{number}" for number in itertools.count(1))
     with task._steps.claim(call.name or names) as name, task._suspension.working(name):
-        stored = await _perform(task, name, {"arguments": arguments}, {"value": value, "options": call.options}, wait)
+        details = {"value": value, "options": call.options}
+        stored = await _perform(task, name, f"the call to {call.type!r}", {"arguments": arguments}, details, wait)
     check_same(name, stored, "call", arguments)
     if stored["failed"]:
         raise _failure(call.type, stored["value"])
@@ -70,13 +71,13 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
         raise TaskFailed(Coded(Code.INVALID_RESULT, message)) from None
 
 
-async def _perform(task: StepTask, name: str, identity: Answer, details: Answer, wait: Wait) -> Answer:
+async def _perform(task: StepTask, name: str, label: str, identity: Answer, details: Answer, wait: Wait) -> Answer:
     """Start the subtask unless an earlier attempt has, and return its stored outcome."""
     try:
         while True:
-            answer = await task._steps.request("call", name, wait, **identity, **details)
+            answer = await task._steps.request("call", name, wait, label, **identity, **details)
             if not answer["found"]:
-                answer = await _await_subtask(task, name, answer["subtask"], identity, wait)
+                answer = await _await_subtask(task, name, label, answer["subtask"], identity, wait)
             if answer["found"]:
                 return answer
     except BaseException as error:
@@ -86,7 +87,7 @@ async def _perform(task: StepTask, name: str, identity: Answer, details: Answer,
         raise
 
 
-async def _await_subtask(task: StepTask, name: str, subtask: str, identity: Answer, wait: Wait) -> Answer:
+async def _await_subtask(task: StepTask, name: str, label: str, subtask: str, identity: Answer, wait: Wait) -> Answer:
     """Wait until the subtask has an outcome, or until the borrower no longer has it, as after a takeover.
 
     The borrower replies earlier only if the subtask is waiting for an answer. This task is then suspended too.
@@ -94,7 +95,7 @@ async def _await_subtask(task: StepTask, name: str, subtask: str, identity: Answ
     with task._suspension.waiting("subtasks", subtask):
         has_paused = False
         while True:
-            answer = await task._steps.request("wait_call", name, wait, **identity)
+            answer = await task._steps.request("wait_call", name, wait, label, **identity)
             if answer["found"] or answer["subtask"] != subtask:
                 return answer
             if has_paused:

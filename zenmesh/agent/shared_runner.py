@@ -13,6 +13,7 @@ from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable
 from zenmesh.agent.failures import reporting_errors
+from zenmesh.agent.leftovers import Leftovers
 from zenmesh.agent.shared import SharedConnection, channel_of
 from zenmesh.agent.signatures import describe_function
 from zenmesh.agent.subprocesses import kill_subprocesses
@@ -54,9 +55,11 @@ async def serve(work: Work, ready: dict[str, object]) -> None:
 
 async def _serve_in_asyncio(node: SharedConnection, work: Work) -> None:
     running: set[asyncio.Future[Any]] = set()
+    leftovers = Leftovers(work)
     try:
         async for task in _arrivals(node):
-            running.add(child := asyncio.ensure_future(_perform(task, work)))
+            leftovers.follow(task)
+            running.add(child := asyncio.ensure_future(_perform(task, work, leftovers)))
             child.add_done_callback(running.discard)
         await asyncio.gather(*running)
     finally:
@@ -72,13 +75,15 @@ async def _arrivals(node: SharedConnection) -> AsyncIterator[Task]:
         yield task
 
 
-async def _perform(task: Task, work: Work) -> None:
+async def _perform(task: Task, work: Work, leftovers: Leftovers | None = None) -> None:
     CURRENT_TASK.set(task)
     channel = channel_of(task)
     assert channel is not None, "every task of a shared connection has a channel"
     get_result = await run_cancellable(task, work)
     task._end()
     await task._changes.wait_async(lambda: not task._granted)
+    if leftovers is not None:  # only now, so that no once-only action is interrupted
+        await leftovers.cancel(task)
     if task._interrupted:
         kill_subprocesses(task, channel)
     if channel.open_pipes:

@@ -6,7 +6,9 @@ The function's annotations define how its input and result are validated, and th
 from __future__ import annotations
 
 import inspect
+import json
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import cached_property, wraps
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, get_type_hints
@@ -86,13 +88,23 @@ class _Types:
         try:
             return from_json(data, self._hints["input"])
         except InvalidValue as error:
-            raise InvalidInput(f"invalid input: {error}") from None
+            raise InvalidInput(f"invalid input: {error}{_hint_for(data)}") from None
 
     def dump_result(self, value: object) -> object:
         try:
             return to_json(value, self._hints["output"], exact=False)
         except InvalidValue as error:
             raise InvalidValue(f"the result does not match the function's return annotation: {error}") from None
+
+
+def _hint_for(data: object) -> str:
+    """Return a hint to append to the error for invalid input, if JSON seems to have been sent as text."""
+    with suppress(ValueError, RecursionError):
+        if isinstance(data, str) and isinstance(json.loads(data), (dict, list)):
+            return (
+                ". The input is a string that contains JSON: use --input instead of --text, or pass the object itself"
+            )
+    return ""
 
 
 def _takes_input(function: Callable[..., object]) -> bool:

@@ -228,13 +228,13 @@ class Steps:
 
     async def get(self, name: str, wait: Wait, **fields: object) -> Answer:
         """Ask the borrower for a step."""
-        return await self.request("get_step", name, wait, **fields)
+        return await self.request("get_step", name, wait, "", **fields)
 
-    async def request(self, op: str, name: str, wait: Wait, **fields: object) -> Answer:
-        """Send a request about a step, and return the answer."""
+    async def request(self, op: str, name: str, wait: Wait, label: str = "", **fields: object) -> Answer:
+        """Send a request about a step, and return the answer. In errors, `label` replaces a generated name."""
         await self._await_room(wait)
         self._check()
-        return await self._receive(name, self._send(op, name, **fields), wait)
+        return await self._receive(name, self._send(op, name, **fields), wait, label)
 
     def notify(self, op: str, name: str, **fields: object) -> None:
         """Send a request about a step, and ignore the answer."""
@@ -285,7 +285,7 @@ class Steps:
         self._task._node.send(op, task=self._task.id, id=id_, name=name, **fields)
         return id_
 
-    async def _receive(self, name: str, id_: int, wait: Wait) -> Answer:
+    async def _receive(self, name: str, id_: int, wait: Wait, label: str = "") -> Answer:
         task = self._task
         try:
             await wait(lambda: self._answers[id_] or task._interrupted or task._ended)
@@ -295,7 +295,7 @@ class Steps:
         self._check()
         assert answer is not None, "the wait ends with an answer unless the task must stop"
         if "error" in answer:
-            raise Failed(f"step {name!r} failed: {answer['error']}")
+            raise Failed(f"{label or f'step {name!r}'} failed: {answer['error']}")
         return answer
 
     def _check(self) -> None:
@@ -371,11 +371,11 @@ def _describe_action(
         raise Failed(f"{error}. The step's action has completed, and will not run again") from None
     except Exception as error:  # a validator or a serializer may raise anything
         record = {"problem": str(error).encode(errors="replace")[:1000].decode(errors="ignore")}
-    print(
-        f"warning: {record['problem']}. The action has completed, and this attempt continues with its result. A later"
-        " attempt needs `happened` to obtain the result",
-        file=sys.stderr,
-    )
+    with suppress(Exception):  # the function may have closed or replaced sys.stderr
+        sys.stderr.write(
+            f"warning: {record['problem']}. The action has completed, and this attempt continues with its result. A"
+            " later attempt needs `happened` to obtain the result\n"
+        )
     candidates: list[list[object]] = [[record, list(writes)], [record, []]]
     with suppress(Exception):
         size_of(data := to_json(result))  # raises for invalid Unicode

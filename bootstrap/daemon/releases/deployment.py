@@ -127,7 +127,8 @@ class Deployment:
         if release is None:
             return pool
         if not pool.sets_concurrency and (conflict := concurrency_conflict(replace(pool, concurrency=declared))):
-            raise UsageError(f"{unchanged}: concurrency={declared}: {conflict}. To override it, use --concurrency")
+            hint = "To override the decorator, lend it with a lower concurrency"
+            raise UsageError(f"{unchanged}: concurrency={declared}: {conflict}. {hint}")
         release.record_concurrency(max(1, declared))
         return release.applied_to(pool)
 

@@ -71,6 +71,7 @@ _OPTIONS = {  # config field to option, where their names differ
     "tags": "--tag",
     "max_duration_s": "--max-duration",
 }
+_ARGUMENTS = {"command": "worker", "lend_to": "to", "readable": "read", "environment": "env"}  # of `Client.lend`
 
 
 class Lent(TypedDict):
@@ -146,7 +147,7 @@ def change_pool(
         if "index_tokens" in given and "index_tokens" in table:
             table["index_tokens"] = [token_entry(one, table.get("indexes", ())) for one in given["index_tokens"]]
         table |= project_fields(table, given)
-        _, pool = _checked(file, table)
+        _, pool = _checked(file, table, for_python=python is not None)
         _check_models(pool, given.get("models", ()))
         if "command" in given or "preset" in given or "" in given.get("readable", ()):
             if "command" in given or not pool.preset:
@@ -156,7 +157,7 @@ def change_pool(
             table["command"] = found.command
             if found.readable:
                 table["readable"] = list(dict.fromkeys([*found.readable, *pool.readable]))
-        config, pool = _checked(file, table)
+        config, pool = _checked(file, table, for_python=python is not None)
         if pool.key_file and (problem := key_problem(pool)):
             raise UsageError(problem)
         if problem := token_problem(pool.index_tokens) or mirror_problem(pool.indexes):
@@ -257,10 +258,10 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     return table
 
 
-def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
+def _checked(file: ConfigFile, table: Mapping[str, Any], *, for_python: bool) -> tuple[Config, Pool]:
     """Store the pool's table in the config file, and validate the file.
 
-    Error messages refer to the command-line option instead of the config field.
+    Error messages refer to the command-line option, or to the argument of `Client.lend`, instead of the config field.
     """
     file.set_pool(table["type"], table)
     try:
@@ -269,7 +270,8 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
         place, _, name = error.field.rpartition(".")
         if place != f"agents[{table['type']}]" or error.error_code == Code.UNKNOWN_SETTING:
             raise
-        raise UsageError(f"{_OPTIONS.get(name, '--' + name.replace('_', '-'))}: {error.rule}") from None
+        given = _ARGUMENTS.get(name, name) if for_python else _OPTIONS.get(name, "--" + name.replace("_", "-"))
+        raise UsageError(f"{given}: {error.rule}") from None
     return config, next(pool for pool in config.agents if pool.type == table["type"])
 
 

@@ -66,7 +66,7 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
             ]
         raise _failed(f'it exited before writing {{"op": "ready"}} ({ran.complaint})')
     elif pool.concurrency > 1 and not declared_concurrency(ran.output):
-        raise UsageError(f"--concurrency: {UNSUPPORTED}")
+        raise UsageError(UNSUPPORTED)
     elif pool.mode is Mode.LINES and not pool.sets_concurrency and (declared := declared_concurrency(ran.output)) > 1:
         if not concurrency_conflict(replace(pool, concurrency=declared)):
             return [

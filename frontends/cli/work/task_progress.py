@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Self
 
 from frontends.cli.asking import Result, warn
 from frontends.cli.console import clean, on_terminal, rich_console
-from frontends.cli.work.task_questions import ask
+from frontends.cli.work.task_questions import ask, how_to_answer
 from frontends.text.task_events import EventView, LatestResponse, Row, is_note, plain_row, styled_row
 from zenmesh import Event, Task
 from zenmesh.common.times import expected_text
@@ -101,11 +101,13 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
     If `attached` is true, the user is prompted to answer the agent's questions.
 
     Without a terminal there is no progress bar. In that case, if the task is still queued after `silent_s` seconds,
-    the reason is printed, and is printed again whenever it changes.
+    the reason is printed, and is printed again whenever it changes. If the user is not prompted, the command that
+    answers a question from `task.ask` is printed.
     """
     last_reason: str | None = ""
     is_late, terminal = silent_s <= 0, sys.stderr.isatty()
     last_words = LatestResponse()
+    announced: set[str] = set()  # the IDs of questions
     view = EventView(styled=terminal, live=terminal, partials=terminal)
 
     def changed(row: Result) -> None:
@@ -115,6 +117,10 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
         if is_late and not terminal and row["state"] == "QUEUED" and row["reason"] != last_reason:
             last_reason = row["reason"]
             warn(_where(row))
+        if not attached and (asked := row.get("question")) and "schema" in asked and asked["id"] not in announced:
+            announced.add(asked["id"])
+            bar.hide()
+            warn(f"the agent is waiting: {how_to_answer(row)}")
 
     def overdue() -> None:
         nonlocal is_late

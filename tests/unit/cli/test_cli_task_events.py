@@ -5,13 +5,15 @@ from __future__ import annotations
 import io
 import re
 from contextlib import redirect_stderr
+from unittest.mock import Mock
 
 import pytest
 
-from frontends.cli.work.task_progress import Bar
+from frontends.cli.work.task_progress import Bar, follow
 from frontends.cli.work.task_questions import chosen
 from frontends.cli.work.task_text import show_failure
 from frontends.text.task_events import EventView, LatestResponse, plain_row, styled_row
+from zenmesh.common.consent import DURABLE
 
 
 def event(kind, text="", **fields):
@@ -169,3 +171,13 @@ def test_an_incomplete_line_is_shown_until_it_is_replaced():
     assert [plain_row(row) for row in view.running()] == ["  Hel"]
     view.take({"seq": 2, "kind": "text", "text": "Hello"})
     assert view.running() == []
+
+
+def test_waiting_without_a_terminal_prints_the_command_that_answers_each_question_once(capsys):
+    row = {"id": "0123456789", "state": "QUEUED", "type": "billing", "reason": "", "progress": 0, "ended_ms": None}
+    rows = [
+        {**row, "question": event("question", "Refund?", id=DURABLE + name, fields=[], schema={})} for name in "aab"
+    ]
+    follow(Mock(info=rows[0], wait=lambda on_change: list(map(on_change, rows))), True, 60)
+    commands = re.findall("`(.*)`", capsys.readouterr().err)
+    assert commands == [f"zenmesh task answer 01234567 --question {DURABLE}{name} ANSWER" for name in "ab"]

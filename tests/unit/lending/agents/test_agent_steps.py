@@ -31,6 +31,12 @@ async def test_a_new_step_needs_one_request_once_the_stored_steps_have_been_read
             assert reason in (await driver.ended(run)).error
 
 
+async def test_a_refused_call_names_the_agent_type_instead_of_its_step(tmp_path: Path) -> None:
+    async with working(tmp_path, helped("return task.call_sync('orders', 7)")) as driver:
+        await answer(driver, run := await driver.start("test-1"), 1, error="nobody lends it")
+        assert (await driver.ended(run)).error == "the call to 'orders' failed: nobody lends it"
+
+
 @pytest.mark.long
 async def test_the_node_refuses_invalid_requests(tmp_path: Path) -> None:
     body = """fields = {"name": "a", "value": 1, **eval(task.input)}

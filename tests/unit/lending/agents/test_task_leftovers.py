@@ -30,6 +30,30 @@ await jobs
         assert await result_of(driver, "test-2", "await asyncio.to_thread(shared['stop'].set); return 1") == 1
 
 
+@pytest.mark.matrix
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_coroutines_end_with_the_task_whose_own_code_started_them(tmp_path, is_cancelled):
+    code = f"""
+import contextvars
+async def linger():
+    try: await asyncio.sleep(600)
+    finally: print("unwound")
+library = {{"__name__": "pool", "asyncio": asyncio}}
+exec(compile("start = lambda: asyncio.create_task(asyncio.sleep(600))", "/site-packages/pool.py", "exec"), library)
+detached = asyncio.create_task(asyncio.sleep(600), context=contextvars.Context())
+shared["left"] = [asyncio.create_task(linger()), library["start"](), detached]
+task.progress(0.5)
+await asyncio.sleep({600 * is_cancelled})
+"""
+    async with working(tmp_path, pool_of()) as driver:
+        run = await (waiting(driver, "test-1", code) if is_cancelled else driver.start("test-1", code))
+        if is_cancelled:
+            driver.stop(run)
+        assert "unwound" in (await end_of(driver, run)).log
+        ended = await result_of(driver, "test-2", "return [one.done() for one in shared['left']]")
+        assert ended == [True, False, False]
+
+
 async def test_run_async_also_has_a_thread_for_each_slot(tmp_path):
     main = "async def main(): await asyncio.to_thread(int); await work.run_async()\nasyncio.run(main())"
     pool = replace(pool_of(), command=(sys.executable, "-c", WORKER.replace("work.run()", main), "asyncio"))
