@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,7 @@ from msgspec import Struct
 
 from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.releases.deployment import Deployment, settings_of
+from bootstrap.daemon.releases.early_start import start_early
 from bootstrap.daemon.releases.startup import scratch_agent
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import function_of
@@ -182,10 +184,13 @@ class Pools:
                 if sandbox.problem and self.agents.sandbox.program:
                     message = f"reload cancelled, because agents would lose their sandbox: {sandbox.problem}"
                     return Failure(kind=FailureKind.FAILED, message=message)
-                deployment = Deployment(self._releases, sandbox, self.agents.pools, is_cancelled)
+                early = partial(start_early, self.agents, sandbox, lambda: number != self._reloads)
+                deployment = Deployment(self._releases, sandbox, self.agents.pools, is_cancelled, early)
                 try:
                     pools = await trio.to_thread.run_sync(deployment.deploy, pools, deploy)
                 except ZenmeshError:
+                    for pool in pools:
+                        self.agents.stop_early(pool.type)
                     await trio.to_thread.run_sync(self._releases.remove_unused, self.agents.code_versions())
                     raise
             except ZenmeshError as error:

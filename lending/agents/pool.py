@@ -154,6 +154,8 @@ class Agents:
         self._agent_of: dict[str, str] = {}  # by run, for the latest run of each agent
         self._run_of: dict[str, str] = {}  # the inverse
         self._gone: dict[str, AgentGone] = {}  # agents that cannot work
+        # Agents whose pool the node does not know yet, with the first report of each. See `start_early`.
+        self._early: dict[str, AgentReady | AgentGone | None] = {}
         self._epochs: dict[str, int] = {}  # the highest epoch in the orders for each agent
         self._full = False  # the disk is full, so no agent accepts work
         self._outdated = False  # zenmesh's files have changed, so no agent accepts work
@@ -212,9 +214,42 @@ class Agents:
         self._host.warm.recall_all()
         self._tell(local_time(int(time.time())))  # a node that started without pools has not requested it
         self._tell(PoolsChanged(pools=self.pools, blocked=blocked))
+        for name in self._early.keys() & self._wanted.keys():
+            del self._early[name]
+            if state := (name in self._agents and self._agents[name].ready) or self._gone.get(name):
+                self._report(state)
         for agent in self._agents.values():
             if isinstance(agent, RayAgent) and self._nursery is not None:
                 self._nursery.start_soon(agent.retire_if_outdated)
+
+    def start_early(self, pool: Pool, sandbox: Sandbox) -> bool:
+        """Start the first agent of a new pool, without telling the node. Return False if that is not possible.
+
+        The agent keeps its process if the next `change` adds the pool, and is retired otherwise.
+        """
+        name = next(iter(pool.agents()), "")
+        if self._nursery is None or self._refusal() or not name or name in self._kept:
+            return False
+        self._wanted[name] = self._current[pool.type] = self._generation(pool, self._nursery, sandbox)
+        self._early[name] = None
+        self._kept.add(name)
+        self._nursery.start_soon(self._keep, name)
+        return True
+
+    async def wait_for_early(self, pool: Pool) -> AgentReady | AgentGone | None:
+        """Wait for the first report of the agent from `start_early`. Return None if the agent was retired."""
+        name = next(iter(pool.agents()))
+        await self._changes.until(lambda: name not in self._wanted or self._early[name])
+        return self._early.get(name)
+
+    def stop_early(self, type_: str) -> None:
+        """Retire the agent of this type that `start_early` has started, if there is one."""
+        for name in self._early:
+            if name in self._wanted and self._wanted[name] is self._current.get(type_):
+                del self._wanted[name], self._current[type_]
+                if name in self._agents:
+                    self._agents[name].context.retire()
+                self._changes.notify()
 
     def code_versions(self) -> set[str]:
         """Return the `code_version` of every pool, including replaced pools whose agents are still running."""
@@ -272,10 +307,10 @@ class Agents:
         """Start any agents that the pools are missing, and retire the agents whose settings are outdated."""
         if self._nursery is None or self._outdated:
             return
-        self._covered = self._hidden_inodes()
+        self._covered = _inodes(self.sandbox.hidden)
         self._host.cache.configure(self.pools)
         self._host.images.configure(self.pools)
-        self._current = {pool.type: self._generation(pool, self._nursery) for pool in self.pools}
+        self._current = {pool.type: self._generation(pool, self._nursery, self.sandbox) for pool in self.pools}
         self._wanted = {name: self._current[pool.type] for pool in self.pools for name in pool.agents()}
         for name, agent in self._agents.items():
             if name not in self._wanted or self._wanted[name].shared is not agent.context.shared:
@@ -289,12 +324,12 @@ class Agents:
                 self._nursery.start_soon(self._keep, name)
         self._changes.notify()
 
-    def _generation(self, pool: Pool, nursery: trio.Nursery) -> _Generation:
+    def _generation(self, pool: Pool, nursery: trio.Nursery, sandbox: Sandbox) -> _Generation:
         """Return the `_Generation` for `pool`. A new one is created unless the pool's settings are unchanged."""
-        sandbox, directory = self.sandbox, self._host.directory
+        directory, covered = self._host.directory, _inodes(sandbox.hidden)
         if not is_below(directory, sandbox.hidden):  # no agent sees another's files
             sandbox = replace(sandbox, hidden=(*sandbox.hidden, directory))
-        settings = (without_terms(pool), sandbox, self._covered)
+        settings = (without_terms(pool), sandbox, covered)
         generation = self._current.get(pool.type)
         if generation is None or generation.settings != settings:
             shared = self._make_shared(self._host, pool, sandbox)
@@ -353,6 +388,7 @@ class Agents:
                 self._report(AgentGone(agent=name, reason=reason))
                 await trio.sleep(backoff.pause(proved=agent is not None and agent.run is not None))
         self._kept.remove(name)
+        self._early.pop(name, None)
         self._gone.pop(name, None)
 
     async def _live(self, name: str, generation: _Generation) -> str:
@@ -462,17 +498,10 @@ class Agents:
                 self._host.cache.clear()
             if self._host.trash.filled:
                 self._changes.notify()
-            if self._hidden_inodes() != self._covered:  # a key file was replaced, and the mount that hid it is gone
+            if _inodes(self.sandbox.hidden) != self._covered:  # a key file was replaced, so no mount hides it
                 self._apply()
             if time.localtime().tm_gmtoff != self._utc_offset_s:
                 self._report_agents(ReportAgents())
-
-    def _hidden_inodes(self) -> list[int]:
-        inodes = []
-        for path in self.sandbox.hidden:
-            with suppress(OSError):
-                inodes.append(os.stat(path).st_ino)
-        return inodes
 
     def _heed_disk(self, free: int) -> None:
         """Abort runs and refuse tasks while the disk is nearly full, because a failed write would stop the node."""
@@ -519,7 +548,11 @@ class Agents:
                 self._gone[name] = body
             case AgentReady(agent=name):
                 self._gone.pop(name, None)
-        self._tell(body)
+        if isinstance(body, AgentReady | AgentGone) and body.agent in self._early:
+            self._early[body.agent] = self._early[body.agent] or body
+            self._changes.notify()
+        else:
+            self._tell(body)
 
     def _size_of(self, ended: RunEnded) -> int:
         with suppress(OSError, ZenmeshError):
@@ -646,6 +679,14 @@ def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> b
         return False
     owner = context.workspace.owner
     return bool(context.pool.coding_agent) if owner is None else order.covers(owner)
+
+
+def _inodes(paths: Sequence[Path]) -> list[int]:
+    inodes = []
+    for path in paths:
+        with suppress(OSError):
+            inodes.append(os.stat(path).st_ino)
+    return inodes
 
 
 def _until_next_check(free: int, hidden: Sequence[Path]) -> float:

@@ -173,6 +173,24 @@ def test_a_function_that_cannot_be_imported_is_not_lent(
     assert "broken" not in (mesh.directory / "search/config.toml").read_text()
 
 
+@pytest.mark.parametrize("decorator", ["", "@agent(concurrency=3)"])
+def test_a_new_worker_is_imported_only_once(mesh: zenmesh.LocalFederation, project: Path, decorator: str) -> None:
+    name, imports = f"counted{len(decorator)}", project / f"imports{len(decorator)}"
+    (project / f"{name}.py").write_text(
+        f"import os\nfrom zenmesh.agent import agent\n"
+        f"print(os.getpid(), file=open({str(imports)!r}, 'a'), flush=True)\n"
+        f"{decorator}\nasync def work(task): return os.getpid()"
+    )
+    mesh["search"].lend(name, f"{name}:work")
+    assert [str(mesh["shop"].submit(name).result(60))] == imports.read_text().split()
+    mesh["search"].stop_lending(name)
+
+
+def test_an_invalid_argument_of_lend_is_named_as_in_python(mesh: zenmesh.LocalFederation, project: Path) -> None:
+    with pytest.raises(zenmesh.UsageError, match=r"^concurrency: "):
+        mesh["search"].lend("none", "workers:version", concurrency=0)
+
+
 def test_lend_warns_about_a_variable_that_was_set_after_the_start(
     mesh: zenmesh.LocalFederation, project: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 
-from bootstrap.daemon.releases.startup import startup_problem
+from bootstrap.daemon.releases.startup import Outcome, startup_problem
 from bootstrap.daemon.releases.store import Release, ReleaseStore
 from bootstrap.daemon.worker_code import code_version, function_of
 from bootstrap.home.config import concurrency_conflict
@@ -26,6 +26,7 @@ class Deployment:
     """One change of the code that a node's pools run. All methods block.
 
     `running` lists the pools that are serving. When `is_cancelled` returns True, the current test fails.
+    `start_early` is tried first for a new pool: see `early_start.py`.
     """
 
     def __init__(
@@ -34,7 +35,9 @@ class Deployment:
         sandbox: Sandbox,
         running: Sequence[Pool] = (),
         is_cancelled: Callable[[], bool] = lambda: False,
+        start_early: Callable[[Pool], Outcome | None] = lambda pool: None,
     ) -> None:
+        self._start_early = start_early
         self._store = store
         self._sandbox = sandbox
         self._running = {pool.type: pool for pool in running}
@@ -106,8 +109,7 @@ class Deployment:
         """Start one of the pool's agents, and return the pool with the concurrency that its function declares."""
         if pool.engine is not Engine.LOCAL:
             return pool
-        declared: list[int] = []
-        problem = startup_problem(pool, self._sandbox, self._is_cancelled, declared.append)
+        problem, declared = (pool.type not in self._running and self._start_early(pool)) or self._start_apart(pool)
         if self._is_cancelled():
             raise UsageError(
                 f"{pool.type} was not deployed, because another reload started while it was being tested"
@@ -118,7 +120,12 @@ class Deployment:
             may_lack_files = pool.confined and not CODE_ERROR.match(problem)
             hint = ". If it needs more files, add --read PATH" if may_lack_files else ""
             raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}{hint}")
-        return self._with_concurrency(pool, max(declared, default=0))
+        return self._with_concurrency(pool, declared)
+
+    def _start_apart(self, pool: Pool) -> Outcome:
+        declared: list[int] = []
+        problem = startup_problem(pool, self._sandbox, self._is_cancelled, declared.append)
+        return Outcome(problem, max(declared, default=0))
 
     def _with_concurrency(self, pool: Pool, declared: int) -> Pool:
         unchanged, release = f"{pool.type} was not deployed, and nothing was changed", self._releases.get(pool.type)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from itertools import dropwhile
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 
@@ -35,6 +36,17 @@ MAX_REASON = 500  # characters
 READY = re.compile(r'"op"\s*:\s*"ready"')
 # A traceback entry for a module's top level. The entry for a syntax error has no "in" part.
 TOP_LEVEL = re.compile(r'  File "(?P<file>[^<].*)", line (?P<line>\d+)(, in <module>)?')
+
+
+class Outcome(NamedTuple):
+    """The result of starting an agent."""
+
+    problem: str  # empty if the agent became ready
+    concurrency: int  # as it has declared; 0 if it cannot share its process
+
+
+def not_ready() -> str:
+    return f"it was not ready after {START_S:.0f} s"
 
 
 @contextmanager
@@ -91,7 +103,7 @@ async def _start(context: AgentContext, is_cancelled: Callable[[], bool], on_rea
 
 
 async def _watch(process: Process, is_cancelled: Callable[[], bool], on_ready: Callable[[int], None]) -> str:
-    problem, output, errors = f"it was not ready after {START_S:.0f} s", b"", b""
+    problem, output, errors = not_ready(), b"", b""
 
     async def read_output() -> None:
         nonlocal problem, output

@@ -21,6 +21,7 @@ from bootstrap.daemon.pools import pools_of
 from bootstrap.daemon.releases import contents
 from bootstrap.daemon.releases.contents import Contents, Imports, SearchDirectory
 from bootstrap.daemon.releases.deployment import Deployment
+from bootstrap.daemon.releases.early_start import guess_concurrency
 from bootstrap.daemon.releases.private_keys import contains_private_key
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import FUNCTION_AGENT
@@ -273,6 +274,12 @@ def test_a_failed_import_names_the_line(project: Path, store: ReleaseStore, sour
 
 @pytest.mark.long
 @pytest.mark.sandbox
+@pytest.mark.parametrize(("value", "guess"), [("7", 7), ("SLOTS", 9), ("slots()", 1), ("0", 1), ("(", 1)])
+def test_the_declared_concurrency_is_guessed_without_an_import(tmp_path: Path, value: str, guess: int) -> None:
+    write(tmp_path, {"app/__init__.py": f"SLOTS = 9\n@agent(concurrency={value})\nasync def work(task): ..."})
+    assert guess_concurrency(pool_of(tmp_path / "missing", tmp_path)) == guess
+
+
 def test_a_closed_worker_reads_live_data_inside_its_package(project: Path, store: ReleaseStore) -> None:
     check = """
 import pathlib

@@ -16,13 +16,13 @@ from lending.protocol.messages import TaskCancel, TaskResult
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.features import Feature
-from mesh.protocol.outbox import Outbox
+from mesh.protocol.outbox import Outbox, pack
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import overhear, pool, refused, restart, running, says, show, sim_of, submit, wait
 from tests.support.lenders import ask, forget_feature
 from wire import cbor
 from wire.time import SECOND
-from wire.types import MessageType
+from wire.types import Channel, MessageType
 
 
 @pytest.fixture
@@ -219,5 +219,5 @@ def test_a_task_does_not_fail_because_its_abandoned_run_was_cancelled(world, mon
         results = overhear(sim, MessageType.TASK_RESULT)
         sim.world.hear(sim["beta"], sim["alpha"], Channel.MESH, pack(MessageType.TASK_CANCEL, TaskCancel(run=run)))
         sim.world.run(10 * SECOND)
-        assert cbor.decode_struct(results[0], TaskResult).error_code == "cancelled"
+        assert cbor.decode_as(results[0], TaskResult).error_code == "cancelled"
     assert show(sim, task)["state"] == "QUEUED"
