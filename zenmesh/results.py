@@ -1772,6 +1772,8 @@ class Delivery(TypedDict):
     """A gap means that messages were published here, but are no longer available."""
     swarm: str
     """The name of the publishing swarm. For a gap, `former members` means that the publishers are unknown."""
+    id: NotRequired[str]
+    """For a message: its unique ID, which is the same on every node."""
     topic: NotRequired[str]
     """For a message: its topic."""
     value: NotRequired[Any]

@@ -8,15 +8,14 @@ from typing import Any, NamedTuple, Self
 
 from zenmesh.client.session import POLL_S, Session, encode, without_none
 from zenmesh.common.message_limits import MAX_MESSAGE, MAX_REQUEST, too_large
+from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, call_back
 from zenmesh.errors import MessagesMissed, UsageError
 
 _SAVE_S = 1  # how often `on_cursor` learns that the position has moved past messages on other topics
 
 
-class Message(NamedTuple):
-    """A message that a subscription received."""
-
+class _MessageFields(NamedTuple):
     topic: str
     """The topic on which it was published."""
     value: Any
@@ -25,6 +24,19 @@ class Message(NamedTuple):
     """The name of the swarm that published it."""
     cursor: str
     """Pass this to `subscribe` to resume after this message."""
+
+
+class Message(_MessageFields):
+    """A message that a subscription received: a named tuple of `topic`, `value`, `swarm` and `cursor`."""
+
+    _id = ""  # not an item of the tuple, because programs unpack its four items
+
+    @property
+    def id(self) -> str:
+        """The message's unique ID, which is the same on every node. Use it as the `key` of a task."""
+        if not self._id:
+            raise node_too_old("message IDs")
+        return self._id
 
 
 class Subscription:
@@ -112,7 +124,9 @@ class Subscription:
         item = self._items.popleft()
         self._cursor = item["cursor"]
         if item["kind"] == "message":
-            return Message(item["topic"], item["value"], item["swarm"], item["cursor"])
+            message = Message(item["topic"], item["value"], item["swarm"], item["cursor"])
+            message._id = item.get("id", "")
+            return message
         return MessagesMissed(item["swarm"], item["missed"], item["cursor"])
 
     def _report(self, gap: MessagesMissed) -> None:

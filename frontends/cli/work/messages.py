@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -16,6 +17,7 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work.memories import PIPED, ReplicatedOption, parsed
 from wire.errors import UsageError
 from wire.text import clean
+from zenmesh.client.messages import Message
 from zenmesh.errors import MessagesMissed
 
 
@@ -61,8 +63,15 @@ def subscribe(
         for message in islice(messages, count):
             if not as_json:
                 print(clean(f"{message.swarm} {message.topic}").replace("\n", " "), end=" ")
-            print_json({"kind": "message", **message._asdict()} if as_json else message.value)
+            print_json(_delivery(message) if as_json else message.value)
             sys.stdout.flush()  # before the cursor is saved, so that a crash can repeat a message but not lose it
+
+
+def _delivery(message: Message) -> dict[str, object]:
+    row = {"kind": "message", **message._asdict()}
+    with suppress(UsageError):  # an older node reports no ID
+        row["id"] = message.id
+    return row
 
 
 def _load(file: Path, replay: bool) -> str | None:

@@ -25,7 +25,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.cursors import BEGINNING, Cursor
+from mesh.protocol.replication.cursors import BEGINNING, Cursor, short_id
 from mesh.protocol.replication.long_polls import LongPolls
 from mesh.protocol.replication.message_ring import Chunk, newest_first
 from mesh.protocol.replication.position_sketch import Position
@@ -35,7 +35,7 @@ from wire.time import Instant
 from zenmesh import results
 
 PAGE_BYTES = 512 * 1024
-_ITEM_BYTES = 64  # the JSON around a message's fields
+_ITEM_BYTES = 128  # a message's ID, and the JSON around its fields
 FORMER_MEMBERS = "former members"  # the `swarm` of a gap whose publishers are unknown
 
 
@@ -185,7 +185,8 @@ class Subscriptions(Service):
         values = chunk.values() if chunk.topic.startswith(prefix) else []
         for number, value in enumerate((values or [])[start - chunk.first :], start + 1):
             cursor.move(swarm, Position(term, stamp, number))
-            yield {"kind": "message", "swarm": name, "topic": chunk.topic, "value": value, "cursor": text()}
+            id_ = f"{short_id(swarm)}-{term:x}-{stamp:x}-{number:x}"  # a publisher could reuse a number alone
+            yield results.Delivery(kind="message", id=id_, swarm=name, topic=chunk.topic, value=value, cursor=text())
         cursor.move(swarm, Position(term, stamp, chunk.end))
         if values is None:
             yield {"kind": "gap", "swarm": name, "missed": chunk.end - start, "cursor": text()}

@@ -71,6 +71,20 @@ def test_a_waiting_subscriber_wakes_only_for_its_topics() -> None:
     assert read(sim, "beta", second["cursor"])[0] == []
 
 
+def test_a_message_has_the_same_unique_id_on_every_node_and_after_a_restart() -> None:
+    def ids(name):
+        return [item["id"] for item in ask(sim, name, ReadMessages(replay=True))["items"]]
+
+    sim = formed("alpha", "beta")
+    for name in "alpha", "beta", "alpha":
+        publish(sim, name, "same", "same")
+        sim.world.run(SECOND)
+    before = ids("alpha")
+    sim.restart("beta")
+    assert len(set(before)) == 6
+    assert ids("beta") == before
+
+
 def test_messages_survive_a_partition_and_restarts() -> None:
     sim = formed("alpha", "beta")
     cursor = now(sim, "beta")
