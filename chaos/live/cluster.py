@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bootstrap.home.home import Home
-from bootstrap.identity.founding import found_federation, found_home
+from bootstrap.identity.founding import found_federation, found_home, save_pending_join
 from chaos.live.checks import Evidence, Finding, Sighting, Status, caught
 from chaos.live.conditions import CUT, LinkConditions
 from chaos.live.networks import FaultyNetwork
@@ -23,6 +23,7 @@ from chaos.live.swarm import LIAR, Swarm
 from chaos.live.timeline import StoryStep
 from chaos.live.user_traces import lines_of
 from chaos.live.writers import Writer
+from mesh.protocol.commands import Join
 from wire.errors import ZenmeshError
 from zenmesh.codes import Code
 
@@ -97,13 +98,21 @@ class LiveCluster:
         new = [swarm for swarm in self.swarms if Home(swarm.path).genesis() is None]
         if new == self.swarms:
             found_federation(Home.open(new.pop(0).path), name, "ticket", time.time_ns() // 1_000_000, invites=1000)
-        for swarm in self.swarms:
-            self._start(swarm)
         members = [swarm for swarm in self.swarms if swarm not in new]
-        self.until(lambda looks: _operational(looks[members[0].name]), "all nodes are running", poll_s=STARTUP_POLL_S)
+        # A node that starts with a fleet secret and no ticket would use the secret, and join without a vote.
+        later = [swarm for swarm in new if Home(swarm.path).config().secret_file]
+        first = [swarm for swarm in self.swarms if swarm not in later]
+        for swarm in first:
+            self._start(swarm)
+        founder = members[0].name
+        self.until(lambda looks: _operational(looks[founder]), "all nodes are running", first, poll_s=STARTUP_POLL_S)
         tickets = [members[0].call("invite")["ticket"] for _ in new]
         for swarm, ticket in zip(new, tickets, strict=True):
-            swarm.call("join", ticket=ticket)
+            if swarm in later:
+                save_pending_join(Home.open(swarm.path), Join(ticket=ticket), time.time_ns() // 1_000_000)
+                self._start(swarm)
+            else:
+                swarm.call("join", ticket=ticket)
         names = self.evidence.swarms
         self.until(
             lambda looks: _agreed(looks, names, len(names)) and not any(map(_has_learner, looks.values())),

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from bootstrap.home.config import check_new_config
+from bootstrap.home.secret_file import new_secret, write_secret
 from chaos.live.cluster import STARTUP_POLL_S, LiveCluster, Stuck, has_its_agents
 from chaos.live.networks import DirectNetwork, LoopbackNetwork
 from chaos.live.settings import MAX_SWARMS, RESERVED, merged
@@ -21,6 +22,7 @@ from lending.protocol.agent_io import Pool
 from wire.errors import Busy, UsageError
 
 MARKER = ".local-federation"  # lists the swarms. It is locked while they are running
+SECRET = ".secret"  # a fleet secret, which shared tasks require
 OFFER_S = 5.0  # how long `lend` waits for the other nodes to learn of a pool
 REPLACE_S = 10.0  # how long a replaced agent may still show the failure of its predecessor
 
@@ -51,7 +53,10 @@ def local_cluster(
         stack.callback(network.close)
         cluster = LiveCluster(names, network, directory, lambda step: None)
         stack.callback(cluster.end_all)
-        settings = {name: merged({"project": name, "limits": {"agents_per_borrower": 0}}, config) for name in names}
+        if not (secret := directory / SECRET).exists():
+            write_secret(secret, new_secret())
+        defaults = {"secret_file": str(secret), "limits": {"agents_per_borrower": 0}}
+        settings = {name: merged({"project": name, **defaults}, config) for name in names}
         cluster.form(settings=settings, name="local", observed=faults)
         yield cluster
 
