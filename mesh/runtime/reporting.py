@@ -30,6 +30,7 @@ LOG_BYTES = 10 << 20  # size at which the log is rotated
 
 LEVELS: dict[TraceKind, int] = {
     TraceKind.LIFECYCLE: logging.INFO,
+    TraceKind.SHARED_LOG: logging.INFO,
     TraceKind.LINK_UP: logging.INFO,
     TraceKind.LINK_DOWN: logging.INFO,
     TraceKind.DIAL_FAILED: logging.DEBUG,
