@@ -142,6 +142,8 @@ class MessageType(IntEnum):
     PROGRESS_COPIED = 183
     ARCHIVE_REQUEST = 184
     ARCHIVE_PAGE = 185
+    SHARED_CALL = 190
+    SHARED_REPLY = 191
 
 
 class ContentType(StrEnum):
@@ -286,6 +288,8 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.PROGRESS_COPIED: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
     MessageType.ARCHIVE_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
     MessageType.ARCHIVE_PAGE: Spec((Channel.MESH,), 513 * KIB, _LINK, work=True),
+    MessageType.SHARED_CALL: Spec((Channel.MESH,), 2 * MIB, _SECRET, work=True),
+    MessageType.SHARED_REPLY: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),
     MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK, work=True),
     MessageType.TASK_STEER: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),

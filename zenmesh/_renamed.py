@@ -563,6 +563,7 @@ NAMES = {
     "mesh.api.routes": {
         "MAX_VALUE_DEPTH": "zenmesh.common.nesting.MAX_VALUE_DEPTH",
         "MAX_LONG_TEXT": "frontends._earlier.MAX_LONG_TEXT",
+        "MAX_TEXT": "mesh.protocol.parsing.MAX_TEXT",
         **{name: f"mesh.protocol.commands.{name}" for name in ("GRACE_S", "MAX_EXPIRY_S", "MAX_DEADLINE_S")},
     },
     "lending.protocol.borrower.queue": {"want_of": "requirements_of"},

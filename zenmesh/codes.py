@@ -37,6 +37,8 @@ class Code(StrEnum):
     UNKNOWN_SETTING = auto()
     NODE_TOO_OLD = auto()
     NOT_QUEEN = auto()
+    NOT_SHAREABLE = auto()
+    SHARED_UNAVAILABLE = auto()
     CONFLICT = auto()
     BRANCH_TAKEN = auto()
 

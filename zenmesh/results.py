@@ -481,6 +481,8 @@ class TaskInfo(TypedDict):
     """If this task failed or was cancelled, the ID of the newest task that has reused its key; otherwise null."""
     retried_state: NotRequired[TaskState | None]
     """The state of the task `retried_as`."""
+    shared: NotRequired[bool]
+    """Whether the task belongs to the fleet, instead of to this node."""
 
 
 class TaskReview(TypedDict):

@@ -59,6 +59,7 @@ def node_of(
     *,
     restricted: bool = False,
     on_warning: Callable[[Coded], None] | None = None,
+    shared: bool = False,
 ) -> zenmesh.Client:
     """Return a client for a home, a URL or a task's socket. Raises ConfigError or UsageError.
 
@@ -72,6 +73,7 @@ def node_of(
         on_warning=on_warning or warn,
         on_transfer=on_transfer,
         restrictions="default" if restricted else None,
+        shared=shared,
     )
 
 

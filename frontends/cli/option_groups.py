@@ -38,7 +38,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Other projects": "--project --read-only",
         "Limits": f"{_LIMITS} --conversation-usd",
         "Other input and output": "--input --input-file --out --files --raw --quiet",
-        "Scheduling": "--after --before-acceptance --priority --key",
+        "Scheduling": "--after --before-acceptance --priority --key --no-rerun --shared",
         "Agent access to your node": "--ask --request-changes --memory-prefix --topic-prefix --subtask-depth",
     },
     "task map": {
@@ -47,7 +47,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Setup and check": _CHECK,
         "Agent": "--to --model --effort",
         "Limits per task": _LIMITS,
-        "Scheduling": "--after --before-acceptance --priority",
+        "Scheduling": "--after --before-acceptance --priority --no-rerun --shared",
         "Agent access to your node": "--ask --memory-prefix --topic-prefix --subtask-depth",
     },
     "lend": {

@@ -205,6 +205,8 @@ class TaskSubmit(TaskOptions):
     made_from: Root | None = None
     """The root hash of an upload that `files` was built from. It is never sent to a lender, and is removed with the
     task."""
+    rerun: bool = True
+    """Start a new task if the task with this `key` failed or was cancelled. If false, return that task."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)
@@ -237,6 +239,8 @@ class TaskSubmitMany(TaskOptions):
     """One entry for each task."""
     batch: Key | None = None
     """A name for the batch, for use with `task/cancel-batch`."""
+    rerun: bool = True
+    """Start a new task if the task with an item's `key` failed or was cancelled. If false, return that task."""
 
 
 @operation("task/wait-many")

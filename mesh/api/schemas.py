@@ -20,9 +20,12 @@ from typing import Any
 import msgspec
 
 from mesh.api.routes import OPERATIONS
+from zenmesh.common.shared_tasks import is_shareable
 from zenmesh.results import RESULTS
 
 Schema = dict[str, Any]
+
+_SHARED = "Use the fleet's shared tasks instead of this node's own."
 
 
 def request_schema(operation: str) -> Schema:
@@ -30,8 +33,10 @@ def request_schema(operation: str) -> Schema:
     kind = OPERATIONS[operation]
     schema = schema_of(kind)
     for name, hint in typing.get_type_hints(kind, include_extras=True).items():
-        if hint is bytes:  # `routes` passes these through as raw JSON text
+        if hint is bytes:  # `parse` passes these through as raw JSON text
             schema["properties"][name] = {"description": schema["properties"][name].get("description", "")}
+    if is_shareable(operation):
+        schema["properties"]["shared"] = {"type": "boolean", "default": False, "description": _SHARED}
     return schema | {"additionalProperties": False}
 
 

@@ -27,11 +27,13 @@ from mesh.api import metrics, multiplexing, process, routes, sockets
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Operation, Outcome, Success
 from mesh.protocol.features import FEATURES
+from mesh.protocol.parsing import Shared
 from mesh.protocol.replication.subscriptions import ReadMessages
 from mesh.protocol.replication.watches import WatchMemory
 from wire.errors import ConfigError, ZenmeshError, no_listening
-from zenmesh.codes import plain
+from zenmesh.codes import Code, code_in, plain
 from zenmesh.common import frames
+from zenmesh.common.shared_tasks import SUBMISSIONS, is_shareable
 from zenmesh.common.version import VERSION
 
 READY = "OPERATIONAL"
@@ -283,7 +285,10 @@ class Api:
             return refusal(400, error.coded_message)
         if isinstance(operation, WatchMemory | ReadMessages) and not multiplexed:
             return _encoded(*routes.answer(await self._watch(operation)))
-        return _encoded(*routes.answer(await self._execute(operation)))
+        outcome = await self._execute(operation)
+        if isinstance(outcome, Failure) and _may_name_shared_task(name, operation, outcome):
+            outcome = await self._execute(Shared(operation, not_found=outcome))
+        return _encoded(*routes.answer(outcome))
 
     async def _watch(self, operation: WatchMemory | ReadMessages) -> Outcome:
         """Execute a long poll that occupies a connection. It waits only if that leaves room for other requests."""
@@ -337,6 +342,15 @@ class Api:
                 return _encoded(503, {"ok": False, "lifecycle": state, **why})
             case Failure() as failure:
                 return _encoded(*routes.answer(failure))
+
+
+def _may_name_shared_task(name: str, operation: Operation, failure: Failure) -> bool:
+    """Return True if an operation failed because this node does not have the task that it names.
+
+    A submission is excluded, because its new task must not become shared by accident.
+    """
+    is_unknown = code_in(failure.message) == Code.UNKNOWN_TASK
+    return is_unknown and is_shareable(name) and name not in SUBMISSIONS and not isinstance(operation, Shared)
 
 
 def refusal(status: int, message: str) -> Answer:

@@ -31,6 +31,7 @@ from lending.protocol.backups.messages import WorkCopied, WorkCopy
 from lending.protocol.messages import MoveOffers
 from lending.protocol.migration import messages as migration_messages
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
+from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol import messages
@@ -139,6 +140,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.ARCHIVE_PAGE: ArchivePage,
     MessageType.FROM_FLEET: FleetEnvelope,
     MessageType.TO_FLEET: FleetEnvelope,
+    MessageType.SHARED_CALL: SharedCall,
+    MessageType.SHARED_REPLY: SharedReply,
     MessageType.STEP: StepRequest,
     MessageType.STEP_ANSWER: StepAnswer,
     MessageType.TASK_CALL: work_messages.TaskCall,

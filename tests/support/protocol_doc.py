@@ -46,6 +46,7 @@ from lending.protocol.backups import messages as backup_messages
 from lending.protocol.directory import catalog
 from lending.protocol.migration import messages as migration_messages
 from lending.protocol.shared import messages as fleet_borrower_messages
+from lending.protocol.shared.calls import messages as call_messages
 from mesh.protocol import messages
 from mesh.protocol.members.fleet import messages as fleet_messages
 from mesh.protocol.members.pairing import exchange
@@ -70,6 +71,7 @@ _SPOKEN = (
     exchange,
     request_messages,
     fleet_borrower_messages,
+    call_messages,
     schemas,
     step_messages,
     fleet_messages,

@@ -68,6 +68,10 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.LOG_APPEND: "LogAppend",
         MessageType.LOG_ACK: "LogAck",
     },
+    "[Calls on shared tasks](shared-calls.md)": {
+        MessageType.SHARED_CALL: "SharedCall",
+        MessageType.SHARED_REPLY: "SharedReply",
+    },
     "[Consensus](consensus.md)": {
         MessageType.SUPPORT: "envelope of SupportStatement",
         MessageType.PRE_PREPARE: "PrePrepare",

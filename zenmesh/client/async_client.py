@@ -281,6 +281,7 @@ class AsyncClient(_Wrapper[Client]):
         on_warning: Callable[[Coded], None] | None = None,
         on_transfer: Callable[[int, int], None] | None = None,
         restrictions: Restrictions = None,
+        shared: bool = False,
     ) -> None:
         sync = Client(
             target,
@@ -289,6 +290,7 @@ class AsyncClient(_Wrapper[Client]):
             on_warning=on_warning,
             on_transfer=on_transfer,
             restrictions=restrictions,
+            shared=shared,
         )
         self._wrap(sync)
 

@@ -27,6 +27,7 @@ from zenmesh.client.submission import (
     as_list,
     data_fields,
     json_fields,
+    key_fields,
     new_key,
     option_fields,
     preview_of,
@@ -84,6 +85,8 @@ class Client:
     - `restrictions`: whether to apply `to`, `exclude` and the spending limits from your settings file. With
       "default", an explicit argument overrides the setting. With "strict", the argument must stay within it. With
       None, the file is ignored.
+    - `shared`: submit and list the fleet's shared tasks by default, instead of the node's own. A task ID refers to
+      either kind.
     """
 
     def __init__(
@@ -95,13 +98,14 @@ class Client:
         on_warning: Callable[[Coded], None] | None = None,
         on_transfer: Callable[[int, int], None] | None = None,
         restrictions: Restrictions = None,
+        shared: bool = False,
     ) -> None:
         self._home: Path | None = None
         self._helper: Helper | None = None  # set for the nodes of a local federation
         if target is None or isinstance(target, str | os.PathLike):
             self._home = home_named(target) if is_home(target) else None
             target = open_transport(target, credentials)
-        self._session = Session(target, reconnect_s, on_warning or _log, on_transfer, restrictions)
+        self._session = Session(target, reconnect_s, on_warning or _log, on_transfer, restrictions, shared)
         self._ahead = PackingAhead(self._session)
         self.memory = Memory(self._session)
 
@@ -145,6 +149,8 @@ class Client:
         settings_of: str | None = None,
         charge_to: str | None = None,
         project: str | None = None,
+        shared: bool | None = None,
+        rerun: bool = True,
         **options: Unpack[TaskOptions],
     ) -> Task:
         """Submit a task to an agent of the given `type`, and return its `Task` once the node has persisted it.
@@ -153,6 +159,9 @@ class Client:
         binary file). `TaskOptions` lists the remaining keyword arguments, such as `repo`, `to` and `max_usd`.
 
         - `key`: an idempotency key. Submitting the same key again returns the existing task, unless that task failed.
+        - `rerun`: if false, return the task with this `key` even if it failed or was cancelled.
+        - `shared`: make the task belong to the fleet, so that it survives this machine, and its key means the same
+          task on every machine. Defaults to the client's setting. Raises `NoQuorum` without a majority of the voters.
         - `continues`: the conversation to continue, given as its ID, its last turn or that turn's ID. "last" selects
           the latest conversation in `repo` or the current directory. `type` is then optional.
         - `keep_limits`: inherit `max_usd`, `max_tokens` and `deadline_s` from the previous turn, unless specified.
@@ -181,6 +190,7 @@ class Client:
         if keep_limits and last_turn is not None and "limits" in last_turn:
             fields["keep_limits"] = True
         fields |= type_fields(type) | without_none(settings_of=settings_of, charge_to=charge_to)
+        fields |= key_fields(shared, rerun)
         exact = data if text is None else text
         fields |= json_fields(self._session, input) if exact is None else data_fields(self._session, exact)
         parent = self.task(settings_of).info if settings_of and not last_turn else last_turn
@@ -241,16 +251,16 @@ class Client:
             continues.refresh()
         return continues.wait_for_checkpoint()
 
-    def task(self, id: str | None = None, *, key: str | None = None) -> Task:
+    def task(self, id: str | None = None, *, key: str | None = None, shared: bool | None = None) -> Task:
         """Return the task with the given ID or ID prefix, or the newest task with the given `key`.
 
         The ID "last" selects the latest turn submitted from the current directory. Raises `UsageError` if there is
-        no such task.
+        no such task. This node's own tasks are searched before the fleet's, unless `shared` is set for a key.
         """
         if (id is None) == (key is None):
             raise UsageError("specify either a task ID or a key")
         if key is not None:
-            id = self._session.retry("task/find", {"key": key})["id"]
+            id = self._session.retry("task/find", {"key": key, "shared": shared})["id"]
         if id == listing.LAST:
             id = listing.last_in(self._session, None)["last_turn"]["id"]
         return Task(self._session, self._session.retry("task/show", {"task": id}))
@@ -267,15 +277,19 @@ class Client:
         since: datetime | timedelta | None = None,
         until: datetime | timedelta | None = None,
         unresolved: bool = False,
+        shared: bool | None = None,
     ) -> Generator[results.TaskInfo]:
         """Yield information about the matching tasks, newest first, without their results.
 
         Filter by `state`, agent `type`, the `swarm` that runs the task, the ID of the `parent` task, the exact
         `key`, or a `key_prefix`. `since` and `until` select tasks by when they ended, and accept a `datetime`, or a
         `timedelta` before now. With `unresolved`, yield only the failed tasks that have not been run again.
+        With `shared`, search the fleet's shared tasks instead of this node's own.
         """
         fields = without_none(state=state, type=type, swarm=swarm, parent=parent, unresolved=unresolved or None)
-        yield from finding.matching(self._session, fields | finding.filters(key, key_prefix, since, until))
+        yield from finding.matching(
+            self._session, fields | finding.filters(key, key_prefix, since, until) | {"shared": shared}
+        )
 
     def retry_tasks(
         self,
@@ -289,6 +303,7 @@ class Client:
         since: datetime | timedelta | None = None,
         until: datetime | timedelta | None = None,
         dry_run: bool = False,
+        shared: bool | None = None,
     ) -> results.Retried:
         """Run failed tasks again, as `Task.retry` does, and report what happened to each of them.
 
@@ -298,15 +313,16 @@ class Client:
         fields = without_none(state=state, type=type, swarm=swarm) | finding.filters(key, key_prefix, since, until)
         if ids is not None and fields:
             raise UsageError("specify either task IDs or filters, not both")
-        chosen = finding.unresolved_ids(self._session, fields) if ids is None else as_list(ids)
+        chosen = finding.unresolved_ids(self._session, {**fields, "shared": shared}) if ids is None else as_list(ids)
         return finding.retry(self._session, chosen, dry_run=dry_run)
 
-    def questions(self) -> Generator[results.OpenQuestion]:
+    def questions(self, *, shared: bool | None = None) -> Generator[results.OpenQuestion]:
         """Yield the open questions that workers have asked with `task.ask`, oldest first.
 
-        To answer one, call `client.task(question["task"]).answer(question["id"], value=...)`.
+        With `shared`, list those of the fleet's shared tasks instead. To answer one, call
+        `client.task(question["task"]).answer(question["id"], value=...)`.
         """
-        yield from open_questions(self._session)
+        yield from open_questions(self._session, shared=shared)
 
     def conversations(self, *, directory: StrPath | None = None) -> Generator[results.ConversationInfo]:
         """Yield all conversations, or only those about `directory`, starting with the most recently active."""
@@ -379,13 +395,15 @@ class Client:
         key: str | None = None,
         timeout: float | None = None,
         result_type: Any = Any,
+        shared: bool | None = None,
+        rerun: bool = True,
         **options: Unpack[TaskOptions],
     ) -> Generator[Any]:
         """Run one task per input, and yield the results in input order.
 
         Strings and bytes are passed to the agent unchanged, unless `as_json` is set. Other values are encoded as
-        JSON. `options` are the same as for `submit`, and apply to every task. `result_type` is the same as for
-        `Task.result`.
+        JSON. `shared`, `rerun` and `options` are the same as for `submit`, and apply to every task. `result_type` is
+        the same as for `Task.result`.
 
         If you stop iterating early, the remaining tasks are cancelled, unless you specify a `key`. With a key, the
         remaining tasks keep running, and repeating the call reuses their results.
@@ -395,7 +413,10 @@ class Client:
         """
         check_result_type(result_type)
         deadline = Deadline(timeout, "the batch did not finish")
-        with closing(self.map_tasks(type, inputs, as_json=as_json, key=key, timeout=timeout, **options)) as tasks:
+        tasks = self.map_tasks(
+            type, inputs, as_json=as_json, key=key, timeout=timeout, shared=shared, rerun=rerun, **options
+        )
+        with closing(tasks):
             for task in tasks:
                 yield task._result(deadline, result_type)
 
@@ -407,6 +428,8 @@ class Client:
         as_json: bool = False,
         key: str | None = None,
         timeout: float | None = None,
+        shared: bool | None = None,
+        rerun: bool = True,
         **options: Unpack[TaskOptions],
     ) -> Generator[Task]:
         """Like `map`, but yield each finished `Task` instead of its result. Failed tasks are yielded too."""
@@ -418,7 +441,9 @@ class Client:
             for one in inputs
         )
         make_fields = blocking(self._batch_fields) if uses_files(session, options) else self._batch_fields
-        common = make_fields(type, options)
+        if not key and (session.shared if shared is None else shared):
+            rerun = False  # its keys only recur if a failover repeats a submission
+        common = make_fields(type, options) | key_fields(shared, rerun)
         yield from Batch(session, common, key, Deadline(timeout, "the batch did not finish")).run(items)
 
     def _batch_fields(self, type: str, options: TaskOptions) -> dict[str, object]:

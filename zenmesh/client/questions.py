@@ -15,9 +15,9 @@ NO_VALUE: Any = ...  # the default of `value`, because None is a valid answer
 _PAGE = 200
 
 
-def open_questions(session: Session, task: str | None = None) -> Iterator[OpenQuestion]:
+def open_questions(session: Session, task: str | None = None, shared: bool | None = None) -> Iterator[OpenQuestion]:
     """Yield the open questions of all tasks, or of one task and its subtasks, oldest first."""
-    fields = without_none(task=task, limit=_PAGE)
+    fields = without_none(task=task, shared=shared, limit=_PAGE)
     while True:
         page = session.retry("question/list", fields)
         yield from page["questions"]

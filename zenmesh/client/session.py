@@ -16,9 +16,10 @@ from zenmesh.client.slots import Slots
 from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.old_sentences import recognise
+from zenmesh.common.shared_tasks import is_shareable
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, begin_sending, call_back, current_call, run_foreign
-from zenmesh.errors import BY_CODE, Busy, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
+from zenmesh.errors import BY_CODE, Busy, NoQuorum, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
     from zenmesh.files import NodeChunks
@@ -30,6 +31,8 @@ _RETRY_S = 0.2
 _MAX_DIGITS = 4300  # Python's limit for parsing an integer
 _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the final second is polled at this interval
 _KEPT_BY_SWITCH = ("task/", "conversation/", "plan/", "review/")  # their data survives a switch of federations
+_TASK_IDS = ("task", "tasks", "parent")
+_NEWER_FIELDS = {"shared": "shared tasks", "rerun": "--no-rerun (rerun=False in Python)"}
 
 T = TypeVar("T")
 Fields = Mapping[str, object]
@@ -46,8 +49,10 @@ class Session:
         warn: Callable[[Coded], None],
         on_transfer: Callable[[int, int], None] | None,
         restrictions: Restrictions = None,
+        shared: bool = False,
     ) -> None:
         self.restrictions = restrictions
+        self.shared = shared
         self.transport = transport
         self._on_warning = warn
         self._reconnect_s = reconnect_s
@@ -63,7 +68,21 @@ class Session:
 
     def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:
         """Send an operation once, and return its result."""
-        return _operation_result(operation, *self._post(operation, encode(fields or {})))
+        return _operation_result(
+            operation, *self._post(operation, encode(self._with_shared(operation, fields or {})))
+        )
+
+    def _with_shared(self, operation: str, fields: Fields) -> Fields:
+        """Apply this client's default to the field `shared`, and omit the field unless it is true.
+
+        The default is not needed for an operation that names its tasks, because the node finds them in either place.
+        """
+        if not is_shareable(operation):
+            return fields
+        shared = fields.get("shared")
+        if shared is None:
+            shared = self.shared and not any(map(fields.get, _TASK_IDS))
+        return {**fields, "shared": shared} if shared else {name: fields[name] for name in fields if name != "shared"}
 
     def request(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
         """Send an HTTP request. A custom transport may block, so `AsyncClient` calls it in a thread."""
@@ -96,7 +115,7 @@ class Session:
             return self._long_poll(operation, fields(), deadline, lambda: self.poll_duration(deadline, most_s), int)
 
         while True:
-            yield self._reconnecting(ask, deadline, operation)
+            yield self._reconnecting(ask, deadline, operation, is_wait=True)
             deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
 
     def follow(
@@ -185,13 +204,22 @@ class Session:
         self._reached = True
         return answer
 
-    def _reconnecting(self, attempt: Callable[[], T], deadline: Deadline, operation: str = "") -> T:
-        """Retry `attempt` while the node is down or busy. Fail immediately if the node has never responded."""
+    def _reconnecting(
+        self, attempt: Callable[[], T], deadline: Deadline, operation: str = "", *, is_wait: bool = False
+    ) -> T:
+        """Retry `attempt` while the node is down or busy. Fail immediately if the node has never responded.
+
+        Waits and batches are also retried while shared tasks are unavailable. Other calls then fail, so that a front
+        end can turn to another machine. The node has already held them for the duration of a failover.
+        """
         outage: Deadline | None = None
         while True:
             try:
                 return deadline.run(attempt)
-            except (NotRunning, Busy) as error:
+            except (NotRunning, Busy, NoQuorum) as error:
+                is_patient = is_wait or outage is not None or operation == "task/submit-many"
+                if isinstance(error, NoQuorum) and not (is_patient and error.error_code == Code.SHARED_UNAVAILABLE):
+                    raise
                 if outage is None and self._reached and self._reconnect_s:
                     outage = Deadline(self._reconnect_s)
                     self._warn_of_outage(error)
@@ -251,6 +279,10 @@ def _operation_result(operation: str, status: int, body: bytes) -> dict[str, Any
     except UsageError as error:
         if error.error_code == Code.UNKNOWN_OPERATION and _is_operation(operation):
             raise node_too_old() from None
+        if error.error_code == Code.UNKNOWN_FIELD and is_shareable(operation):
+            for field, feature in _NEWER_FIELDS.items():
+                if f"no field {field!r}" in str(error):
+                    raise node_too_old(feature) from None
         raise
 
 

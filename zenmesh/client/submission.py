@@ -47,6 +47,11 @@ def new_key() -> str:
     return default_key(os.urandom(RANDOM_BYTES))
 
 
+def key_fields(shared: bool | None, rerun: bool) -> dict[str, object]:
+    """Return the request fields that say where a key is looked up, and whether a failed task with it is rerun."""
+    return without_none(shared=shared, rerun=None if rerun else False)
+
+
 def uses_files(session: Session, arguments: Mapping[str, object]) -> bool:
     """Return True if `submit` or `map` may read the user's files when called with these keyword arguments."""
     names = (*_OF_FILES, "handover", "continues", "settings_of")

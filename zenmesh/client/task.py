@@ -220,7 +220,7 @@ class Task:
         exclude.
         """
         fields = without_none(text=text, attachments=attachments(self._session, attach), key=key or new_key())
-        return self._steer("task/say", fields)
+        return self._steer("task/say", fields | {"shared": self.info.get("shared")})
 
     def answer(
         self,
@@ -418,8 +418,9 @@ class Task:
 
         A change to a lender's project can be cancelled until the project's owner has accepted or rejected the change.
         """
-        # A lender repeats a task's call if the answer is lost. A borrower that has restarted rejects the repetition.
-        may_repeat = isinstance(self._session.transport, TaskSocketTransport) and self.refresh()["state"] not in ENDED
+        # A forwarded call is repeated if its answer is lost, and the borrower rejects the repetition.
+        is_forwarded = self.info.get("shared") or isinstance(self._session.transport, TaskSocketTransport)
+        may_repeat = bool(is_forwarded) and self.refresh()["state"] not in ENDED
         try:
             self._update(self._session.call("task/cancel", {"task": self.id}))
         except Rejected:

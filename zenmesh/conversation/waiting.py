@@ -42,20 +42,22 @@ def waiting(client: Client) -> list[Waiting]:
     outcomes = [_outcome_item(row) for row in reversed(_sent_requests(client)) if row.get("in_inbox")]
     listed = {item["conversation"] for item in outcomes}
     turns = (item for row in recent if row["id"] not in listed for item in _items(client, row))
-    return [*_question_items(client), *outcomes, *turns]
+    return [*_question_items(client, shared=False), *_question_items(client, shared=True), *outcomes, *turns]
 
 
-def _question_items(client: Client) -> Iterator[Waiting]:
+def _question_items(client: Client, *, shared: bool) -> Iterator[Waiting]:
     try:
-        page = client.call("question/list", {"limit": QUESTIONS + 1})
-    except ZenmeshError:  # an older node has no such list
+        if shared and not client.call("status").get("shared_tasks", {}).get("leader"):
+            return  # the fleet has never had a shared task, and a request would start an election
+        page = client.call("question/list", {"limit": QUESTIONS + 1, "shared": shared})
+    except ZenmeshError:  # an older node has no such list, and shared tasks may be unavailable
         return
     for position, row in enumerate(page["questions"]):
         text = f'{row["type"]} asks "{_brief(row["text"])}"'
         command = f"zenmesh task answer {row['task'][:8]} --question {row['id']}"
         if position == QUESTIONS and page["next"] is not None:
             text += f", and {page['total'] - position - 1:,} more are open"
-            command = "zenmesh task questions"
+            command = "zenmesh task questions" + " --shared" * shared
         yield {
             "conversation": row["task"],
             "title": _brief(row["type"] if row["summary"] in ("", "null") else row["summary"]),

@@ -52,19 +52,22 @@ def map_(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
+    is_shared: shared.SharedOption = False,
+    no_rerun: shared.NoRerunOption = False,
 ) -> int:
     """Run one task for each line of a file. The results are printed in order as JSON lines.
 
     A failed task prints null and sets the exit code to 6. After Ctrl-C, run the same command to resume.
     """
-    node, lines = node_of(home, credentials, restricted=not no_settings), _read_inputs(file, text)
+    node = node_of(home, credentials, restricted=not no_settings, shared=is_shared)
+    lines, scope = _read_inputs(file, text), ["--shared"] * is_shared
     inputs = {number: line for number, line in lines.items() if line is not _BLANK}
     places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
     rows, failed, printed = [], 0, 0
     keeps_lines = text and not as_json  # blank lines print null, so that each result is on the line of its input
-    with _batch_key(key, [home, type_, text, inputs, places, options]) as (key, resumed), Bar() as bar:
+    with _batch_key(key, [home, type_, text, inputs, places, options, *scope], scope) as (key, resumed), Bar() as bar:
         bar.show(f"0 of {len(inputs):,}", 0, len(inputs))
-        tasks = node.map_tasks(type_, inputs.values(), as_json=not text, key=key, **options)
+        tasks = node.map_tasks(type_, inputs.values(), as_json=not text, key=key, rerun=not no_rerun, **options)
         for done, (line, task) in enumerate(zip(inputs, tasks, strict=True), 1):
             if resumed and done == 1:
                 warn(f"resuming batch {key}: skipping finished tasks")
@@ -118,7 +121,7 @@ def _read_inputs(file: str, text: bool) -> dict[int, object]:
 
 
 @contextmanager
-def _batch_key(given: str | None, work: object) -> Iterator[tuple[str, bool]]:
+def _batch_key(given: str | None, work: object, scope: list[str]) -> Iterator[tuple[str, bool]]:
     """Yield the batch's idempotency key, and a flag that is True if an interrupted batch is being resumed.
 
     The key is stored on disk until the batch finishes.
@@ -137,7 +140,7 @@ def _batch_key(given: str | None, work: object) -> Iterator[tuple[str, bool]]:
         yield key, resumed
     except KeyboardInterrupt:
         warn(f"the submitted tasks are still running: run {how} to resume the batch")
-        warn(f"to stop them, run: zenmesh task cancel --batch {shlex.quote(key)}")
+        warn(f"to stop them, run: zenmesh task cancel --batch {shlex.join([key, *scope])}")
         raise
     with suppress(OSError):
         record.unlink()

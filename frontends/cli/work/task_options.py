@@ -68,6 +68,12 @@ BranchOption = Annotated[
 RawOption = Annotated[
     bool, typer.Option("--raw", help="Wait for the task, then print the agent's exact output bytes.")
 ]
+SharedOption = Annotated[
+    bool, typer.Option("--shared", help="Use the fleet's shared tasks, which survive the loss of this machine.")
+]
+NoRerunOption = Annotated[
+    bool, typer.Option("--no-rerun", help="With --key, reuse a task even if it failed or was cancelled.")
+]
 QuietOption = Annotated[bool, typer.Option("--quiet", "-q", help="Hide the agent's live output.")]
 StateFilter = Annotated[
     str | None,

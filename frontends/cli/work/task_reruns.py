@@ -63,6 +63,7 @@ def retry(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    is_shared: shared.SharedOption = False,
 ) -> int:
     """Run failed tasks again, without repeating their finished steps.
 
@@ -73,7 +74,7 @@ def retry(
     fields |= filters.fields_of(key, key_prefix, since, until)
     if bool(tasks) == bool(fields or all_):
         raise UsageError("specify either task IDs, or filters such as --type, --key-prefix, --since or --all")
-    session = session_of(node_of(home, credentials))
+    session = session_of(node_of(home, credentials, shared=is_shared))
     ids = tasks or finding.unresolved_ids(session, fields)
     if not (tasks or dry_run or as_json) and (count := finding.retry(session, ids, dry_run=True)["started"]):
         if yes or not can_ask():

@@ -129,9 +129,10 @@ def questions(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    is_shared: shared.SharedOption = False,
 ) -> int:
     """List the questions that workers are waiting on."""
-    node = node_of(home, credentials)
+    node = node_of(home, credentials, shared=is_shared)
     found = list(islice(node.questions() if task is None else node.task(task).questions(), limit + 1))
 
     def show(_: object) -> None:

@@ -92,6 +92,7 @@ def show_task(task: Result) -> None:
         {
             "task": task["id"],
             "type": task["type"],
+            "shared": "yes" if task.get("shared") else None,
             "key": chosen_key(task) or None,
             "input": _shown_input(task),
             "state": state,

@@ -135,6 +135,8 @@ def submit(
     pr_allow: pulls.AllowOption = None,
     pr_draft: pulls.DraftOption = False,
     project: shared.ProjectOption = None,
+    is_shared: shared.SharedOption = False,
+    no_rerun: shared.NoRerunOption = False,
 ) -> int:
     """Submit a task to an idle agent in the federation. Your own agents are preferred."""
     settings = user_settings(warn, ignored=no_settings or bool(project) or not (options["repo"] or continues))
@@ -166,7 +168,7 @@ def submit(
     options["attached"] = wait and delivery.attached
     sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
-        node = node_of(home, credentials, bar.transfer, restricted=not no_settings)
+        node = node_of(home, credentials, bar.transfer, restricted=not no_settings, shared=is_shared)
         before = None if continues is None else turn_to_continue(session_of(node), continues, sent, key)
         if before is not None and takes_files:
             check_own_files(before)
@@ -177,7 +179,9 @@ def submit(
         elif branch is not None and key is None:  # with a key, the task and its branch may already exist
             check_branch(branch, options["repo"], before)
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
-        task = node.submit(types, value, data=data, key=key, continues=before, project=project, **options)
+        task = node.submit(
+            types, value, data=data, key=key, continues=before, project=project, rerun=not no_rerun, **options
+        )
         bar.hide()
         if task.info.get("comparison") and options["repo"]:
             from frontends.cli.work.checker import warn_of_checker
@@ -288,9 +292,10 @@ def show(
     key: Annotated[
         str | None, typer.Option("--key", metavar="K", help="Show the newest task with this key, instead of an ID.")
     ] = None,
+    is_shared: shared.SharedOption = False,
 ) -> None:
     """Show a task's state, attempts and result."""
-    print_result(node_of(home, credentials).task(task, key=key).info, as_json, task_text.show_task)
+    print_result(node_of(home, credentials, shared=is_shared).task(task, key=key).info, as_json, task_text.show_task)
 
 
 def list_(
@@ -322,9 +327,10 @@ def list_(
     unresolved: Annotated[
         bool, typer.Option("--unresolved", help="Include only failed tasks that have not been run again.")
     ] = False,
+    is_shared: shared.SharedOption = False,
 ) -> None:
     """List the tasks that this node submitted, newest last."""
-    node = node_of(home, credentials)
+    node = node_of(home, credentials, shared=is_shared)
     fields = without_none(
         state=shared.state_of(state), type=type_, swarm=swarm, parent=parent, limit=limit, before=before
     )
@@ -402,18 +408,19 @@ def cancel(
     batch: Annotated[
         bool, typer.Option("--batch", help="Cancel the whole batch that has this key or contains this task.")
     ] = False,
+    is_shared: shared.SharedOption = False,
 ) -> None:
     """Cancel a task and its subtasks, wherever they are running.
 
     This also withdraws a change request that is still open.
     """
+    node = node_of(home, credentials, shared=is_shared)
     if batch:
-        done = node_of(home, credentials).call("task/cancel-batch", {"batch": task[:MAX_KEY]})
+        done = node.call("task/cancel-batch", {"batch": task[:MAX_KEY]})
         print_result(
             done, as_json, lambda one: say(f"cancelled {counted(one['cancelled'], 'task')} of batch {one['batch']}")
         )
         return
-    node = node_of(home, credentials)
     row = node.call("task/cancel", {"task": _id_of(node, task)})
     if row.get("works_on") and row["state"] != "CANCELLED":
         told = (
@@ -447,6 +454,7 @@ def rm(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    is_shared: shared.SharedOption = False,
 ) -> None:
     """Delete finished tasks locally and on their lenders. Their files are deleted too."""
     fields = without_none(state=shared.state_of(state), type=type_, fetched=fetched or None)
@@ -454,10 +462,10 @@ def rm(
         fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))
     if not (tasks or fields or all_):
         raise UsageError("specify which tasks to delete: IDs, --state, --type, --older-than, --fetched or --all")
-    node = node_of(home, credentials)
+    node = node_of(home, credentials, shared=is_shared)
     if tasks:
         fields["tasks"] = [_id_of(node, task) for task in tasks]
-    elif can_ask() and not as_json and (unapplied := _unapplied(node, fields)):
+    elif can_ask() and not (as_json or is_shared) and (unapplied := _unapplied(node, fields)):
         say("These conversations have changes that you have not applied:")
         for line in unapplied:
             say(f"  {line}")

@@ -181,6 +181,7 @@ class Answers:
             "requested_from": task.requested or None,
             "retried_as": rerun and rerun.id,
             "retried_state": rerun and rerun.state.value,
+            "shared": self._store.is_shared,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:

@@ -108,6 +108,7 @@ class TaskStore(Service):
 
     def __init__(self, context: Context, archive: TaskArchive | None) -> None:
         self._context = context
+        self.is_shared = context.me.peer == FLEET_PEER
         self._archive = archive
         self._totals = Totals() if archive is None else archive.totals()
         self._number = self._totals.last_number

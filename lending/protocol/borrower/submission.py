@@ -267,7 +267,12 @@ class Submission(Service):
         return turn.state not in _REPEATABLE and not turn.next_turn and self._store.has_files(turn, now)
 
     def _accept(
-        self, options: TaskOptions, items: Sequence[TaskItem], parent: Task | None, now: Instant, out: Outbox
+        self,
+        options: TaskSubmit | TaskSubmitMany,
+        items: Sequence[TaskItem],
+        parent: Task | None,
+        now: Instant,
+        out: Outbox,
     ) -> list[tuple[Task, str]]:
         """Return a task and a warning for each item. The task is either new, or an existing task with the same key.
 
@@ -281,7 +286,7 @@ class Submission(Service):
             known = None if item.key is None else new.get(task.key) or self._store.with_key(task.key)
             if known is None and is_default_key(task.key):
                 task.id = task.key
-            if known is None or known.state in _REPEATABLE:
+            if known is None or (options.rerun and known.state in _REPEATABLE):
                 task.reuses_key = known is not None
                 known = new[task.key] = task
             accepted.append((known, _other_work(known, task) or self._offers.block_warning(known)))

@@ -10,6 +10,8 @@ from lending.protocol.lender.runs import Runs
 from lending.protocol.migration.target import Arrivals
 from lending.protocol.services import find_service
 from lending.protocol.shared.archive_io import SharedTaskArchive
+from lending.protocol.shared.calls.forwarding import Forwarding
+from lending.protocol.shared.calls.serving import CallServer
 from lending.protocol.shared.host import FleetHost
 from lending.protocol.shared.lenders import FleetLending, ViaLeader
 from lending.protocol.transfers import Transfers
@@ -28,4 +30,5 @@ def shared_services(
     host = core.log.machine = FleetHost(
         context, direct, core.log, archive, files, lending, fleet_lending, core.memory
     )
-    return [fleet_lending, host, host.replica, host.copies, host.directories]
+    calls = Forwarding(context, direct, core.log), CallServer(context, direct, core.log, host)
+    return [fleet_lending, host, host.replica, host.copies, host.directories, *calls]

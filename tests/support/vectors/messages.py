@@ -73,6 +73,7 @@ from lending.protocol.migration.messages import (
 from lending.protocol.permits import permit_for
 from lending.protocol.request_messages import ReportedReview, RequestAck, RequestCancel, RequestReport, RunCost
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
+from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
 from lending.protocol.spending import Allowance, Usage
 from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
@@ -412,6 +413,14 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.MOVE_ABORT: [MoveAbort(_OTHER, "it was cancelled")],
         MessageType.TASK_OUTPUT: [TaskOutput(run, 7, 0, (OutputLine("tool", "pytest"), OutputLine("text", "Done.")))],
         MessageType.OUTPUT_ACK: [OutputAck(run, 7, 2)],
+        MessageType.SHARED_CALL: [
+            SharedCall(bytes(range(32)), bytes(16), "task/show", b'{"task":"9f2c"}'),
+            SharedCall(bytes(range(32)), bytes(16), offset=262_144),
+        ],
+        MessageType.SHARED_REPLY: [
+            SharedReply(bytes(16), 12, 0, b'{"tasks":[]}'),
+            SharedReply(bytes(16), failure=2, message="task 9f2c not found", error_code="unknown_task"),
+        ],
         MessageType.STEP: [StepRequest(run, 6, "assess"), StepRequest(run, 7, "assess", result=StepResult(b"120"))],
         MessageType.STEP_ANSWER: [
             StepAnswer(run, 6, StoredStep(StepResult(b"120", "9f2c", duration_ms=800), 0, 1_700_000_000_000), 1),

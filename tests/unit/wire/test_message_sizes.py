@@ -10,6 +10,7 @@ from msgspec import inspect
 
 from consensus.bft.messages import Heard
 from consensus.bft.replica import BODIES
+from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetHosting, ProgressCopied
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
@@ -38,6 +39,8 @@ BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.PROGRESS_COPIED: ProgressCopied,
     MessageType.ARCHIVE_REQUEST: ArchiveRequest,
     MessageType.ARCHIVE_PAGE: ArchivePage,
+    MessageType.SHARED_CALL: SharedCall,
+    MessageType.SHARED_REPLY: SharedReply,
     MessageType.STEP: StepRequest,
     MessageType.STEP_ANSWER: StepAnswer,
     MessageType.HEARD: Heard,

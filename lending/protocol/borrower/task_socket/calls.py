@@ -46,11 +46,12 @@ from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.parsing import Shared
 from mesh.protocol.replication.publishing import PublishMessage, PublishMessages
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, MIB, MessageType
-from zenmesh.codes import code_in
+from zenmesh.codes import Code, Coded, code_in
 
 MAX_CALLS = 64  # concurrent calls, limited to leave room for local requests; lenders resend dropped calls
 MAX_CALLS_OF_A_RUN = 16
@@ -175,6 +176,9 @@ class Calls(Service):
         match operation:
             case TaskSubmit(attached=True) | TaskEvents(attached=True):
                 raise Refused(FailureKind.REJECTED, "a task cannot answer the questions of its subtasks")
+            case Shared():
+                why = "a task cannot specify `shared`: its subtasks are shared if the task itself is"
+                raise Refused(FailureKind.USAGE, Coded(Code.NOT_SHAREABLE, why))
             case TaskSubmit():
                 self._check_subtasks(task, *filter(None, [operation.continues]))
                 self._submission.submit(request_id, operation, now, out, task)

@@ -231,6 +231,7 @@ def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
     agents.effects, agents.fails = ("mail",), lambda run: "no paper" if len(agents.runs) == 1 else ""
     failed = submit(sim, key="nightly", wait_s=30)
     assert failed["state"] == "FAILED"
+    assert submit(sim, key="nightly", rerun=False)["id"] == failed["id"]
     again = submit(sim, key="nightly", wait_s=30)
     assert (again["state"], again["id"] != failed["id"]) == ("DONE", True)
     assert [run.granted for run in agents.runs] == [[("mail", True, "")], [("mail", False, "done")]]

@@ -1,0 +1,232 @@
+"""Forwards this node's operations on shared tasks to the leader, and repeats them until a leader answers.
+
+A call is sent again when the leader changes, when the link to it returns, when it cannot serve yet, and when no reply
+arrives. That is safe because operations on tasks are idempotent, once every submitted task has a key.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from lending.protocol.commands import TaskAnswer, TaskSubmit, TaskSubmitMany
+from lending.protocol.shared.calls.messages import SharedCall, SharedReply
+from lending.protocol.shared.calls.restrictions import refusal
+from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.reachability import QuorumState, reach
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
+from mesh.protocol.events import RequestWithdrawn
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.parsing import Shared, encode
+from mesh.protocol.peers.links import Link
+from mesh.protocol.shared_log.interface import LeaderChanged
+from mesh.protocol.shared_log.service import SharedLog
+from wire.errors import DecodeError
+from wire.ids import PeerId
+from wire.time import SECOND, Instant, seconds
+from wire.types import MessageType
+from zenmesh.codes import Code, Coded, code_in
+from zenmesh.common.keys import RANDOM_BYTES, default_key, is_default_key
+
+FAILOVER = seconds(20)  # how long a call waits for a leader while a majority is reachable
+BRIEFLY = seconds(2)  # the same without a majority, and for a long poll, whose client repeats it and has a timeout
+RESEND = seconds(5)  # after the time that an operation itself may wait
+FIRST_PAUSE, LAST_PAUSE = seconds(0.05), seconds(0.5)
+
+
+@dataclass(slots=True, kw_only=True)
+class _Call:
+    request_id: int
+    shared: Shared
+    id: bytes
+    due: Instant  # when the operation's own wait ends
+    leader: PeerId | None = None  # set while that node is executing the call
+    is_sent: bool = False
+    received: bytearray = field(default_factory=bytearray)
+    pause: int = FIRST_PAUSE
+    problem: str = ""  # the last leader's reason for not serving the call
+
+
+class Forwarding(Service):
+    """Handles `Shared` operations."""
+
+    def __init__(self, context: Context, direct: Direct, log: SharedLog) -> None:
+        self._context = context
+        self._direct = direct
+        self._log = log
+        self._calls: dict[bytes, _Call] = {}
+        self._by_request: dict[int, _Call] = {}
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {Shared: self._accept}
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return self._direct.table({MessageType.SHARED_REPLY: Heard(SharedReply, self._on_reply)})
+
+    def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
+        return {LeaderChanged: lambda notice, now, out: self._send_all(now), RequestWithdrawn: self._withdraw}
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        if self._calls and (leader := self._log.leader()) is not None and leader.peer == link.peer:
+            self._send_all(now)
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self.linked(link, now, out)
+
+    def _accept(self, request_id: int, shared: Shared, now: Instant, out: Outbox) -> None:
+        obstacle = self._log.obstacle(now)
+        if shared.not_found is not None and (obstacle or self._log.leader() is None):
+            out.reply(request_id, shared.not_found)
+            return
+        if failure := refusal(shared.operation):
+            out.reply(request_id, shared.not_found or failure)
+        elif obstacle:
+            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=Coded(Code.NOT_SHAREABLE, obstacle)))
+        else:
+            operation = _with_keys(shared.operation, lambda: default_key(self._context.rng.bytes(RANDOM_BYTES)))
+            due = now + seconds(getattr(operation, "wait_s", 0))
+            call = _Call(
+                request_id=request_id, shared=replace(shared, operation=operation), id=self._new_id(), due=due
+            )
+            self._calls[call.id] = self._by_request[request_id] = call
+            self._send(call, now, out)
+
+    def _new_id(self) -> bytes:
+        return self._context.rng.bytes(16)
+
+    def _send_all(self, now: Instant) -> None:
+        for call in self._calls.values():
+            self._plan(call, now, self._send)
+
+    def _plan(self, call: _Call, at: Instant, step: Callable[[_Call, Instant, Outbox], None]) -> None:
+        self._context.timers.set(("shared call", call.request_id), at, partial(step, call))
+
+    def _send(self, call: _Call, now: Instant, out: Outbox) -> None:
+        leader, operation = self._log.leader(), call.shared.operation
+        if call.is_sent and isinstance(operation, TaskAnswer) and operation.id is None:
+            self._fail(call, "the answer may have been accepted. Repeat it with the question's ID", now, out)
+            return
+        if call.received:  # the rest of that result is lost, and a new result must not be mixed with it
+            del self._calls[call.id]
+            call.id, call.received = self._new_id(), bytearray()
+            self._calls[call.id] = call
+        if hasattr(operation, "wait_s"):
+            waiting: Any = operation
+            operation = replace(waiting, wait_s=max(0, math.ceil((call.due - now) / SECOND)))
+        call.leader = leader and leader.peer
+        if self._tell(call, now, out, *encode(operation)):
+            call.is_sent = True
+            self._plan(call, now + seconds(operation.patience_s()) + RESEND, self._on_silence)
+            return
+        if leader is not None:  # in a large fleet, a machine is not connected to every voter
+            self._context.dialer.visit([leader.peer], out)
+        self._pause(call, "", now, out)
+
+    def _tell(
+        self, call: _Call, now: Instant, out: Outbox, operation: str = "", body: bytes = b"", offset: int = 0
+    ) -> bool:
+        """Send SHARED_CALL to the call's leader. Return False if it is not reachable."""
+        if call.leader is None or (secret := self._log.secret) is None:
+            return False
+        message = SharedCall(secret.proof(self._context.me.peer, call.leader), call.id, operation, body, offset)
+        return self._direct.send(call.leader, MessageType.SHARED_CALL, message, now, out)
+
+    def _on_silence(self, call: _Call, now: Instant, out: Outbox) -> None:
+        if not self._give_up(call, now, out):
+            self._send(call, now, out)
+
+    def _pause(self, call: _Call, problem: str, now: Instant, out: Outbox) -> None:
+        call.leader, call.problem = None, problem
+        self._log.want(now, out)
+        if not self._give_up(call, now, out):
+            self._plan(call, now + call.pause, self._send)
+            call.pause = min(2 * call.pause, LAST_PAUSE)
+
+    def _give_up(self, call: _Call, now: Instant, out: Outbox) -> bool:
+        """Fail the call if it has waited long enough, and return whether it has."""
+        operation, late = call.shared.operation, now - call.due
+        is_poll = hasattr(operation, "wait_s") and not isinstance(operation, TaskSubmit)
+        if late < BRIEFLY:
+            return False
+        if late < FAILOVER and not is_poll and reach(self._context, now).state is not QuorumState.MINORITY:
+            return False
+        self._fail(call, self._log.obstacle(now) or call.problem or self._log.waiting_reason(now), now, out)
+        return True
+
+    def _fail(self, call: _Call, why: str, now: Instant, out: Outbox) -> None:
+        what = "this node does not have that task, and " * (call.shared.not_found is not None)
+        message = Coded(Code.SHARED_UNAVAILABLE, f"{what}shared tasks are unavailable: {why}")
+        self._tell(call, now, out)
+        self._finish(call, Failure(kind=FailureKind.NO_QUORUM, message=message, retry_after_s=1.0), out)
+
+    def _on_reply(self, peer: PeerId, reply: SharedReply, now: Instant, out: Outbox) -> None:
+        call = self._calls.get(reply.id)
+        if call is None or call.leader != peer:
+            return
+        if reply.failure == FailureKind.NO_QUORUM:
+            self._pause(call, reply.message, now, out)
+        elif reply.failure:
+            failure = _failure_in(reply)
+            is_unknown = code_in(failure.message) == Code.UNKNOWN_TASK
+            self._finish(call, (is_unknown and call.shared.not_found) or failure, out)
+        elif reply.offset != len(call.received):
+            return  # a duplicate
+        elif reply.offset + len(reply.part) >= reply.size:
+            self._finish(call, Success(result=_decode(bytes(call.received) + reply.part)), out)
+        else:
+            call.received += reply.part
+            self._tell(call, now, out, offset=len(call.received))
+            self._plan(call, now + RESEND, self._on_silence)
+
+    def _withdraw(self, notice: RequestWithdrawn, now: Instant, out: Outbox) -> None:
+        if (call := self._by_request.get(notice.request_id)) is not None:
+            self._tell(call, now, out)
+            self._forget(call)
+
+    def _finish(self, call: _Call, outcome: Outcome, out: Outbox) -> None:
+        self._forget(call)
+        out.reply(call.request_id, outcome)
+
+    def _forget(self, call: _Call) -> None:
+        del self._calls[call.id], self._by_request[call.request_id]
+        self._context.timers.cancel(("shared call", call.request_id))
+
+
+def _with_keys(operation: Operation, new_key: Callable[[], str]) -> Operation:
+    """Give each task of a submission a key, so that repeating the submission creates no second task.
+
+    A generated key can only recur in a repetition, so its task is not rerun even if it has failed in the meantime.
+    """
+    if isinstance(operation, TaskSubmit) and (operation.key is None or is_default_key(operation.key)):
+        return replace(operation, key=operation.key or new_key(), rerun=False)
+    if isinstance(operation, TaskSubmitMany):
+        items = tuple(item if item.key else msgspec.structs.replace(item, key=new_key()) for item in operation.items)
+        return replace(operation, items=items, rerun=operation.rerun and any(item.key for item in operation.items))
+    return operation
+
+
+def _failure_in(reply: SharedReply) -> Failure:
+    return Failure(
+        kind=FailureKind(reply.failure),
+        message=Coded(reply.error_code, reply.message) if reply.error_code else reply.message,
+        retry_after_s=None if reply.retry_after_ms is None else reply.retry_after_ms / 1000,
+    )
+
+
+def _decode(result: bytes) -> Mapping[str, object]:
+    """Split a result into its fields. Their JSON text is kept, so that a user's numbers are not rewritten."""
+    try:
+        return msgspec.json.decode(result, type=dict[str, msgspec.Raw])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        try:  # msgspec rejects a lone surrogate
+            return dict(json.loads(result))
+        except (ValueError, TypeError, RecursionError) as error:
+            raise DecodeError(f"the result of a shared call is not a JSON object: {error}") from error

@@ -1,0 +1,157 @@
+"""Shared tasks on real nodes, through the Python clients, the CLI and the manual's recipes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from contextlib import ExitStack
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+import zenmesh
+from tests.support import processes
+from tests.support.documents import documents
+from zenmesh.testing import Federation
+
+pytestmark = pytest.mark.processes
+
+NAMES, PATIENCE_S = ("a", "b", "c"), 90
+WORKER = """
+async def work(task):
+    if task.input == "fail":
+        raise ValueError("no")
+    if task.input == "ask":
+        task.write("before")
+        task.write(await task.ask_async("How many?", answer_type=int))
+    return task.input
+"""
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("shared")
+    (directory / "shared_worker.py").write_text(WORKER)
+    with pytest.MonkeyPatch.context() as patch, Federation(*NAMES) as mesh:
+        patch.syspath_prepend(directory)
+        for node in mesh.nodes:
+            node.lend("work", "shared_worker:work", concurrency=10)
+        yield mesh
+
+
+def cli(mesh, name, *arguments, check=True):
+    return processes.zenmesh(*arguments, "--home", str(mesh.directory / name), check=check)
+
+
+def leader_and_others(mesh):
+    mesh["a"].submit("work", 0, shared=True).result(PATIENCE_S)
+    leader = mesh["a"].status()["shared_tasks"]["leader"]
+    return leader, *(name for name in NAMES if name != leader)
+
+
+def recipe(language, containing):
+    (page,) = (one for one in documents() if one.name == "docs/reference/shared-tasks.md")
+    return next(block.text for block in page.blocks() if block.language == language and containing in block.text)
+
+
+@pytest.mark.smoke
+def test_a_key_means_one_task_on_every_machine(mesh):
+    tasks = [node.submit("work", 7, key="seven", shared=True) for node in mesh.nodes]
+    assert len({task.id for task in tasks}) == 1
+    assert [node.task(tasks[0].id[:8]).result(PATIENCE_S) for node in mesh.nodes] == [7, 7, 7]
+    own = mesh["a"].submit("work", 8, key="seven")
+    assert (tasks[0].info["shared"], own.info["shared"], own.result(PATIENCE_S)) == (True, False, 8)
+
+    with zenmesh.connect(mesh.directory / "a", shared=True) as node:
+        assert [row["id"] for row in node.tasks() if row["key"] == "seven"] == [tasks[0].id]
+        assert node.task(own.id).result() == 8
+        assert list(node.map("work", range(250))) == list(range(250))
+    with pytest.raises(zenmesh.UsageError) as raised:
+        mesh["b"].task(own.id)
+    assert raised.value.error_code == "unknown_task"
+
+
+def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
+    submit = "task", "submit", "--shared", "--type", "work", "--input", '"ask"', "--json"
+    answered, cancelled = (mesh["c"].task(cli(mesh, "a", *submit).json["id"]) for _ in range(2))
+    question, _ = (task.wait_for_question(PATIENCE_S) for task in (answered, cancelled))
+    assert f"zenmesh task answer {answered.id[:8]}" in cli(mesh, "b", "status").out
+    assert question["id"] in cli(mesh, "b", "task", "questions", "--shared").out
+    assert answered.id[:8] in cli(mesh, "b", "task", "list", "--shared").out
+    assert answered.id[:8] not in cli(mesh, "b", "task", "list").out
+
+    cli(mesh, "b", "task", "answer", answered.id[:8], "3")
+    cli(mesh, "b", "task", "cancel", cancelled.id[:8])
+    assert cli(mesh, "c", "task", "wait", answered.id[:8], "--json").json["result"] == "ask"
+    assert cancelled.wait(PATIENCE_S)["state"] == "CANCELLED"
+    assert "conversation" in cli(mesh, "b", "task", "say", answered.id[:8], "more", check=False).error(2)
+
+
+def test_waiting_clients_survive_a_failover(mesh):
+    leader, first, second = leader_and_others(mesh)
+    task = mesh[first].submit("work", "ask", shared=True, to=second)
+    task.wait_for_question(PATIENCE_S)
+
+    async def main():
+        async with zenmesh.AsyncClient(mesh.directory / second, shared=True) as node:
+            waiting = await node.task(task.id)
+            result, stream = asyncio.ensure_future(waiting.result(PATIENCE_S)), waiting.stream(PATIENCE_S)
+            assert await anext(stream) == "before"
+            with mesh.kill(leader):
+                await waiting.answer(value=3)
+                return await result, [item async for item in stream][-1]
+
+    assert asyncio.run(main()) == ("ask", 3)
+
+
+def test_a_machine_without_a_majority_refuses_and_recovers(mesh):
+    leader, other, _ = leader_and_others(mesh)
+    with mesh.isolate(leader):
+        with pytest.raises(zenmesh.NoQuorum, match="majority") as raised:
+            mesh[leader].submit("work", 1, key="cut off", shared=True)
+        task = mesh[other].submit("work", 1, key="cut off", shared=True)
+    assert (raised.value.error_code, raised.value.retry_after_s) == ("shared_unavailable", 1)
+    mesh.verify()
+    assert mesh[leader].submit("work", 1, key="cut off", shared=True).id == task.id
+
+
+def test_the_nightly_recipe_runs_once_although_a_machine_is_down(mesh):
+    command = recipe("text", "--no-rerun").split(maxsplit=5)[5].replace(r"\%", "%")  # as cron reads it
+    command = f'date() {{ echo 2031-05-04; }}; zenmesh() {{ "$PYTHON" -m frontends.cli "$@" --json; }}; {command}'
+
+    def run_timer(name):
+        variables = {**os.environ, "PYTHON": sys.executable, "ZENMESH_HOME": str(mesh.directory / name)}
+        return json.loads(subprocess.check_output(["sh", "-c", command], env=variables))
+
+    down, *others = leader_and_others(mesh)
+    mesh[others[0]].lend("summary", ["false"])
+    with mesh.kill(down):
+        task = mesh[others[0]].task(run_timer(others[0])["id"])
+        assert (task.wait(PATIENCE_S)["state"], task.info["key"]) == ("FAILED", "summary/2031-05-04")
+        assert run_timer(others[1])["id"] == task.id
+    mesh.verify()
+    assert run_timer(down)["id"] == task.id
+
+
+def test_the_event_recipe_starts_one_task_for_each_message(mesh, tmp_path: Path):
+    mesh["a"].lend("fulfil", ["cat"])
+    messages = mesh["a"].subscribe("orders/", timeout=PATIENCE_S)
+    start = messages.cursor
+    mesh["b"].publish_many("orders/new", [1, 1, 2])
+    keys = {f"order/{message.id}" for message in islice(messages, 3)}
+    with ExitStack() as stack:
+        for name in NAMES:
+            (tmp_path / name).mkdir()
+            (tmp_path / name / "orders.cursor").write_text(start)
+            variables = {**os.environ, "ZENMESH_HOME": str(mesh.directory / name)}
+            program = [sys.executable, "-c", recipe("python", "subscribe")]
+            stack.callback(stack.enter_context(subprocess.Popen(program, cwd=tmp_path / name, env=variables)).kill)
+        cursors = [tmp_path / name / "orders.cursor" for name in NAMES]
+        mesh.wait_for(lambda: {file.read_text() for file in cursors} == {messages.cursor}, PATIENCE_S)
+    rows = list(mesh["c"].tasks(type="fulfil", shared=True))
+    assert (len(rows), {row["key"] for row in rows}) == (3, keys)
+    assert sorted(int(mesh["c"].task(row["id"]).result(PATIENCE_S)) for row in rows) == [1, 1, 2]

@@ -1,0 +1,92 @@
+"""How the client and the control API select shared tasks."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+import lending.protocol.application  # noqa: F401  registers the operations of lending
+import zenmesh
+from lending.protocol.commands import TaskList, TaskShow, TaskSubmit
+from mesh.api import routes
+from mesh.api.server import Api, Limits
+from mesh.protocol.commands import Failure, FailureKind, Success
+from mesh.protocol.parsing import Shared, encode
+from tests.support.fakecontrol import FakeControl
+from zenmesh.codes import Code, Coded
+
+ROW = {"id": "ab", "state": "QUEUED", "warnings": []}
+UNAVAILABLE = Failure(kind=FailureKind.NO_QUORUM, message=Coded(Code.SHARED_UNAVAILABLE, "no majority"))
+UNKNOWN = Failure(kind=FailureKind.USAGE, message=Coded(Code.UNKNOWN_TASK, "not found"))
+
+
+class Node:
+    """A transport that records the requests, and gives the outcomes in turn. The last one is repeated."""
+
+    def __init__(self, *outcomes):
+        self.outcomes, self.asked = list(outcomes), []
+
+    def request(self, method, target, body=b""):
+        self.asked.append(routes.parse(target.removeprefix(routes.PREFIX), body))
+        outcome = self.outcomes.pop(0) if self.outcomes[1:] else self.outcomes[0]
+        status, answer = routes.answer(outcome if isinstance(outcome, Failure) else Success(result=outcome))
+        return status, json.dumps(answer).encode()
+
+
+def test_the_default_applies_unless_a_call_overrides_it_or_names_a_task():
+    node = Node({**ROW, "tasks": [], "next": None})
+    client = zenmesh.connect(node, shared=True)
+    client.submit("a"), list(client.tasks()), client.submit("a", shared=False), client.task("ab"), client.status()
+    assert [isinstance(one, Shared) for one in node.asked] == [True, True, False, False, False]
+
+
+def test_a_wait_outlasts_a_lost_majority_but_a_submission_reports_it():
+    client = zenmesh.connect(Node(ROW, UNAVAILABLE, {**ROW, "state": "DONE", "result": 3}, UNAVAILABLE))
+    assert client.submit("a", shared=True).result() == 3
+    with pytest.raises(zenmesh.NoQuorum):
+        client.submit("a", shared=True)
+
+
+@pytest.mark.parametrize("options", [{"shared": True}, {"rerun": False}])
+def test_an_older_node_is_named_as_the_problem(options):
+    message = Coded(Code.UNKNOWN_FIELD, f"task/submit has no field {next(iter(options))!r}; its fields: 'type'")
+    with pytest.raises(zenmesh.UsageError) as raised:
+        zenmesh.connect(Node(Failure(kind=FailureKind.USAGE, message=message))).submit("a", **options)
+    assert raised.value.error_code == "node_too_old"
+
+
+def test_a_message_still_has_four_items_and_no_id_from_an_older_node():
+    item = {"kind": "message", "topic": "t", "value": 1, "swarm": "a", "cursor": "c"}
+    messages = zenmesh.connect(Node({"items": [{**item, "id": "m1"}, item], "start": "", "cursor": "c"})).subscribe()
+    first, old = next(messages), next(messages)
+    assert (first, first.id) == (("t", 1, "a", "c"), "m1")
+    with pytest.raises(zenmesh.UsageError, match="too old"):
+        _ = old.id
+
+
+@pytest.mark.parametrize(
+    ("name", "body"),
+    [
+        ("task/submit", b'{"type":"a","priority":"high","swarms":["b"],"input":[1.10],"rerun":false}'),
+        ("task/submit", b'{"type":"a","data":"/wA="}'),
+        ("task/answer", b'{"task":"ab","answers":{"a":["b"]},"value":null}'),
+    ],
+)
+def test_a_forwarded_operation_has_the_body_that_the_client_sent(name, body):
+    assert encode(routes.parse(name, body[:-1] + b',"shared":true}').operation) == (name, body)
+
+
+def test_only_operations_on_tasks_accept_shared():
+    assert routes.parse("task/list", b'{"shared": false}') == TaskList()
+    for name, body in ("task/list", b'{"shared": 1}'), ("invite", b'{"shared": true}'):
+        with pytest.raises(routes.BadRequest, match="shared"):
+            routes.parse(name, body)
+
+
+async def test_an_unknown_id_is_looked_up_in_the_fleet_but_not_for_a_submission():
+    control = FakeControl({TaskShow: UNKNOWN, TaskSubmit: UNKNOWN})
+    api = Api(control, Limits(), operations=True)
+    assert (await api.answer("POST", "/v1/task/show", b'{"task": "ab"}')).status == 200
+    assert control.asked[-1] == Shared(TaskShow(task="ab"), not_found=UNKNOWN)
+    assert (await api.answer("POST", "/v1/task/submit", b'{"type": "a", "after": ["ab"]}')).status == 400
