@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
+import sys
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -12,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zenmesh.agent.errors import Failed, Interrupted, InvalidInput, exit_as_failure
+from zenmesh.agent.tracebacks import format_traceback, is_group
 
 if TYPE_CHECKING:
     from zenmesh.agent.connection import Connection
@@ -34,7 +36,7 @@ _HIDDEN_PATH = (
 
 def unwrap_group(error: BaseException) -> list[BaseException]:
     """Return the individual exceptions in an exception group. For any other exception, return just that exception."""
-    if not any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):  # or its backport
+    if not is_group(error):
         return [error]
     return [leaf for inner in error.exceptions for leaf in unwrap_group(inner)]  # type: ignore[attr-defined]
 
@@ -113,7 +115,7 @@ def reporting_errors(node: Connection, task: Task) -> Iterator[None]:
             return
         if not isinstance(first, Failed):
             with suppress(Exception):  # the function may have closed or replaced sys.stderr
-                traceback.print_exc()
+                sys.stderr.write(format_traceback(error))
         try:
             _send_error(node, task, exit_as_failure(first))
         except Exception as problem:  # for example, from a faulty `__str__`
