@@ -53,6 +53,7 @@ from lending.protocol.borrower.queue import Group, Queue, requirements_of
 from lending.protocol.borrower.run_results import error_of, keep_result, with_code
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
+from lending.protocol.borrower.task_logging import identify_error, identify_task
 from lending.protocol.borrower.waiters import AttachedClients, Waiters
 from lending.protocol.check_io import CHECKER
 from lending.protocol.commands import PRIORITIES, TaskState
@@ -278,7 +279,7 @@ class Tasks(Service):
 
     def add(self, task: Task, now: Instant, out: Outbox) -> None:
         """Queue a new task. After adding one or more tasks, call `may_begin` to schedule them."""
-        TASKS.step(task.id, None, TaskState.QUEUED, out, type=task.type)
+        TASKS.step(task.id, None, TaskState.QUEUED, out, **identify_task(task, self._store))
         self._context.counters["tasks_submitted"] += 1
         self._store.add(task, now)
         self.charge(task, NO_USAGE, now, out)
@@ -726,7 +727,7 @@ class Tasks(Service):
         self.queue.discard(task)
         self._context.timers.cancel(("queue", task.id))
         self._cut_off.pop(task.id, None)
-        task.state = TASKS.step(task.id, task.state, state, out, **fields)
+        task.state = TASKS.step(task.id, task.state, state, out, **fields, **identify_task(task, self._store))
         task.not_before_ms = 0
 
     def _run(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> bool:
@@ -1024,7 +1025,8 @@ class Tasks(Service):
         task.retries -= 1
         task.retries_used += 1
         task.lost = 0
-        self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
+        delay = self._backoff(task, result.retry_after_s)
+        self._again(task, result.error, delay, now, out, error=error_of(task, result))
 
     def _conclude(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """End the task with this result."""
@@ -1141,16 +1143,17 @@ class Tasks(Service):
         *,
         cut_off: bool = False,
         logged: str = REPORTED,
+        error: str = "",
     ) -> None:
-        """Queue the task for another attempt, or fail it if a retry cannot succeed."""
+        """Queue the task for another attempt, or fail it if a retry cannot succeed. `error` is for the log."""
         wall_ms = self._context.wall_ms(now)
         task.leave(cause, wall_ms)
         if useless := self._useless(task):
-            error = Coded(code_in(useless), f"{useless}: {task.agent} of {task.at}: {cause}")
-            self._end(task, TaskState.FAILED, error, now, out, useless)
+            final = Coded(code_in(useless), f"{useless}: {task.agent} of {task.at}: {cause}")
+            self._end(task, TaskState.FAILED, final, now, out, useless)
             return
         if task.state is TaskState.RUNNING:
-            self._step(task, TaskState.QUEUED, out, why=logged[:SUMMARY])
+            self._step(task, TaskState.QUEUED, out, why=logged[:SUMMARY], **identify_error(error))
         if cut_off:
             self._cut_off[task.id] = task
         else:
@@ -1195,7 +1198,7 @@ class Tasks(Service):
     ) -> None:
         self._keep_progress(task, state)
         if error:
-            self._step(task, state, out, why=logged[:SUMMARY])
+            self._step(task, state, out, why=logged[:SUMMARY], **identify_error(error))
         else:
             self._step(task, state, out)
         task.close(error, self._context.wall_ms(now))
