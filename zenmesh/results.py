@@ -19,6 +19,20 @@ ReviewState = Literal["waiting", "accepting", "accepted", "rejected", "sent_back
 RequestState = Literal[
     "queued", "running", "waiting", "sent_back", "accepted", "rejected", "expired", "cancelled", "failed", "unchanged"
 ]
+EntryKind = Literal["task", "attempt", "step", "once", "question"]
+EntryState = Literal[
+    "queued",
+    "running",
+    "waiting",
+    "suspended",
+    "done",
+    "failed",
+    "cancelled",
+    "moved",
+    "lost",
+    "unfinished",
+    "timed_out",
+]
 RequestParty = Literal["agent", "owner", "requester"]
 Priority = Literal["low", "normal", "high", "critical"]
 Subject = Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY", "CUSTOM"]
@@ -483,6 +497,67 @@ class TaskInfo(TypedDict):
     """The state of the task `retried_as`."""
     shared: NotRequired[bool]
     """Whether the task belongs to the fleet, instead of to this node."""
+
+
+class TreeEntry(TypedDict):
+    """A task, an attempt, a step, a once-only action or a question in a task's tree."""
+
+    kind: EntryKind
+    """What the entry describes."""
+    depth: int
+    """The entry's level, starting at 0. Its parent is the nearest earlier entry with a lower depth."""
+    task: Id
+    """The ID of the task that the entry describes or belongs to."""
+    name: str
+    """The agent type, the attempt's number, the step's name or the question's text."""
+    state: EntryState
+    """Its state. A `lost` attempt ended without a result, and an `unfinished` action may have taken effect."""
+    started_ms: int | None
+    """When it started, or when a task was submitted; null for a once-only action without a stored result."""
+    ended_ms: int | None
+    """When it ended; null if it has not ended, or if the time is unknown."""
+    swarm: str | None
+    """The lender of an attempt, or the latest lender of a task; otherwise null."""
+    agent: str | None
+    """The agent that ran an attempt; otherwise null."""
+    release: str | None
+    """The release of the Python worker that ran an attempt; otherwise null."""
+    tokens: int
+    """The input and output tokens of an attempt, or of a task and all its subtasks."""
+    cost: ModelCost | None
+    """The cost of `tokens`; null if there are none."""
+    result: str | None
+    """The first 200 characters of a step's result or a question's answer, as JSON; null if there is none."""
+    error: str | None
+    """The start of a task's error, or why an attempt failed or was lost; otherwise null."""
+    reused: bool
+    """Whether the result comes from an earlier task with the same key."""
+
+
+class TaskTree(TypedDict):
+    """A task's attempts, steps, questions and subtasks."""
+
+    id: Id
+    """The task ID."""
+    entries: list[TreeEntry]
+    """The entries in depth-first order, starting with the task itself."""
+    truncated: bool
+    """Whether some steps or subtasks are omitted because the tree is too large."""
+    tokens: int
+    """The input and output tokens of the task and all its subtasks, including omitted ones."""
+    cost: ModelCost | None
+    """The cost of `tokens`; null if there are none."""
+    failed_in: Id | None
+    """The task or subtask in which the failure began; null unless the task has failed."""
+    traceback: str | None
+    """The Python traceback in the log of `failed_in`; null if there is none."""
+
+
+class TaskWithTree(TaskInfo):
+    """A task and its tree."""
+
+    tree: NotRequired[TaskTree]
+    """The task's tree. Absent if the node is older than 0.9, or if the command runs inside a task."""
 
 
 class TaskReview(TypedDict):
@@ -2838,6 +2913,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/cancel-batch": (CancelledBatch,),
     "task/list": (TaskList,),
     "task/logs": (TaskLog,),
+    "task/tree": (TaskTree,),
     "task/events": (TaskEvents,),
     "task/output": (TaskOutput,),
     "task/stream": (StreamPage,),

@@ -45,6 +45,7 @@ SCOPES: Mapping[str, Scope] = {
     "task/wait": Scope.READ,
     "task/review": Scope.READ,
     "task/logs": Scope.READ,
+    "task/tree": Scope.READ,
     "task/diff": Scope.READ,
     "task/size": Scope.READ,
     "markdown": Scope.READ,

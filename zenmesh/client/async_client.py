@@ -156,6 +156,7 @@ class AsyncTask(_Wrapper[Task]):
     input = _call(Task.input)
     retry = _call(_async_task(Task.retry))
     logs = _call(Task.logs)
+    tree = _call(Task.tree)
     cancel = _call(Task.cancel)
     download = _call(Task.download)
     changes = _call(Task.changes)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from zenmesh.files import Branch, Change
     from zenmesh.files.borrower.branch import Describe
     from zenmesh.handover.masking import Secrets
-    from zenmesh.results import OpenQuestion, TaskEvent, TaskInfo
+    from zenmesh.results import OpenQuestion, TaskEvent, TaskInfo, TaskTree
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
 UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
@@ -253,6 +253,13 @@ class Task:
         by_field = answers and {name: as_list(one) for name, one in answers.items()}
         fields = without_none(id=id, answers=by_field, text=text, approve=approve, key=new_key())
         return self._steer("task/answer", fields if value is NO_VALUE else {**fields, "value": json_answer(value)})
+
+    def tree(self) -> TaskTree:
+        """Return the task's attempts, steps, questions and subtasks, with their times, lenders, releases and costs.
+
+        If the task has failed, the result also names the subtask in which the failure began, and has its traceback.
+        """
+        return cast("TaskTree", self._session.retry("task/tree", {"task": self.id}))
 
     def questions(self) -> list[OpenQuestion]:
         """Return the open questions that this task and its subtasks have asked with `task.ask`, oldest first."""

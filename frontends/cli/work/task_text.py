@@ -13,6 +13,7 @@ from frontends.cli.asking import Result, print_json, warn
 from frontends.cli.console import facts, say, show_text, table
 from frontends.cli.work.task_comparison import show_comparison
 from frontends.cli.work.task_questions import how_to_answer
+from frontends.cli.work.task_tree import show_tree
 from frontends.text.costs import cost_text
 from frontends.text.turns import question_lines, review_lines, review_text
 from wire.text import shortened
@@ -122,13 +123,16 @@ def show_task(task: Result) -> None:
             "parent": task.get("parent"),
             "warnings": task.get("warnings") or None,
             "attempts": None
-            if task.get("comparison")
+            if task.get("comparison") or "tree" in task
             else [task["attempt"], *map(_attempt, task.get("attempts", ()))],
         }
     )
     if task.get("comparison"):
         say("")
         show_comparison(task)
+    elif "tree" in task:
+        say("")
+        show_tree(task["tree"])
     if question := task.get("question"):
         show_text("\n".join(["", *(line for line, _ in question_lines(question)), "", ""]))
     if question or (task.get("plan") and state == "DONE" and not task.get("next_turn")):

@@ -28,6 +28,7 @@ from frontends.cli.work.task_options import PRIORITIES as PRIORITIES
 from frontends.cli.work.task_progress import Bar, follow, has_live_output, show_events
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_reviews import check_own_files, print_review_status
+from frontends.cli.work.task_tree import with_tree
 from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.costs import cost_text
 from frontends.text.turns import answered_text
@@ -294,8 +295,9 @@ def show(
     ] = None,
     is_shared: shared.SharedOption = False,
 ) -> None:
-    """Show a task's state, attempts and result."""
-    print_result(node_of(home, credentials, shared=is_shared).task(task, key=key).info, as_json, task_text.show_task)
+    """Show a task's state, result, steps and subtasks."""
+    found = node_of(home, credentials, shared=is_shared).task(task, key=key)
+    print_result(with_tree(found), as_json, task_text.show_task)
 
 
 def list_(

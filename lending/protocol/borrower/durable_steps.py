@@ -79,15 +79,19 @@ class Steps(Service):
         """Like `get`, but also find the failure of a call or question. Raises StoreError."""
         return self.get(task, name) or self.get(task, _failure_name(task, name))
 
-    def settle(self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
+    def settle(
+        self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox, question: str = ""
+    ) -> StoredStep:
         """Like `put`, for the outcome of a call or question."""
         stored_as = _failure_name(task, name) if result.failed else name
-        return self.outcome(task, name) or self.put(task, stored_as, result, now, out)
+        return self.outcome(task, name) or self.put(task, stored_as, result, now, out, question)
 
-    def put(self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
+    def put(
+        self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox, question: str = ""
+    ) -> StoredStep:
         """Persist a step unless it already exists, and return the stored step. Raises StepLimit and StoreError."""
         if (stored := self.get(task, name)) is None:
-            effect = Effect(task_key=task.key, key=task.step_prefix + name, run=task.run, number=0)
+            effect = Effect(task_key=task.key, key=task.step_prefix + name, run=task.run, number=0, question=question)
             stored = self._save(task, effect, result, now, out)
             self._tally(task).repeatable += 1
         return stored

@@ -18,6 +18,7 @@ from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.stream_reading import read_stream
 from lending.protocol.borrower.task import Line, Task
 from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.borrower.tree import ShowTree, show_tree
 from lending.protocol.borrower.waiters import GRACE_S
 from lending.protocol.commands import (
     MAX_PAGE,
@@ -77,6 +78,7 @@ class TaskOperations(Service):
             TaskLogs: self._logs,
             TaskEvents: self._events,
             TaskStream: partial(read_stream, self._store, self._tasks, self._answers),
+            ShowTree: partial(show_tree, self._store, self._tasks.questions, self._answers),
             TaskGetOutput: self._output,
             TaskStop: self._cancel,
             CancelBatch: self._cancel_batch,

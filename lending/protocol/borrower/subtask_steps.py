@@ -72,7 +72,7 @@ class SubtaskSteps:
             return answer(error="the borrower no longer accepts calls from this task")
         if stored := self._steps.outcome(task, request.name):
             return answer(stored)
-        key = f"{task.step_prefix}{call.arguments}:{request.name}"
+        key = call_key(task, request.name, call.arguments)
         subtask = self._store.with_key(subtask_key(task, key))
         if subtask is not None and _has_outcome(subtask, task) and (whole := self._store.whole(subtask)):
             return answer(self._store_outcome(task, request, call, whole, now, out))
@@ -134,6 +134,11 @@ class SubtaskSteps:
         stored = self._steps.settle(task, request.name, result, now, out)
         self._store.mark_fetched(subtask, now)
         return stored
+
+
+def call_key(task: Task, name: str, arguments: str) -> str:
+    """Return the key with which the call `name` submits its subtask."""
+    return f"{task.step_prefix}{arguments}:{name}"
 
 
 def _has_outcome(subtask: Task, caller: Task) -> bool:

@@ -79,7 +79,7 @@ def test_a_failure_shows_its_report_and_attempts(cli: Machine) -> None:
     ran = cli("task", "submit", "--type", "shell", "--text", "echo test_$((1+1)) broke; exit 3", "--wait")
     assert (ran.code, ran.out, "test_2 broke" in ran.err) == (6, "", True)
     (row,) = cli.json("task", "list", "--state", "failed", "--type", "shell", "--limit", "1")["tasks"]
-    assert " on beta, " in cli("task", "show", row["id"]).out
+    assert " on beta" in cli("task", "show", row["id"]).out
     assert cli("task", "logs", row["id"], "--follow").out == "test_2 broke\n"
     assert cli.json("task", "rm", row["id"][:8])["removed"] == 1
     assert cli("task", "show", row["id"]).code == 2

@@ -50,6 +50,8 @@ MAX_OF_TASK = 32  # open questions
 MAX_OPEN = 50_000
 MAX_OPEN_BYTES = 64 * MIB
 MAX_ANSWER = 256 * KIB  # as JSON
+MAX_DURATION_MS = 1 << 40  # of a step
+KEPT_TEXT = 1000  # characters of a question that are stored with its answer
 MAX_CLOSED = 1000  # closed questions are remembered, so that a client can safely repeat its answer
 CHECK_CLOCK = seconds(600)  # the monotonic clock may stop while the machine sleeps
 RETRY_AFTER = seconds(5)
@@ -199,9 +201,10 @@ class DurableQuestions(Service):
         """
         task = self._store.active(question.task)
         assert task is not None, "a question is closed when its task ends"
-        result = StepResult(value or b"null", arguments=question.arguments, kind="ask", failed=value is None)
+        open_ms = min(max(0, self._context.wall_ms(now) - question.asked_ms), MAX_DURATION_MS)
+        result = StepResult(value or b"null", question.arguments, "ask", failed=value is None, duration_ms=open_ms)
         try:
-            stored = self._steps.settle(task, question.name, result, now, out).result
+            stored = self._steps.settle(task, question.name, result, now, out, question.text[:KEPT_TEXT]).result
         except StepLimit as error:
             self._tasks.terminate(task, TaskState.FAILED, str(error), now, out)
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has failed: {error}") from None

@@ -1,0 +1,111 @@
+"""Prints a task's tree of attempts, steps, questions and subtasks, for `task show`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from frontends.cli.console import clean, say, show_text
+from frontends.text.costs import cost_text, usd_cell
+from frontends.text.times import duration_text
+from wire.text import shortened
+from zenmesh import Rejected, Task, UsageError
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskTree, TreeEntry
+
+MAX_NAME = 40  # characters
+MAX_NOTE = 100
+
+
+def with_tree(task: Task) -> dict[str, object]:
+    """Return a task's row, with its tree if the node provides one."""
+    try:
+        return {**task.info, "tree": task.tree()}
+    except (UsageError, Rejected):  # an older node, or a task's socket
+        return dict(task.info)
+
+
+def show_tree(tree: TaskTree) -> None:
+    """Print one line for each entry, followed by the total cost and the traceback."""
+    entries, today = tree["entries"], time.strftime("%Y-%m-%d ")
+    errors = {entry["task"]: entry["error"] or "" for entry in entries if entry["kind"] == "task"}
+    rows = [
+        [
+            branch + _name(entry),
+            "reused" if entry["reused"] else entry["state"].replace("_", " "),
+            _started(entry).removeprefix(today),
+            _duration(entry),
+            usd_cell(entry["cost"]) or "",
+            _note(entry, errors.get(entry["task"], "")),
+        ]
+        for branch, entry in zip(_branches(entries), entries, strict=True)
+    ]
+    rows = [[clean(cell) for cell in row] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        say("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True) if width).rstrip())
+    if tree["truncated"]:
+        say(f"some steps or subtasks are omitted. To list the subtasks: zenmesh task list --parent {tree['id'][:8]}")
+    if tree["tokens"]:
+        say(", ".join(filter(None, [f"total: {tree['tokens']:,} tokens", cost_text(tree["cost"])])))
+    _show_failure(tree)
+
+
+def _show_failure(tree: TaskTree) -> None:
+    origin = next((entry for entry in tree["entries"] if entry["task"] == tree["failed_in"]), None)
+    is_subtask = origin is not None and origin["task"] != tree["id"]
+    if is_subtask or tree["traceback"]:
+        say("")
+    if origin is not None and is_subtask:
+        say(f"the failure began in the subtask {origin['name']} ({origin['task'][:8]})")
+    show_text(tree["traceback"] or "")
+
+
+def _branches(entries: Sequence[TreeEntry]) -> Iterator[str]:
+    """Yield the lines that connect each entry to its parent."""
+    has_sibling, later = [], set[int]()
+    for entry in reversed(entries):
+        has_sibling.append(entry["depth"] in later)
+        later = {depth for depth in later if depth < entry["depth"]} | {entry["depth"]}
+    indents: list[str] = []
+    for entry, continues in zip(entries, reversed(has_sibling), strict=True):
+        del indents[entry["depth"] :]
+        yield "".join(indents) + ("├─ " if continues else "└─ ") if entry["depth"] else ""
+        indents.append(("│  " if continues else "   ") if entry["depth"] else "")
+
+
+def _name(entry: TreeEntry) -> str:
+    name = _brief(entry["name"], MAX_NAME)
+    if entry["kind"] == "task":
+        return f"{name} {entry['task'][:8]}"
+    return name if entry["kind"] == "attempt" else f"{entry['kind']} {name}"
+
+
+def _started(entry: TreeEntry) -> str:
+    at_ms = entry["started_ms"]
+    return "" if at_ms is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at_ms / 1000))
+
+
+def _duration(entry: TreeEntry) -> str:
+    if entry["started_ms"] is None:
+        return ""
+    ms = max(0, (entry["ended_ms"] or time.time() * 1000) - entry["started_ms"])
+    return f"{ms:.0f} ms" if ms < 1000 else f"{ms / 1000:.1f} s" if ms < 60_000 else duration_text(ms / 1000)
+
+
+def _note(entry: TreeEntry, error_of_task: str) -> str:
+    """Return where an attempt ran, a question's answer or a task's error. An error is shown only once."""
+    error = entry["error"] or ""
+    if entry["kind"] == "attempt":
+        release = f", release {entry['release']}" if entry["release"] else ""
+        cause = "" if error_of_task.startswith(error) else f": {_brief(error, MAX_NOTE)}"
+        return f"{entry['agent']} on {entry['swarm']}{release}{cause}"
+    if entry["kind"] == "question" and entry["result"]:
+        return f"answer: {_brief(entry['result'], MAX_NOTE)}"
+    return _brief(error, MAX_NOTE) if entry["depth"] else ""
+
+
+def _brief(text: str, length: int) -> str:
+    return shortened(" ".join(text.split()), length)
