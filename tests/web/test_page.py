@@ -145,7 +145,7 @@ def test_move_an_agent_and_see_its_diff(scene: Scene, tmp_path: Path) -> None:
     bars = scene.card("Timeline").locator(f'a[href$="{task.id}"]')
     expect(bars).to_have_count(2)
     bars.first.click()
-    expect(scene.card("Attempts").locator("strong")).to_have_text(["alice", "bob"])
+    expect(scene.card("Execution").locator(".place")).to_have_text(["editor-1 on alice", "editor-1 on bob"])
     expect(page.locator(".diff strong")).to_have_text(["<u>grüße.txt", "a.txt"])
     expect(page.locator(".added span")).to_have_text(["+++ new", "+stay and edit"])
     expect(page.locator(".removed span")).to_have_text(["--- old"])

@@ -1,4 +1,4 @@
-// All actions that change state. Each export returns a button, or false if the login lacks the required scope.
+// Actions that change state. Each `…Button` function returns false if the login lacks the required scope.
 
 import { call, may, parse } from "./api.js";
 import { h, render } from "./dom.js";
@@ -181,7 +181,7 @@ const base64 = (text) =>
     btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
 
 /** Opens a form in a dialog, and calls `act` with its values. If that throws, the dialog shows the error. */
-function ask(title, content, verb, act) {
+export function ask(title, content, verb, act) {
     const problem = h("div", { role: "alert" });
     const confirm = h("button.primary", {}, verb);
     const onsubmit = async (event) => {
@@ -210,7 +210,7 @@ function ask(title, content, verb, act) {
     dialog.showModal();
 }
 
-function toast(text) {
+export function toast(text) {
     const element = document.getElementById("toast");
     element.textContent = text;
     clearTimeout(toastTimer);

@@ -17,6 +17,8 @@ export const dollars = (usd) => `$${usd.toFixed(usd > 0 && usd < 0.01 ? 4 : 2)}`
 /** Formats an estimated cost. A plus sign means that some tokens have no price. */
 export const cost = ({ cost }) => (cost?.usd == null ? null : dollars(cost.usd) + (cost.unpriced_tokens ? "+" : ""));
 export const title = (task) => (task.summary && task.summary !== "null" ? task.summary : `Task ${shortId(task.id)}`);
+/** Returns the key that the task's submitter chose, or "". A subtask's key is a hash. */
+export const keyOf = (task) => (task.parent || task.key === task.id ? "" : visible(task.key));
 
 export function duration(ms) {
     const seconds = Math.max(0, ms) / 1000;

@@ -5,7 +5,8 @@ import { call, may } from "./api.js";
 import { hasPlan } from "./conversations.js";
 import { size } from "./diff.js";
 import { h } from "./dom.js";
-import { ago, cost, duration, plural, pretty, shortId, shorten, title, visible } from "./format.js";
+import { ago, cost, duration, keyOf, plural, pretty, shortId, shorten, sum, title, visible } from "./format.js";
+import { fromBoth, listTasks, sharedProblem } from "./listing.js";
 import { alarms } from "./overview.js";
 import { checkBadge, stateBadge, subject } from "./reviews.js";
 import { badge, card, empty, heading, muted } from "./widgets.js";
@@ -14,6 +15,7 @@ const MAX_RUNNING = 20; // rows of each side
 const MAX_ENDED = 5;
 const SEARCHED = 200; // running tasks, for their questions
 const MAX_QUESTIONS = 20;
+const MAX_FAILURES = 200; // counted
 const SLOW_MS = 10_000; // refresh interval for expensive queries
 const LEFT = {
     not_applied: ["queued", "to apply"],
@@ -28,12 +30,15 @@ addEventListener("acted", () => acts++, { capture: true });
 
 export async function home({ status, memo, redraw }) {
     const slowly = (name, version, ask) => remembered(memo, name, [version, Math.floor(Date.now() / SLOW_MS)], ask);
-    const tasksIn = async (state, limit) => (await call("task/list", { state, limit, results: false })).tasks;
-    const [requests, asked] = await Promise.all([openRequests(), openQuestions()]);
+    const [requests, asked, failures, newest, running] = await Promise.all([
+        openRequests(),
+        openQuestions(status),
+        unresolvedFailures(status),
+        listTasks(status, {}, MAX_RUNNING).then(({ tasks }) => tasks.toReversed()),
+        listTasks(status, { state: "RUNNING" }, SEARCHED).then(({ tasks }) => tasks.toReversed()),
+    ]);
     const stages = requests.map((one) => one.id + one.state);
-    const [newest, running, { runs }, { reviews = [] }, { proposals = [] }, { waiting: left }] = await Promise.all([
-        tasksIn(undefined, MAX_RUNNING),
-        tasksIn("RUNNING", SEARCHED),
+    const [{ runs }, { reviews = [] }, { proposals = [] }, { waiting: left }] = await Promise.all([
         call("lent/list", { limit: 1 }),
         status.reviews > 0 && may("admin") && slowly("reviews", status.reviews, () => call("review/list")),
         status.consensus?.open_proposals > 0 && call("proposals"),
@@ -48,7 +53,8 @@ export async function home({ status, memo, redraw }) {
         ...reviews.map(reviewItem),
         ...asking.map(questionItem),
         ...asked.questions.map(workerQuestionItem),
-        ...(asked.next ? [moreQuestions(asked.total - asked.questions.length)] : []),
+        ...(asked.more > 0 ? [moreQuestions(asked.more)] : []),
+        ...[...Map.groupBy(failures.tasks, (task) => task.type).values()].map((of) => failureItem(of, failures.older)),
         ...left.filter(({ kind }) => kind !== "question").map(leftItem),
         ...proposals
             .filter((one) => status.consensus.voting && !Object.hasOwn(one.ballots, status.swarm))
@@ -69,6 +75,7 @@ export async function home({ status, memo, redraw }) {
     return [
         heading("Home", `${status.swarm}, in the federation ${status.federation_name}`),
         alarms(status),
+        sharedProblem(failures.problem),
         list("Waiting for you", waiting, "Nothing needs your attention."),
         requests.length > 0 && list("Change requests", requests.map(changeRequestItem)),
         isNew && firstSteps(status, await call("agents")),
@@ -161,7 +168,27 @@ function questionItem(task) {
 }
 
 /** Returns the oldest questions from `task.ask`. An older node has no such list. */
-const openQuestions = () => call("question/list", { limit: MAX_QUESTIONS }).catch(() => ({ questions: [] }));
+async function openQuestions(status) {
+    const ask = (source, signal) => call("question/list", { ...source, limit: MAX_QUESTIONS }, signal);
+    const pages = await fromBoth(status, ask).catch(() => []);
+    const all = pages.flatMap(({ questions = [] }) => questions).sort((a, b) => a.asked_ms - b.asked_ms);
+    const questions = all.slice(0, MAX_QUESTIONS);
+    return { questions, more: sum(pages, ({ total = 0 }) => total) - questions.length };
+}
+
+/** Returns the newest failed tasks that have not been rerun. An older node has no such filter. */
+const unresolvedFailures = (status) =>
+    listTasks(status, { unresolved: true }, MAX_FAILURES).catch(() => ({ tasks: [] }));
+
+/** One item for the failed tasks of an agent type, which describes the newest of them. */
+function failureItem(tasks, mayBeMore) {
+    const [task] = tasks;
+    const about = joined(ago(task.ended_ms), keyOf(task), shorten(task.error, 200));
+    if (tasks.length === 1 && !mayBeMore) return item(`#/tasks/${task.id}`, badge("failed"), title(task), about);
+    const name = `${mayBeMore ? "At least " : ""}${plural(tasks.length, `${task.type} task`)} failed`;
+    const href = `#/tasks?${new URLSearchParams({ state: "unresolved", type: task.type })}`;
+    return item(href, badge("failed"), name, ["Latest: ", about]);
+}
 
 function workerQuestionItem({ task, type, swarm, summary, text, asked_ms }) {
     const about = joined(`${type} at ${swarm}`, ago(asked_ms), shorten(summary, 80));
@@ -210,6 +237,7 @@ const requestItem = (one) => item(null, badge("open", "request"), ...joinRequest
 function taskItem(task, work) {
     const agent = task.swarm ? `${task.type} at ${task.swarm}` : task.type;
     const about = joined(
+        keyOf(task),
         agent,
         ago(task.ended_ms ?? task.submitted_ms),
         cost(task),

@@ -1,32 +1,41 @@
-// One task: why it waits, its live output, its attempts, its result and its changes.
+// One task: why it waits, its input, its tree, its live output, its result and its changes.
 
 import { cancelButton } from "./actions.js";
-import { call } from "./api.js";
+import { call, parse } from "./api.js";
 import { comparison } from "./comparison.js";
 import { perform } from "./conversations.js";
 import { hasChanges, taskDiff } from "./diff.js";
 import { h } from "./dom.js";
 import { eventsCard, merged } from "./events.js";
-import { clock, cost, dollars, duration, number, plain, pretty, shortId, shorten, title } from "./format.js";
+import { clock, cost, dollars, duration, keyOf, number, plain, pretty } from "./format.js";
+import { shortId, shorten, title, visible } from "./format.js";
 import { questionCard } from "./questions.js";
+import { rerunButton } from "./rerun.js";
 import { askedReview } from "./reviews.js";
-import { badge, card, empty, facts, heading, meter, notice, tone } from "./widgets.js";
+import { tracebackCard, treeCard } from "./tree.js";
+import { badge, card, empty, facts, heading, meter, notice } from "./widgets.js";
 
 const MAX_RESULT = 100_000; // characters
 const MAX_AFTER = 20; // links to earlier tasks
+const TREE_EVERY_MS = 2000; // while the task is unchanged, since a step does not change its revision
 
 export async function task({ id, memo, redraw }) {
     const { task, events } = await follow(id, memo);
+    const [tree, input] = await Promise.all([treeOf(task, memo), inputOf(task, memo)]);
     const { questions } = task.question?.schema ? await call("question/list", { task: id }) : { questions: [] };
     const act = (operation, fields) => perform(operation, fields, memo, redraw);
     const ended = task.ended_ms !== null;
     const result = task.result ?? task.output ?? null;
+    const isStructured = /^[[{]/.test(task.summary);
+    const hasFailed = ["FAILED", "CANCELLED"].includes(task.state);
     return [
         heading(
-            shorten(title(task), 160),
+            shorten(isStructured ? keyOf(task) || `${task.type} ${shortId(task.id)}` : title(task), 160),
             [badge(task.state), " ", ended ? "" : task.note],
             task.conversation && h("a.button", { href: `#/conversations/${task.id}` }, "Open conversation"),
+            task.parent && h("a.button", { href: `#/tasks/${task.parent}` }, "Open parent"),
             !ended && cancelButton(task),
+            hasFailed && !(task.parent || task.conversation || task.retried_as) && rerunButton(task),
         ),
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
         questions.map((question) => h("div", { key: question.id }, questionCard(question, task, act))),
@@ -36,11 +45,14 @@ export async function task({ id, memo, redraw }) {
             notice("warn", "Waiting:", task.reason ?? "looking for an agent"),
         task.expected_ms > 0 &&
             notice("warn", "An agent will be free by", new Date(task.expected_ms).toLocaleString()),
-        task.state === "FAILED" && notice("bad", "Failed:", task.error),
+        task.retried_as && rerunNotice(task),
+        task.state === "FAILED" && notice("bad", "Failed:", visible(task.error)),
         [...(task.warnings ?? []), ...(memo.changes?.warnings ?? [])].map((warning) =>
             notice("warn", "Warning.", warning),
         ),
         comparison(task),
+        tree && tracebackCard(tree),
+        tree && !task.comparison && treeCard(tree),
         h(
             "div.split.top-aligned",
             {},
@@ -48,6 +60,7 @@ export async function task({ id, memo, redraw }) {
                 "div.stack",
                 {},
                 askedReview(task),
+                input !== task.summary && inputCard(task, input),
                 result !== null &&
                     result !== "" &&
                     card("Result", null, h("pre", { tabindex: 0 }, shorten(plain(pretty(result)), MAX_RESULT))),
@@ -60,14 +73,15 @@ export async function task({ id, memo, redraw }) {
                 memo.changes && taskDiff(task, memo.changes),
                 (events.length > 0 || !task.comparison) && eventsCard(events, task),
             ),
-            h("div.stack", {}, details(task), !task.comparison && attempts(task)),
+            h("div.stack", {}, details(task)),
         ),
     ];
 }
 
 /** Brings `memo` up to date with the task's row and events, and with its result and changes once it has ended. */
 async function follow(id, memo) {
-    if (memo.live === false && memo.task.review?.state !== "waiting" && !memo.task.review?.revising) return memo;
+    const mayBeRerun = ["FAILED", "CANCELLED"].includes(memo.task?.state) && memo.task.retried_state !== "DONE";
+    if (memo.live === false && !mayBeRerun && memo.task.review?.state !== "waiting" && !memo.task.review?.revising) return memo;
     const { events = [], after = 0 } = memo;
     const asked = { task: id, after, wait_s: 0 };
     // An older node does not know `typed`; any other error recurs on the retry.
@@ -82,6 +96,48 @@ async function follow(id, memo) {
         after: news.next,
         live: !news.ended,
     });
+}
+
+/** Returns the task's tree, or null if the node is too old to provide one. */
+async function treeOf(task, memo) {
+    const version = task.ended_ms ?? `${task.state} ${task.attempt} ${Math.floor(Date.now() / TREE_EVERY_MS)}`;
+    if (memo.tree?.version !== version) {
+        memo.tree = { version, value: await call("task/tree", { task: task.id }).catch(ifRefused(() => null)) };
+    }
+    return memo.tree.value;
+}
+
+/** Returns the task's full input as text, or `{problem}` if it cannot be shown. */
+async function inputOf(task, memo) {
+    const decode = ({ input, input_files, json }) => {
+        if (input_files) return { problem: "The input is too large to show here." };
+        const text = new TextDecoder().decode(Uint8Array.from(atob(input), (byte) => byte.charCodeAt(0)));
+        return json ? pretty(parse(text)) : text;
+    };
+    const refused = ifRefused((error) => ({ problem: error.message }));
+    return (memo.input ??= await call("task/input", { task: task.id }).then(decode, refused));
+}
+
+/** Returns an error handler that calls `handle` only for a refusal. Other errors are retried by the next redraw. */
+const ifRefused = (handle) => (error) => {
+    if (!["usage", "rejected", "failed", "storage"].includes(error.kind)) throw error;
+    return handle(error);
+};
+
+function inputCard(task, input) {
+    const command = `zenmesh task input ${shortId(task.id)}`;
+    if (input.problem) return card("Input", null, empty(input.problem, command));
+    const aside = input.length > MAX_RESULT && h("span.muted", {}, "For the rest, run ", h("code", {}, command));
+    return card("Input", aside, h("pre", { tabindex: 0 }, visible(shorten(input, MAX_RESULT))));
+}
+
+function rerunNotice({ retried_as, retried_state }) {
+    const [style, text] = {
+        DONE: ["good", "This task was rerun successfully."],
+        FAILED: ["warn", "This task was rerun, and failed again."],
+        CANCELLED: ["idle", "This task's rerun was cancelled."],
+    }[retried_state] ?? ["busy", "This task is being rerun."];
+    return notice(style, text, h("a", { href: `#/tasks/${retried_as}` }, "Open the rerun"));
 }
 
 function details(task) {
@@ -99,7 +155,8 @@ function details(task) {
         "Estimated cost": cost(task),
         Limits: limits(task),
         "Exit status": task.exit_status,
-        Key: task.key !== task.id && h("span.mono", {}, task.key),
+        Key: keyOf(task) && h("span.mono", {}, keyOf(task)),
+        Shared: task.shared && "with the fleet",
         Continues: link(task.continues),
         "Subtask of": link(task.parent),
         Step: task.name,
@@ -116,25 +173,4 @@ function limits({ limits }) {
         conversation_usd && `${dollars(conversation_usd)} for the conversation`,
     ];
     return set.filter(Boolean).join(", ") || null;
-}
-
-function attempts({ attempts = [], state }) {
-    const item = ({ swarm, agent, started_ms, ended_ms, cause }, index) =>
-        h(
-            "li",
-            { class: index === attempts.length - 1 ? tone(state) : "idle" },
-            h("p", {}, h("strong", {}, swarm), " ", agent),
-            h(
-                "small.muted",
-                {},
-                [clock(started_ms), duration((ended_ms ?? Date.now()) - started_ms), cause]
-                    .filter(Boolean)
-                    .join(" · "),
-            ),
-        );
-    return card(
-        "Attempts",
-        null,
-        attempts.length ? h("ol.attempts", {}, attempts.map(item)) : empty("No attempts yet."),
-    );
 }

@@ -1,64 +1,68 @@
-// The tasks that this swarm submitted, a page at a time. The node filters them.
+// The tasks that this swarm submitted, and the fleet's shared tasks, a page at a time.
 
 import { call } from "./api.js";
 import { h } from "./dom.js";
-import { ago, cost, distinct, duration, number, shortId, title, tokens } from "./format.js";
+import { ago, cost, distinct, duration, keyOf, number, shortId, shorten, title, tokens, visible } from "./format.js";
+import { FIRST_PAGE, hasShared, listTasks, sharedProblem } from "./listing.js";
+import { rerunAllButton } from "./rerun.js";
 import { stateBadge } from "./reviews.js";
-import { badge, empty, heading, muted, select, table, tabs, withQuery } from "./widgets.js";
+import { fieldsOf, filterBar } from "./task-filters.js";
+import { badge, empty, heading, muted, table, tabs, withQuery } from "./widgets.js";
 
 const PAGE = 50;
 const STATES = ["Queued", "Running", "Done", "Failed", "Cancelled"];
+const RERUNNABLE = ["unresolved", "FAILED", "CANCELLED"];
 
 export async function tasks({ status, query, memo }) {
-    const { state, type, swarm, before } = query;
+    const fields = fieldsOf(query);
     const [page, pools] = await Promise.all([
-        call("task/list", { state, type, swarm, before: before && Number(before), limit: PAGE, results: false }),
+        listTasks(status, fields, PAGE, query),
         memo.types ? [] : call("agents").then(({ agents, offers }) => [...agents, ...offers]),
     ]);
     memo.types = distinct([...(memo.types ?? []), ...[...pools, ...page.tasks].map((row) => row.type)]);
-    const counted = (name) => [
+    const isPaged = Object.keys(FIRST_PAGE).some((name) => query[name]);
+    const { state, unresolved, ...others } = fields;
+    const isNarrowed = Object.values(others).some(Boolean);
+    const showsCounts = !isNarrowed && !hasShared(status); // `status` counts all of this node's own tasks
+    const tab = (name) => [
         name.toUpperCase(),
-        [name, " ", muted(number(status.work?.[`tasks_${name.toLowerCase()}`] ?? 0))],
+        [name, showsCounts && [" ", muted(number(status.work?.[`tasks_${name.toLowerCase()}`] ?? 0))]],
     ];
     const nothing =
-        state || type || swarm || before
-            ? empty("No tasks match these filters.")
-            : empty(
-                  "No tasks yet. Choose New task, or send a repository from a terminal.",
-                  'zenmesh task submit --type coder --repo . --text "fix the test"',
-              );
-    const filters = h(
+        unresolved && !isNarrowed
+            ? empty("No failed task is waiting to be rerun.")
+            : state || isNarrowed || isPaged
+              ? empty("No tasks match these filters.")
+              : empty(
+                    "No tasks yet. Choose New task, or send a repository from a terminal.",
+                    'zenmesh task submit --type coder --repo . --text "fix the test"',
+                );
+    const header = h(
         "header",
         {},
-        tabs("state", [["", "All"], ...STATES.map(counted)], state ?? ""),
-        h(
-            "div.row",
-            {},
-            filter("type", memo.types, type),
-            filter(
-                "swarm",
-                status.members.map((row) => row.swarm),
-                swarm,
-            ),
-        ),
+        tabs("state", [["", "All"], ["unresolved", "Needs attention"], ...STATES.map(tab)], query.state ?? ""),
+        RERUNNABLE.includes(query.state) && page.tasks.length > 0 && rerunAllButton(status, fields),
     );
+    const swarms = status.members.map((row) => row.swarm);
+    const older = page.older && withQuery(await page.older());
+    const owners = hasShared(status) ? `${status.swarm}'s tasks and the fleet's shared tasks` : `Work that ${status.swarm} has submitted`;
     return [
-        heading("Tasks", `Work that ${status.swarm} has submitted, newest first`),
-        h("section.card", {}, filters, page.tasks.length ? taskTable(page.tasks.toReversed()) : nothing),
+        heading("Tasks", `${owners}, newest first`),
+        sharedProblem(page.problem),
+        h(
+            "section.card",
+            {},
+            header,
+            filterBar(query, memo.types, swarms),
+            page.tasks.length ? taskTable(page.tasks) : nothing,
+        ),
         h(
             "footer.row",
             {},
-            before && h("a.button", { href: withQuery({ before: "" }) }, "Newest"),
-            Boolean(page.next) &&
-                h("a.button", { href: withQuery({ before: page.next }), onclick: () => scrollTo(0, 0) }, "Older"),
+            isPaged && h("a.button", { href: withQuery(FIRST_PAGE) }, "Newest"),
+            older && h("a.button", { href: older, onclick: () => scrollTo(0, 0) }, "Older"),
         ),
     ];
-}
-
-function filter(name, options, chosen = "") {
-    const onchange = ({ target }) => location.replace(withQuery({ [name]: target.value, before: "" }));
-    const known = distinct([...options, chosen].filter(Boolean));
-    return select({ "aria-label": `Filter by ${name}`, onchange }, [["", `Any ${name}`], ...known], chosen);
 }
 
 function taskTable(rows) {
@@ -67,15 +71,25 @@ function taskTable(rows) {
             ? badge(task.state, `running ${Math.round(task.progress * 100)}%`)
             : task.review
               ? stateBadge(task.review)
-              : badge(task.state);
+              : task.retried_as
+                ? badge("rerun", `${task.state.toLowerCase()}, rerun`)
+                : badge(task.state);
+    const key = (task) =>
+        task.parent
+            ? muted(`subtask of ${shortId(task.parent)}`)
+            : h("span.clip", { title: keyOf(task) }, keyOf(task) || muted(shortId(task.id)));
+    const about = (task) => [
+        h("a", { href: `#/tasks/${task.id}` }, title(task)),
+        task.state === "FAILED" &&
+            h("small.clip", { class: task.retried_as ? "muted" : "error", title: task.error }, visible(shorten(task.error, 300))),
+    ];
     return table(rows, (task) => task.id, [
-        ["ID", (task) => shortId(task.id), "wide mono muted"],
-        ["Task", (task) => h("a", { href: `#/tasks/${task.id}` }, title(task)), "grow"],
+        ["Key or ID", key, "key mono"],
+        ["Task", about, "grow"],
         ["State", state],
         ["Type", (task) => task.type, "wide"],
         ["Swarm", (task) => task.swarm, "wide"],
-        ["Tokens", (task) => task.usage && number(tokens(task.usage)), "wide right"],
-        ["Cost", cost, "wide right"],
+        ["Cost", (task) => cost(task) ?? (task.usage && `${number(tokens(task.usage))} tokens`), "wide right"],
         ["Duration", (task) => task.ended_ms && duration(task.ended_ms - task.submitted_ms), "wide right"],
         ["Submitted", (task) => ago(task.submitted_ms), "wide right muted"],
     ]);

@@ -91,7 +91,7 @@ export function tabs(parameter, options, chosen) {
     const tab = ([value, text]) =>
         h(
             "a",
-            { href: withQuery({ [parameter]: value, before: "" }), "aria-current": value === chosen && "true" },
+            { href: withQuery({ [parameter]: value, before: "", shared_before: "" }), "aria-current": value === chosen && "true" },
             text,
         );
     return h("div.tabs", {}, options.map(tab));

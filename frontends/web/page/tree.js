@@ -1,0 +1,84 @@
+// A task's tree of attempts, steps, questions and subtasks, with a bar for each on a common time axis.
+
+import { h } from "./dom.js";
+import { clock, cost, duration, number, percent, plain, shortId, visible } from "./format.js";
+import { card, muted, tone } from "./widgets.js";
+
+const TONES = { waiting: "queued", suspended: "queued", lost: "queued", unfinished: "queued", timed_out: "failed" };
+const OPEN = ["queued", "running", "waiting", "suspended"];
+const INDENT_PX = 18;
+
+export function treeCard(tree) {
+    const [root] = tree.entries;
+    const now = Date.now();
+    const endOf = ({ started_ms, ended_ms, state }) => ended_ms ?? (OPEN.includes(state) ? now : started_ms);
+    const span = Math.max(1, endOf(root) - root.started_ms);
+    const errors = new Map(tree.entries.filter(({ kind }) => kind === "task").map((one) => [one.task, one.error]));
+
+    const row = (entry) => {
+        const { kind, state, started_ms, reused } = entry;
+        const colour = reused ? "idle" : tone(TONES[state] ?? state);
+        const length = started_ms === null ? null : endOf(entry) - started_ms;
+        const style = { left: percent((started_ms - root.started_ms) / span), width: percent(length / span) };
+        const bar = h("i.bar", { class: `${colour} ${entry.ended_ms ? "" : "running"}`, style });
+        const indent = { paddingLeft: `${entry.depth * INDENT_PX}px` };
+        // An error is shown once: the page shows the task's own, and a subtask's row shows that of its attempts.
+        const isRepeated = kind === "attempt" ? errors.get(entry.task)?.startsWith(entry.error) : entry === root;
+        const cells = [
+            h("div.name.clip", { style: indent }, nameOf(entry, entry === root)),
+            h("div", {}, h("span.badge", { class: colour }, reused ? "reused" : state.replace("_", " "))),
+            h("div.track.wide", { title: started_ms && new Date(started_ms).toLocaleString() }, length !== null && !reused && bar),
+            h("small.wide.right.muted", {}, started_ms !== null && clock(started_ms)),
+            h("small.right", {}, length !== null && duration(length)),
+            h("small.wide.right", { title: entry.tokens > 0 && `${number(entry.tokens)} tokens` }, cost(entry)),
+        ];
+        const note = (selector, text) => h("div.note", { style: indent }, h(selector, {}, visible(text)));
+        const key = `${entry.task} ${kind} ${entry.name} ${started_ms}`;
+        if (entry.result !== null && kind !== "question" && kind !== "task") {
+            return h("li", { key, class: kind }, h("details", {}, h("summary.entry", {}, cells), note("code", entry.result)));
+        }
+        return h(
+            "li",
+            { key, class: kind },
+            h("div.entry", {}, cells),
+            kind === "question" && entry.result !== null && note("small.muted", `Answer: ${entry.result}`),
+            entry.error && !isRepeated && note("small.problem", entry.error),
+        );
+    };
+    const total = tree.tokens > 0 && [`${number(tree.tokens)} tokens`, cost(tree)].filter(Boolean).join(" · ");
+    return card(
+        "Execution",
+        total && muted(`Total: ${total}`),
+        h("ol.tree", {}, tree.entries.map(row)),
+        tree.truncated && h("p.padded.muted", {}, "The tree is too large, so some steps or subtasks are omitted."),
+    );
+}
+
+function nameOf({ kind, task, name, swarm, agent, release }, isRoot) {
+    const shown = visible(name);
+    if (kind === "task") {
+        const label = [h("strong", {}, shown), " ", h("span.mono.muted", {}, shortId(task))];
+        return isRoot ? label : h("a", { href: `#/tasks/${task}` }, label);
+    }
+    if (kind !== "attempt") return [muted(kind), " ", h("span", { title: shown }, shown)];
+    const place = visible([`${agent} on ${swarm}`, release && `release ${release}`].filter(Boolean).join(", "));
+    return [shown, " ", h("small.muted.place", { title: place }, place)];
+}
+
+/** Returns the traceback of the task or subtask in which a failure began. */
+export function tracebackCard({ id, entries, failed_in, traceback }) {
+    if (!traceback) return null;
+    const origin = entries.find(({ task }) => task === failed_in);
+    const link = h("a", { href: `#/tasks/${failed_in}` }, `${visible(origin.name)} ${shortId(failed_in)}`);
+    const lines = visible(plain(traceback)).split(/(?<=\n)/);
+    const styleOf = (line) => (/^ {2}\[\d+ frames? in /.test(line) ? "muted" : /^\S/.test(line) && "headline");
+    return card(
+        "Traceback",
+        failed_in !== id && h("span", {}, muted("The failure began in the subtask "), link),
+        h(
+            "pre.traceback",
+            { tabindex: 0 },
+            lines.map((line) => h("span", { class: styleOf(line) }, line)),
+        ),
+    );
+}
