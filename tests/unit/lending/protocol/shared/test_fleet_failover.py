@@ -8,7 +8,8 @@ import pytest
 from chaos.scenarios.actions import Ask, Workflow
 from chaos.workloads.workers import Payment
 from lending.protocol.agent_io import RunCall, RunEnded, RunOutput, RunSaved
-from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskStop, TaskStream, TaskSubmit
+from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskStop, TaskStream, TaskSubmit, TaskWait
+from lending.protocol.lender.lending import Lending
 from lending.protocol.messages import TaskCancel
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
 from lending.protocol.streams import Written
@@ -212,6 +213,37 @@ def test_open_tasks_of_restored_homes_never_run_again(fleet: SharedFleet) -> Non
         sim.restart(name)
     fleet.serving()
     assert fleet.wait(later)["state"] == "DONE"
+
+
+@pytest.mark.long
+def test_a_restored_voter_that_has_followed_a_leader_runs_the_open_tasks(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    for name in fleet.one, fleet.other:
+        sim.world.stop(sim[name])
+        sim[name].records = [*sim[name].records, (RecordKind.RESTORED, cbor.encode(True))]
+        sim.world.start(sim[name])
+        sim.settle()
+    agents.takes = 100 * SECOND
+    task, agents.takes = fleet.start(swarm=fleet.other), SECOND
+    sim.restart(fleet.other)
+    fleet.kill_leader()
+    assert fleet.wait(task)["state"] == "DONE"
+
+
+def test_a_lender_frees_the_agent_that_a_former_leader_had_only_leased(fleet: SharedFleet) -> None:
+    sim = fleet.sim
+    task = fleet.submit(swarm=fleet.one)
+    sim.world.run_until(lambda: bool(sim.node(fleet.one).services.find(Lending).lease_rows(sim.world.now)))
+    fleet.kill_leader()
+    assert fleet.ask(TaskWait(task=task["id"], wait_s=5))["state"] == "DONE"
+
+
+def test_a_subtask_cannot_use_what_a_shared_task_cannot(fleet: SharedFleet) -> None:
+    fleet.agents.takes = 100 * SECOND
+    parent = fleet.start(swarm=fleet.one, subtask_depth=1)
+    body = msgspec.json.encode({"type": "indexer", "want_files": True})
+    tell(fleet.sim, fleet.one, RunCall(run=fleet.agents.runs[0].order.run, call=1, operation="task/submit", body=body))
+    assert fleet.ask(TaskList(parent=parent["id"]))["tasks"] == []
 
 
 def test_a_result_that_needs_a_file_fails_with_the_limit(fleet: SharedFleet) -> None:
