@@ -40,7 +40,7 @@ def test_a_task_resumes_elsewhere_with_its_subtask_payment_and_progress(tmp_path
     monkeypatch.syspath_prepend(project)
     monkeypatch.chdir(project)
     with Federation("a", "b", "c") as federation:
-        federation["a"].tasks(shared=True)
+        assert list(federation["a"].tasks(shared=True)) == []
         leader = federation.wait_for(lambda: federation["a"].status()["shared_tasks"]["leader"])
         one, other = (federation[name] for name in "abc" if name != leader)
         federation[leader].lend("refund", "refunds:refund")
