@@ -203,7 +203,7 @@ class TaskStore(Service):
                 f"cannot write the task archive, so ended tasks are being kept in memory: {self._error}",
             )
         crowded = self.archive_full_message(batch=True)
-        if self._context.me.peer == FLEET_PEER:
+        if self.is_shared:
             yield from [Coded(Code.ARCHIVE_TROUBLE, crowded)] if crowded else []
             return
         if crowded:
@@ -230,7 +230,7 @@ class TaskStore(Service):
         Batches are rejected sooner than single tasks, once the archive is NEARLY_FULL.
         """
         limit, sizes = config_of(self._context).archive_bytes, self._totals.sizes
-        if self._context.me.peer == FLEET_PEER:
+        if self.is_shared:
             return _SHARED_ARCHIVE_FULL if sum(sizes) >= limit else ""
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):

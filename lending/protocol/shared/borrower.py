@@ -19,12 +19,14 @@ from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from lending.protocol.chunk_io import FindMissing
+from lending.protocol.commands import TaskSubmit, TaskSubmitMany
 from lending.protocol.lender.lending import Lending
 from lending.protocol.messages import MAX_VALUE, TaskResult
 from lending.protocol.services import borrower_services, find_service
 from lending.protocol.shared.directories import FleetFiles
 from lending.protocol.shared.entries import Record
 from lending.protocol.shared.messages import FleetEnvelope, unwrap
+from lending.protocol.shared.restrictions import refusal
 from lending.protocol.shared.to_lenders import FleetDirect, Message
 from lending.protocol.usage import Ledger
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
@@ -225,6 +227,9 @@ class FleetBorrower:
             operation = parse(call.operation, call.body)
         except BadRequest as error:
             out.notify(CallExecuted(call=call, failure=Failure(kind=FailureKind.USAGE, message=error.coded_message)))
+            return
+        if isinstance(operation, TaskSubmit | TaskSubmitMany) and (failure := refusal(operation)) is not None:
+            out.notify(CallExecuted(call=call, failure=failure))
             return
         self._calls[request_id := next(self._call_ids)] = call
         self.execute(request_id, ForTask(run=call.run, operation=operation), now, out)

@@ -17,7 +17,7 @@ import msgspec
 
 from lending.protocol.commands import TaskAnswer, TaskSubmit, TaskSubmitMany
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
-from lending.protocol.shared.calls.restrictions import refusal
+from lending.protocol.shared.restrictions import refusal
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

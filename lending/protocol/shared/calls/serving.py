@@ -12,8 +12,8 @@ from functools import partial
 import msgspec
 
 from lending.protocol.shared.calls.messages import PART, SharedCall, SharedReply
-from lending.protocol.shared.calls.restrictions import refusal
 from lending.protocol.shared.host import FleetHost
+from lending.protocol.shared.restrictions import refusal
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Operation, Outcome
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

@@ -242,7 +242,9 @@ def test_a_subtask_cannot_use_what_a_shared_task_cannot(fleet: SharedFleet) -> N
     fleet.agents.takes = 100 * SECOND
     parent = fleet.start(swarm=fleet.one, subtask_depth=1)
     body = msgspec.json.encode({"type": "indexer", "want_files": True})
-    tell(fleet.sim, fleet.one, RunCall(run=fleet.agents.runs[0].order.run, call=1, operation="task/submit", body=body))
+    tell(
+        fleet.sim, fleet.one, RunCall(run=fleet.agents.runs[0].order.run, call=1, operation="task/submit", body=body)
+    )
     assert fleet.ask(TaskList(parent=parent["id"]))["tasks"] == []
 
 
