@@ -36,6 +36,7 @@ from bootstrap.daemon.secret_watch import SecretFile
 from bootstrap.daemon.systemd import notify
 from bootstrap.daemon.task_worker import TaskWorker
 from bootstrap.daemon.trace_file import open_trace
+from bootstrap.daemon.type_metrics import task_families, worker_families
 from bootstrap.home.config import Config, override
 from bootstrap.home.fleet_defaults import lift_agent_limit
 from bootstrap.home.format import home_option
@@ -582,7 +583,7 @@ class Daemon:
         counters: dict[str, int | float] = dict.fromkeys(counted.OFFENCES, 0)
         counters |= {f"offences_{name}": count for name, count in self._reporting.offences.items()}
         gauges: dict[str, int | float] = {"store_journal_bytes": self._store.journal_bytes}
-        info = {"swarm": self._names[0]}
+        info, families = {"swarm": self._names[0]}, worker_families(self._agents)
         if self._network is not None:
             counters |= dict.fromkeys(counted.NETWORK, 0)
             counters |= {f"network_{name}": count for name, count in self._network.stats.items()}
@@ -596,8 +597,9 @@ class Daemon:
                 f"node_{name}": count for name, count in context.counters.items()
             }
             gauges |= gauges_of(machine)
+            families += task_families(machine, clock.now())
             info |= {"lifecycle": machine.lifecycle.value, "federation": context.federation.hex()}
-        return Metrics(counters=counters, gauges=gauges, info=info)
+        return Metrics(counters=counters, gauges=gauges, info=info, families=families)
 
     def _process_status(self, status: Mapping[str, object]) -> dict[str, object]:
         problems = [] if self._mdns is None else list(self._mdns.problems)

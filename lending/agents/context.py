@@ -18,6 +18,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+from collections import Counter
 from collections.abc import Callable, Container
 from contextlib import nullcontext, suppress
 from dataclasses import replace
@@ -110,6 +111,7 @@ class Host:
         self.warm = WarmWorkspaces()
         self.images = store.ImageStore(self.private / store.DIRECTORY, self.trash, self.launcher)
         self.recovered: list[RunEnded] = []  # reports of interrupted runs, kept until the node listens
+        self.failures: Counter[str] = Counter()  # agent processes that crashed or could not start, by type
 
     def workspace(self, name: str, keeps: Retention) -> Workspace:
         side = self.private / "agents" / name
@@ -313,6 +315,10 @@ class AgentContext:
         command = prefix and self.setup.launch(command=(*prefix, *self.pool.command)).command
         program = self.setup.program(self.workspace, {"ZENMESH_AGENT": self.name, **variables}, command)
         return await self.host.launcher.start(program)
+
+    def count_failure(self) -> None:
+        """Record for the metrics that one of the pool's processes has crashed or could not start."""
+        self.host.failures[self.pool.type] += 1
 
     async def log_errors(self, process: Process, show: Callable[[str, bytes], None] | None = None) -> None:
         """Copy a process's standard error to the log until end of file. Also pass the output to `show`, if given."""

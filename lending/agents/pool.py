@@ -260,6 +260,15 @@ class Agents:
         """Wait until the code versions in use differ from `versions`."""
         await self._changes.until(lambda: self.code_versions() != versions)
 
+    def count_failures(self, pool: Pool) -> int:
+        """Return how many times a process of the pool has crashed or could not start."""
+        return self._host.failures[pool.type]
+
+    def count_failing(self, pool: Pool) -> int:
+        """Return how many of the pool's processes currently cannot accept tasks because of an error."""
+        gone = filter(None, map(self._gone.get, pool.agents()))
+        return len({pool.process_of(one.agent) for one in gone if not one.code})
+
     def upstream_errors(self) -> dict[str, UpstreamError]:
         """Return the latest model server error for each agent type. A later successful response clears the error."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}

@@ -223,6 +223,8 @@ class RayAgent:
             if self._move is Move.FREEZING:
                 context.report(RunCopied(run=run.order.run, error=RUN_ENDED, final=True))
             self.run, self._move = None, Move.NONE
+        if self._failure:
+            context.count_failure()
         if self._failure or context.retired:
             self._gone(self._failure or Coded(Code.AGENT_RESTARTING, "it starts again with new settings"))
 
@@ -306,6 +308,7 @@ class RayAgent:
                 case AgentReady():
                     self.ready = report
                 case AgentGone():
+                    self.context.count_failure()
                     redacted = self._with_host(self.context.log.without_quotes(report.reason))
                     LOGGER.warning("agent %s: %s", self.context.name, redacted)
                     report = AgentGone(agent=report.agent, reason=self._with_host(report.reason))

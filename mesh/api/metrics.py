@@ -8,8 +8,10 @@ counters. Peer IDs are never used as labels, because non-members could then crea
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
+from typing import Literal
 
 from mesh.api import process
 
@@ -17,9 +19,29 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 PREFIX = "zenmesh_"
 
 Number = int | float
+Labels = Mapping[str, str]
 
 _ILLEGAL = re.compile(r"[^a-zA-Z0-9_]")
 _ESCAPES = {"\\": r"\\", "\n": r"\n", '"': r"\""}
+
+
+@dataclass(slots=True)
+class Family:
+    """A metric with labels. `name` has no prefix, but includes a counter's `_total`."""
+
+    name: str
+    kind: Literal["counter", "gauge", "histogram"]
+    help: str
+    samples: list[tuple[str, Labels, Number]] = field(default_factory=list)  # the name's suffix, labels and value
+
+    def add(self, labels: Labels, value: Number) -> None:
+        self.samples.append(("", labels, value))
+
+    def add_histogram(self, labels: Labels, bounds: Sequence[Number], counts: Sequence[int], total: Number) -> None:
+        """Add a histogram. `counts` is not cumulative, and its last entry counts the values above all `bounds`."""
+        for bound, count in zip([*(repr(float(one)) for one in bounds), "+Inf"], accumulate(counts), strict=True):
+            self.samples.append(("_bucket", {**labels, "le": bound}, count))
+        self.samples += [("_sum", labels, total), ("_count", labels, sum(counts))]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +55,7 @@ class Metrics:
     counters: Mapping[str, Number] = field(default_factory=dict)
     gauges: Mapping[str, Number] = field(default_factory=dict)
     info: Mapping[str, str] = field(default_factory=dict)
+    families: Sequence[Family] = ()
 
 
 def render(metrics: Metrics) -> str:
@@ -43,8 +66,11 @@ def render(metrics: Metrics) -> str:
     for name in sorted(metrics.gauges):
         lines += _family(f"{PREFIX}{_legal(name)}", "gauge", _words(name), metrics.gauges[name])
     if metrics.info:
-        labels = ",".join(f'{_legal(name)}="{_escaped(value)}"' for name, value in sorted(metrics.info.items()))
-        lines += _family(f"{PREFIX}info", "gauge", "Information about this node.", 1, f"{{{labels}}}")
+        lines += _family(f"{PREFIX}info", "gauge", "Information about this node.", 1, _labels(metrics.info))
+    for family in metrics.families:
+        name = PREFIX + family.name
+        lines += [f"# HELP {name} {family.help}", f"# TYPE {name} {family.kind}"]
+        lines += (f"{name}{suffix}{_labels(labels)} {_number(value)}" for suffix, labels, value in family.samples)
     for name, kind, text, value in _process():
         lines += _family(name, kind, text, value)
     return "\n".join(lines) + "\n"
@@ -58,6 +84,10 @@ def _process() -> Iterator[tuple[str, str, str, Number]]:
 
 def _family(name: str, kind: str, text: str, value: Number, labels: str = "") -> list[str]:
     return [f"# HELP {name} {text}", f"# TYPE {name} {kind}", f"{name}{labels} {_number(value)}"]
+
+
+def _labels(labels: Labels) -> str:
+    return "{" + ",".join(f'{_legal(name)}="{_escaped(value)}"' for name, value in sorted(labels.items())) + "}"
 
 
 def _number(value: Number) -> str:

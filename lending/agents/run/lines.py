@@ -197,6 +197,7 @@ class LinesAgent:
             if self.run is not None:
                 await self._settle(self.run, failure)
             if failure:
+                context.count_failure()
                 pause = backoff.pause(proved=proved)
                 redacted = context.log.without_quotes(failure)
                 LOGGER.warning("agent %s: %s; restarting in %.1f s", context.name, redacted, pause)

@@ -33,13 +33,16 @@ class Queue:
     def __init__(self) -> None:
         self._groups: dict[Requirements, Group] = {}
         self._group_of: dict[str, Group] = {}
+        self.since_ms: dict[str, int] = {}  # when each task began to wait, by the wall clock
 
     def __len__(self) -> int:
         return len(self._group_of)
 
-    def put(self, task: Task, want: Requirements) -> None:
-        """Add a task, or move it to another group."""
+    def put(self, task: Task, want: Requirements, since_ms: int = 0) -> None:
+        """Add a task that has been waiting since `since_ms`, or move it to another group."""
+        since_ms = self.since_ms.get(task.id, since_ms)
         self.discard(task)
+        self.since_ms[task.id] = since_ms
         group = self._group_of[task.id] = self._groups.setdefault(want, Group(want))
         insort(group.tasks, task, key=_NUMBER)
 
@@ -47,6 +50,7 @@ class Queue:
         group = self._group_of.pop(task.id, None)
         if group is None:
             return
+        del self.since_ms[task.id]
         task.revision += group.revision
         del group.tasks[bisect_left(group.tasks, task.number, key=_NUMBER)]
         if not group.tasks:

@@ -31,6 +31,7 @@ from lending.protocol.borrower.attempt import LAST, Attempt, task_of
 from lending.protocol.borrower.borrowing import Borrowing
 from lending.protocol.borrower.lease import BorrowedLease
 from lending.protocol.borrower.live import missing_commands
+from lending.protocol.borrower.metrics import TaskMetrics
 from lending.protocol.borrower.negotiation.wording import yield_text
 from lending.protocol.borrower.notices import (
     AgentsMayBeFree,
@@ -140,6 +141,7 @@ class Tasks(Service):
         self.borrowing = borrowing
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
+        self.metrics = TaskMetrics()
         self.questions = OpenQuestions()
         self.attendance = AttachedClients()
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
@@ -327,7 +329,8 @@ class Tasks(Service):
         task.not_before_ms, want = 0, requirements_of(task, picky=picky)
         if any(map(_needs_steps, task.attempts)) or self._store.has_steps(task):
             want = want._replace(needs=(*want.needs, Feature.STEPS))
-        self.queue.put(task, want)
+        has_waited_otherwise = task.attempts or task.after or task.in_plan
+        self.queue.put(task, want, self._context.wall_ms(now) if has_waited_otherwise else task.submitted_ms)
         if want.failed or want.prefers:
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
 
@@ -764,6 +767,8 @@ class Tasks(Service):
         if order.ahead and (works_on or not order.may_wait()):
             return False
         task.began_with = order.checkpoint
+        queued_ms = self.queue.since_ms.get(task.id, context.wall_ms(now))
+        self.metrics.record_wait(task, context.wall_ms(now) - queued_ms)
         self._begin_attempt(task, borrowed, now, out)
         self._send_order(task, order, borrowed, now, out)
         self.changed(task, now, out)
@@ -1153,6 +1158,7 @@ class Tasks(Service):
             self._end(task, TaskState.FAILED, final, now, out, useless)
             return
         if task.state is TaskState.RUNNING:
+            self.metrics.record_run(task)
             self._step(task, TaskState.QUEUED, out, why=logged[:SUMMARY], **identify_error(error))
         if cut_off:
             self._cut_off[task.id] = task
@@ -1196,6 +1202,7 @@ class Tasks(Service):
     def _end(
         self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox, logged: str = REPORTED
     ) -> None:
+        was_running = task.state is TaskState.RUNNING
         self._keep_progress(task, state)
         if error:
             self._step(task, state, out, why=logged[:SUMMARY], **identify_error(error))
@@ -1204,6 +1211,9 @@ class Tasks(Service):
         task.close(error, self._context.wall_ms(now))
         self._context.timers.cancel(("deadline", task.id))
         self._context.counters[f"tasks_{state.lower()}"] += 1
+        self.metrics.record_outcome(task)
+        if was_running:
+            self.metrics.record_run(task)
         self._store.save(task, now)
         self.count_attempt(task, NO_USAGE, now)
         self.charge(task, NO_USAGE, now, out)

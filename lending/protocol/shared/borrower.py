@@ -15,8 +15,10 @@ import msgspec
 from msgspec import Struct
 
 from lending.protocol.archive_io import TaskArchive, WriteArchive
+from lending.protocol.borrower.metrics import Measurement, TaskMetrics
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from lending.protocol.chunk_io import FindMissing
 from lending.protocol.commands import TaskSubmit, TaskSubmitMany
@@ -59,6 +61,7 @@ class Batch:
     wants_snapshot: bool = False
     messages: list[Message] = field(default_factory=list)
     effects: list[Effect] = field(default_factory=list)  # replies, traces and notifications
+    measurements: list[Measurement] = field(default_factory=list)
 
 
 class FleetBorrower:
@@ -73,6 +76,7 @@ class FleetBorrower:
         files: FleetFiles,
         archive: TaskArchive,
         memory: Iterable[type],
+        metrics: TaskMetrics,
         now: Instant,
     ) -> None:
         me = replace(node.me, swarm=FLEET_SWARM, name=FLEET_NAME, peer=FLEET_PEER)
@@ -84,6 +88,8 @@ class FleetBorrower:
         borrower = borrower_services(context, self.direct, lending, files, ledger, refusals, archive)
         self.services = Services((ledger, *borrower))
         self.store = find_service(TaskStore, borrower)
+        self.tasks = find_service(Tasks, borrower)
+        self.tasks.metrics, metrics.held = metrics, []
         self._batch = Batch()
         self._calls: dict[int, ExecuteCall] = {}  # from running tasks, by request ID
         self._call_ids = count(-1, -1)  # the host's IDs are positive
@@ -127,6 +133,7 @@ class FleetBorrower:
         self.step(self.store.commit, now, out)
         batch, self._batch = self._batch, Batch()
         batch.messages, self.direct.unsent = self.direct.unsent, []
+        batch.measurements, self.tasks.metrics.held = self.tasks.metrics.held or [], []
         return batch
 
     def _deliver(self, now: Instant, out: Outbox) -> None:

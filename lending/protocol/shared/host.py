@@ -14,6 +14,7 @@ from itertools import count
 
 from msgspec import Struct
 
+from lending.protocol.borrower.metrics import TaskMetrics
 from lending.protocol.files import Files
 from lending.protocol.lender.lending import Lending
 from lending.protocol.notify_io import NotifyConfigured
@@ -77,6 +78,7 @@ class FleetHost(Service):
         self.replica = ArchiveReplica(context, log, archive)
         self.copies = ArchiveCopies(context, log, archive, self.replica)
         self.directories = SharedDirectories(context, log, files)
+        self.metrics = TaskMetrics()  # of all terms that this node has led
         self._reader = ChangeReader()
         self._read = 0  # the index of the last committed entry that was applied
         self._starting: int | None = None  # the term that waits for the archive
@@ -151,7 +153,7 @@ class FleetHost(Service):
         files = FleetFiles(self._files, self.directories, lambda call, then, late: term.run(call, then, late))
         try:
             borrower = FleetBorrower(
-                context, number, self._direct, self._lending, files, self._archive, self._memory, now
+                context, number, self._direct, self._lending, files, self._archive, self._memory, self.metrics, now
             )
         except StoreError:
             context.timers.set("fleet host", now + OPEN_AGAIN, partial(self._serve, number))

@@ -142,6 +142,8 @@ class Term:
     def _release(self, batch: Batch, now: Instant, out: Outbox) -> None:
         if self._is_over:
             return
+        for record in batch.measurements:
+            record()
         for peer, kind, body in batch.messages:
             self._direct.send(peer, kind, body, now, out)
         for effect in batch.effects:

@@ -1,0 +1,123 @@
+rule_files:
+  - alerts.yml
+
+tests:
+  - name: a task that nobody runs
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_oldest_wait_seconds{instance="a", type="billing", shared="false"}
+        values: 0+60x20
+      - series: zenmesh_task_oldest_wait_seconds{instance="a", type="triage", shared="false"}
+        values: 20x20
+    alert_rule_test:
+      - {alertname: ZenmeshTasksWaitTooLong, eval_time: 5m}
+      - alertname: ZenmeshTasksWaitTooLong
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {type: billing, severity: critical}
+            exp_annotations:
+              summary: A task has been waiting for a billing agent for 10m 0s.
+              description: Run `zenmesh task list --state QUEUED` to see why.
+
+  - name: the backlogs of all nodes add up
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_backlog{instance="a", type="billing", shared="true"}
+        values: 600x20
+      - series: zenmesh_task_backlog{instance="b", type="billing", shared="false"}
+        values: 600x20
+    alert_rule_test:
+      - {alertname: ZenmeshBacklogIsLarge, eval_time: 5m}
+      - alertname: ZenmeshBacklogIsLarge
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {type: billing, severity: warning}
+            exp_annotations:
+              summary: 1200 tasks are waiting for a billing agent.
+              description: Add agents, or raise the pool's concurrency. A queue is limited to 10,000 tasks.
+
+  - name: a bad release fails a fifth of the tasks, and cancellations do not count
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_outcomes_total{instance="a", type="billing", outcome="done"}
+        values: 0+80x30
+      - series: zenmesh_task_outcomes_total{instance="a", type="billing", outcome="failed"}
+        values: 0+20x30
+      - series: zenmesh_task_outcomes_total{instance="a", type="billing", outcome="cancelled"}
+        values: 0+500x30
+      - series: zenmesh_task_outcomes_total{instance="a", type="triage", outcome="done"}
+        values: 0+99x30
+      - series: zenmesh_task_outcomes_total{instance="a", type="triage", outcome="failed"}
+        values: 0+1x30
+    alert_rule_test:
+      - alertname: ZenmeshTasksAreFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {type: billing, severity: critical}
+            exp_annotations:
+              summary: 20% of billing tasks are failing.
+              description: Run `zenmesh task list --state FAILED` to see the errors.
+
+  - name: half of the attempts are slow
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_run_seconds_bucket{instance="a", type="billing", le="300.0"}
+        values: 0+5x30
+      - series: zenmesh_task_run_seconds_bucket{instance="a", type="billing", le="900.0"}
+        values: 0+10x30
+      - series: zenmesh_task_run_seconds_bucket{instance="a", type="billing", le="+Inf"}
+        values: 0+10x30
+    alert_rule_test:
+      - alertname: ZenmeshTasksAreSlow
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {type: billing, severity: warning}
+            exp_annotations:
+              summary: More than 5% of billing attempts run for over 5 minutes.
+
+  - name: one worker cannot start, and another has crashed once
+    interval: 1m
+    input_series:
+      - series: zenmesh_workers_failing{instance="a", type="billing"}
+        values: 1x20
+      - series: zenmesh_worker_failures_total{instance="a", type="billing"}
+        values: 0+2x20
+      - series: zenmesh_workers_failing{instance="b", type="billing"}
+        values: 0x8 1 0x10
+      - series: zenmesh_worker_failures_total{instance="b", type="billing"}
+        values: 0x8 1x11
+    alert_rule_test:
+      - alertname: ZenmeshWorkersAreDown
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {instance: a, type: billing, severity: critical}
+            exp_annotations:
+              summary: The billing workers on a cannot accept tasks.
+              description: Run `zenmesh agents` on that machine to see the error.
+      - alertname: ZenmeshWorkersAreCrashing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: a, type: billing, severity: warning}
+            exp_annotations:
+              summary: The billing workers on a are crashing repeatedly.
+
+  - name: one of two voters is down
+    interval: 1m
+    input_series:
+      - series: zenmesh_node_quorate{instance="a"}
+        values: 1 0x10
+      - series: up{job="zenmesh", instance="b"}
+        values: 1 0x10
+    alert_rule_test:
+      - alertname: ZenmeshHasNoQuorum
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: a cannot reach enough voters.
+      - alertname: ZenmeshNodeIsDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: zenmesh, instance: b, severity: critical}
+            exp_annotations:
+              summary: b does not respond, so its tasks and workers are not monitored.
