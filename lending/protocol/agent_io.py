@@ -21,6 +21,7 @@ from lending.protocol.agent_options import NO_OPTIONS, AgentOptions, Subdirector
 from lending.protocol.spending import NO_LIMITS, Limits, Quota, Usage
 from lending.protocol.streams import Written
 from lending.protocol.task_events import Name
+from lending.protocol.tracing import RunTrace
 from zenmesh.presets import PRESETS, declared_by
 from zenmesh.presets.preset import Ability as Ability
 from zenmesh.project.needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
@@ -522,6 +523,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     )
     was_here: bool = False  # the last attempt ran on this node, so its local state is newer than `progress`
     subtask_depth: int = 0  # greater than that of any of the task's subtasks; always 0 from a borrower before 0.9
+    trace: RunTrace | None = None
 
     @property
     def owner(self) -> str:

@@ -154,6 +154,10 @@ class TaskOptions(AgentOptions, ServiceOperation):
     list is not sent to the lender."""
     request_changes: ProjectNames = ()
     """Like `ask`, but the agent may also request changes to these projects without the user's approval."""
+    traceparent: str | None = None
+    """The W3C `traceparent` header of the caller's span. An invalid value is ignored."""
+    tracestate: str | None = None
+    """The W3C `tracestate` header that accompanies `traceparent`. An invalid value is ignored."""
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):

@@ -53,6 +53,7 @@ from lending.protocol.spending import NO_USAGE, Allowance, MicroUsd, Tokens, Usa
 from lending.protocol.streams import StreamData, Written
 from lending.protocol.task_events import MAX_EVENT
 from lending.protocol.task_events import Name as RemarkId
+from lending.protocol.tracing import RunTrace
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from wire.time import seconds
@@ -454,6 +455,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     continues: Conversation = ""  # the previous change request, whose agent history this request takes over
     state: Bytes32 | None = None  # root of the state that a program saved in the previous turn
     subtask_depth: Annotated[int, Meta(ge=0, le=255)] = 0  # how many levels of subtasks the task may start
+    trace: RunTrace | None = None
 
     EARLIER_FIELDS = 18
 

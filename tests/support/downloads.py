@@ -17,5 +17,6 @@ if __name__ == "__main__":
     pypi.pre_commit()
     pypi.litellm()
     pypi.frameworks()
+    pypi.tracing()
     registry.tools()
     small_model.weights()

@@ -25,11 +25,17 @@ def loopback_only(
     path: str = os.defpath,
     environment: Mapping[str, str] | None = None,
     model: ScriptedModel | None = None,
+    starts_sandboxes: bool = False,
 ) -> list[str]:
-    """Return the command line that isolates `command`. `model.url` works inside, and its children end with it."""
+    """Return the command line that isolates `command`. `model.url` works inside, and its children end with it.
+
+    A sandbox cannot mount /proc inside bubblewrap's own. With `starts_sandboxes`, the command therefore gets no PID
+    namespace, and must stop its own children.
+    """
     home.mkdir(parents=True, exist_ok=True)
     variables = {**QUIET, "HOME": str(home), "PATH": path, **(environment or {})}
-    words: list[object] = ["bwrap", "--dev-bind", "/", "/", "--proc", "/proc", "--unshare-net", "--unshare-pid"]
+    words: list[object] = ["bwrap", "--dev-bind", "/", "/", "--unshare-net"]
+    words += [] if starts_sandboxes else ["--proc", "/proc", "--unshare-pid"]
     words += [
         "--die-with-parent",
         "--clearenv",

@@ -106,7 +106,7 @@ STRUCTS |= {
     for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat", "StepResult")
 } | {"SubtaskRequest": agent_io.SubtaskRequest}
 STRUCTS["Written"] = streams.Written
-STRUCTS |= {"Awaited": agent_io.Awaited, "StepQuestion": agent_io.StepQuestion}
+STRUCTS |= {"Awaited": agent_io.Awaited, "StepQuestion": agent_io.StepQuestion, "RunTrace": agent_io.RunTrace}
 STRUCTS["Words"] = agent_io.SteeringMessage
 
 _BLOCK = re.compile(r"^<!-- (table) (\S+) -->\n(.*?)^<!-- end -->$", re.MULTILINE | re.DOTALL)

@@ -65,6 +65,12 @@ def litellm() -> Path:
     return installed("litellm", "litellm[proxy]==1.108.22")
 
 
+def tracing() -> Path:
+    """Return a Python with OpenTelemetry's SDK, its OTLP exporter and pydantic-ai. Run it with `loopback_only`."""
+    sdk = "opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2"
+    return installed("tracing", *sdk, "pydantic-ai-slim==2.85.0")
+
+
 def frameworks() -> Path:
     """Return a Python with pydantic-ai, the OpenAI Agents SDK, LangGraph and FastAPI. Run it with `loopback_only`."""
     agents = "pydantic-ai-slim[openai]==2.85.0", "openai-agents==0.30.0", "openai==3.77.0"

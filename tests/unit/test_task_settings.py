@@ -132,6 +132,8 @@ def test_the_api_has_all_settings_with_their_bounds():
         "keep_limits",
         "settings_of",
         "checked_tree",
+        "traceparent",
+        "tracestate",
         "charge_to",
         "made_from",
         "hosts",

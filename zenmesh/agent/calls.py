@@ -17,6 +17,7 @@ from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, check_annotation, from_json, to_json
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import TaskCancelled, TaskFailed
+from zenmesh.tracing.spans import current_headers
 
 _PAUSE_S = 1.0  # between two requests while the subtask is waiting for a person
 
@@ -59,7 +60,7 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     scope = hash_arguments((arguments, *steps)) if (steps := ENCLOSING_STEPS.get()) else arguments
     names = (f"{call.type[:64]}:{scope[:16]}:{number}" for number in itertools.count(1))
     with task._steps.claim(call.name or names) as name, task._suspension.working(name):
-        details = {"value": value, "options": call.options}
+        details = {"value": value, "options": call.options | current_headers()}
         stored = await _perform(task, name, f"the call to {call.type!r}", {"arguments": arguments}, details, wait)
     check_same(name, stored, "call", arguments)
     if stored["failed"]:

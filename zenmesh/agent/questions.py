@@ -10,6 +10,7 @@ from zenmesh.agent.errors import AnswerTimeout, Failed
 from zenmesh.agent.steps import Answer, StepTask, Wait
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, from_json, json_schema
+from zenmesh.tracing.spans import span
 
 MAX_TEXT = 8000  # characters; the node allows more, for the note about an invalid answer
 MAX_NAME = 200
@@ -27,7 +28,7 @@ async def ask(task: StepTask, text: str, answer_type: Any, name: str | None, lim
     schema = {"type": _PLAIN[answer_type]} if is_plain else json_schema(answer_type, mark_decimals=True)
     name = name or f"{' '.join(text.split())[:60]} ({_hash([text, *ENCLOSING_STEPS.get()])})"
     advice = "this task has already asked this question: to ask it again, pass a different `name`"
-    with task._steps.claim(name, advice), task._suspension.working(name):
+    with task._steps.claim(name, advice), task._suspension.working(name), span("ask", {}):
         question, step, numbers = {"text": text, "schema": schema, "timeout_s": limit}, name, itertools.count(2)
         while True:
             stored = await _await_answer(task, step, question, _hash([text]), wait)

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Literal
 
+from zenmesh.agent.attempt_span import AttemptSpan
 from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable, run_until_complete
@@ -52,24 +53,27 @@ class Agent:
             if (task := node.take_task()) is None:
                 return
             CURRENT_TASK.set(task)
+            span = AttemptSpan(task)
             with reporting_errors(node, task):
                 try:
                     value = self.work(task)
                     if inspect.isawaitable(value):
                         break
-                except BaseException:
+                except BaseException as error:
                     _finish(task)
+                    span.finish(error=error)
                     raise
                 _finish(task)
+                span.finish(value)
                 node.send("result", task=task.id, value=task._suspension.accept_result(value))
         if self._loop == "trio":
-            trio.run(self._serve, node, (task, value))
+            trio.run(self._serve, node, (task, value, span))
             return
         import asyncio
 
         async def serve() -> None:
             await self._replace_executor()
-            await self._serve(node, (task, value))
+            await self._serve(node, (task, value, span))
 
         if asyncio.isfuture(value):  # it already belongs to a loop
             run_until_complete(value.get_loop(), serve(), lambda: self._task)
@@ -98,21 +102,22 @@ class Agent:
         threading.Thread(target=node.listen, daemon=True).start()
         return node
 
-    async def _serve(self, node: Connection, started: tuple[Task, object] | None) -> None:
+    async def _serve(self, node: Connection, started: tuple[Task, object, AttemptSpan] | None) -> None:
         """Perform tasks in the running event loop.
 
-        If the agent's function has already been called for a task, pass that task and the returned awaitable as
-        `started`. That task is finished first.
+        If the agent's function has already been called for a task, pass that task, the returned awaitable and
+        the attempt's span as `started`. That task is finished first.
         """
         if started is not None:
-            await self._perform(node, started[0], lambda task: started[1])
+            started[2].activate()
+            await self._perform(node, started[0], lambda task: started[1], started[2])
         while True:
             await node.changes.wait_async(lambda: node.tasks)
             if (task := node.take_task()) is None:
                 return
-            await self._perform(node, task, self.work)
+            await self._perform(node, task, self.work, AttemptSpan(task))
 
-    async def _perform(self, node: Connection, task: Task, work: Callable[[Task], object]) -> None:
+    async def _perform(self, node: Connection, task: Task, work: Callable[[Task], object], span: AttemptSpan) -> None:
         self._task = task
         CURRENT_TASK.set(task)
         get_result = await run_cancellable(task, work)
@@ -120,6 +125,7 @@ class Agent:
         await node.changes.wait_async(lambda: not task._granted)
         if task._interrupted and self._executor is not None:
             await self._replace_executor()
+        await span.finish_async(get_result)
         with reporting_errors(node, task):
             node.send("result", task=task.id, value=task._suspension.accept_result(get_result()))
 

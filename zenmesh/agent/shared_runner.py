@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from zenmesh.agent import attribution
 from zenmesh.agent.activity import ACTIVITY
+from zenmesh.agent.attempt_span import AttemptSpan
 from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable
@@ -79,6 +80,7 @@ async def _perform(task: Task, work: Work, leftovers: Leftovers | None = None) -
     CURRENT_TASK.set(task)
     channel = channel_of(task)
     assert channel is not None, "every task of a shared connection has a channel"
+    span = AttemptSpan(task)
     get_result = await run_cancellable(task, work)
     task._end()
     await task._changes.wait_async(lambda: not task._granted)
@@ -88,5 +90,6 @@ async def _perform(task: Task, work: Work, leftovers: Leftovers | None = None) -
         kill_subprocesses(task, channel)
     if channel.open_pipes:
         await task._changes.wait_async(lambda: not channel.open_pipes, _LAST_OUTPUT_S)
+    await span.finish_async(get_result)
     with reporting_errors(cast(Connection, channel), task):
         task._node.send("result", task=task.id, value=task._suspension.accept_result(get_result()))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import os
+import re
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -21,6 +22,7 @@ from zenmesh.agent.stream import RECORDED_WRITES, exceeded_limit
 from zenmesh.agent.suspension import Suspension
 from zenmesh.agent.values import to_json
 from zenmesh.agent.waiting import resolve_awaitable
+from zenmesh.tracing.spans import span
 
 SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
 _MAX_KEY = 256  # characters in the key of a once-only action
@@ -29,6 +31,7 @@ _MAX_TIMEOUT_S = 24 * 3600
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
 _NEEDS_AWAIT = "task.{0} cannot await its action or happened callback: use `await task.{0}_async(...)`"
 _WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
+_HASH_SUFFIX = re.compile(r":[0-9a-f]{16}(:\d+)?$")  # adapters append it; span names should not be unique
 
 T = TypeVar("T")
 
@@ -55,6 +58,7 @@ class Task:
         """Whether another process or an earlier attempt started this task."""
         self._node = node
         self._idempotency_key: str = message.get("idempotency_key", "")
+        self._trace: dict[str, Any] = message.get("trace") or {}
         self._socket: str | None = message.get("socket") or os.environ.get("ZENMESH_SOCKET")
         self._after_file: str | None = message.get("after") or os.environ.get("ZENMESH_AFTER")
         self._written, self._writing = 0, threading.Lock()  # the bytes in its stream
@@ -370,7 +374,8 @@ class Task:
     async def _call(self, call: Call, wait: Wait) -> Any:
         if call.name is not None:
             validate_key(call.name, "the name of a call")
-        return await run_call(self, call, wait)
+        with span(f"call {call.type}", {"zenmesh.task.type": call.type}, "CLIENT"):
+            return await run_call(self, call, wait)
 
     def ask(self, text: str, *, answer_type: Any = str, name: str | None = None, timeout: float | None = None) -> Any:
         """Ask the borrower's user or program a question, and return the answer.
@@ -414,10 +419,18 @@ class Task:
         validate_key(step.name, "the name of a step")
         _validate_timeout(step.timeout)
 
+        is_replayed = True
+
         async def resolve(returned: object) -> object:
+            nonlocal is_replayed
+            is_replayed = False
             return self._suspension.accept_result(await runner.resolve(returned))
 
-        return await self._steps.run(step, runner._replace(resolve=resolve))
+        with span(f"step {_HASH_SUFFIX.sub('', step.name)}", {"zenmesh.step.name": step.name}) as traced:
+            result = await self._steps.run(step, runner._replace(resolve=resolve))
+            if traced is not None:
+                traced.set_attribute("zenmesh.step.replayed", is_replayed)
+            return result
 
     def _call_step(self, step: Step) -> object:
         """Call a step's function. `zenmesh.testing` overrides this."""

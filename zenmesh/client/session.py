@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
 from zenmesh.client.connection_errors import NoMultiplexing
 from zenmesh.client.slots import Slots
+from zenmesh.client.tracing import SUBMISSIONS, submit_traced
 from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.old_sentences import recognise
@@ -94,7 +95,11 @@ class Session:
 
     def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
         """Send an idempotent operation and return its result, retrying while the node restarts."""
-        return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline(), operation)
+
+        def send(fields: Fields) -> dict[str, Any]:
+            return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline(), operation)
+
+        return submit_traced(send, fields or {}) if operation in SUBMISSIONS else send(fields or {})
 
     def poll_duration(self, deadline: Deadline, most_s: float = POLL_S) -> float:
         """Return how many seconds the next long poll may wait.

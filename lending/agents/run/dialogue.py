@@ -215,6 +215,9 @@ class Dialogue:
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
         more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key, "caller": order.caller}
         more["steps"] = True
+        if order.trace is not None:
+            more["trace"] = order.trace.for_agent(is_first_start=not run.was_given and order.checkpoint is None)
+        run.was_given = True
         if self._context.pool.coding_agent:
             if services := run.services:
                 more |= {"services": services, "untouched": run.is_untouched}

@@ -62,11 +62,13 @@ class OnceAgent:
 
     async def _work(self, run: Run) -> None:
         context, order = self.context, run.order
+        trace = order.trace.variables if order.trace else {}
         try:
             process = await context.start(
-                run.services, ZENMESH_TASK=order.task, ZENMESH_KEY=order.key, ZENMESH_EPOCH=str(order.epoch)
+                run.services, ZENMESH_TASK=order.task, ZENMESH_KEY=order.key, ZENMESH_EPOCH=str(order.epoch), **trace
             )
         except OSError as error:
+            context.count_failure()
             run.cannot_begin(error)
             return
         with SpooledTemporaryFile(MAX_VALUE, dir=str(context.workspace.side)) as output:
@@ -147,7 +149,9 @@ class OnceAgent:
                 log.write(head[-4000:])
                 log.flush()
             error = ": ".join(filter(None, (str(ended), cause or log.last)))
-            return RunEnded(run=name, error=error, lost=bool(ended.failure or ended.killer))
+            if is_lost := bool(ended.failure or ended.killer):
+                self.context.count_failure()
+            return RunEnded(run=name, error=error, lost=is_lost)
         if len(head) <= MAX_VALUE and len(value := as_json(head)) <= MAX_VALUE:
             return RunEnded(run=name, value=value)
         if run.order.exact_output:

@@ -86,6 +86,7 @@ class Run:
         self.aborted = False  # this machine cannot continue the run, but another one may
         self.uses_state = False  # its agent can resume from its saved state
         self.attempt = ""  # the run's name in `Interrupted`, if only `state` and `out` need to be kept
+        self.was_given = False  # a process has received the task
         self.resumed = False  # another process or attempt began the run; `open` sets this for each process
         self.deadline = trio.current_time() + order.duration_s
         self.notes: list[str] = []  # text that a coding agent receives before its prompt

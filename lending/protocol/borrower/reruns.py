@@ -151,6 +151,7 @@ class Reruns(Service):
             raw=failed.raw,
             input_files=failed.input_files,
             reuses_key=True,
+            trace_context=failed.trace_context,
         )
         derive_rerun(task, failed)
         task.describe()

@@ -52,6 +52,7 @@ from zenmesh import results
 from zenmesh.codes import Code, Coded
 from zenmesh.common.keys import is_default_key
 from zenmesh.common.settings import Derived
+from zenmesh.tracing.headers import normalize_headers
 
 MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # the limit on inputs and results in memory, which must all fit in a snapshot
@@ -372,6 +373,7 @@ class Submission(Service):
             read_only=options.read_only,
             ask=options.ask,
             request_changes=options.request_changes,
+            trace_context=normalize_headers(options.traceparent or "", options.tracestate or ""),
         )
         draft.options = options
         if len(draft.packed_options) > MAX_PACKED:
@@ -400,6 +402,7 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, "subtask rejected: it cannot specify a lease")
         derive(Derived.SUBTASK, draft, parent)
         draft.despite_block = parent.despite_block
+        draft.trace_context = draft.trace_context or parent.trace_context  # the parent's agent may not be traced
         self._protect_open_agents(draft, parent)
 
     def _despite_block(self, draft: Task, options: TaskOptions) -> tuple[bytes, ...]:

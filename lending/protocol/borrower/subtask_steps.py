@@ -34,7 +34,9 @@ from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
 from zenmesh.common.nesting import check_value_depth
 
-OPTIONS = frozenset({"type", "swarms", "retries", "deadline_s", "max_tokens", "max_usd", "subtask_depth"})
+OPTIONS = frozenset(
+    {"type", "swarms", "retries", "deadline_s", "max_tokens", "max_usd", "subtask_depth", "traceparent", "tracestate"}
+)
 RECHECK = seconds(30)  # how often a wait confirms that its run still holds the task
 MAX_ERROR = 4000  # characters of a subtask's error
 

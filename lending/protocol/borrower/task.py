@@ -255,6 +255,8 @@ class Task(Struct, array_like=True, kw_only=True):
     kept_input: bool = False  # earlier versions erased the input when a task ended
     retries_used: Natural = 0
 
+    trace_context: tuple[str, str] | None = None  # the W3C `traceparent` and `tracestate` of its submitter
+
     @property
     def budget(self) -> Budget:
         return Budget(self)

@@ -55,6 +55,7 @@ from lending.protocol.borrower.run_results import error_of, keep_result, with_co
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
 from lending.protocol.borrower.task_logging import identify_error, identify_task
+from lending.protocol.borrower.traced_orders import with_trace
 from lending.protocol.borrower.waiters import AttachedClients, Waiters
 from lending.protocol.check_io import CHECKER
 from lending.protocol.commands import PRIORITIES, TaskState
@@ -770,7 +771,7 @@ class Tasks(Service):
         queued_ms = self.queue.since_ms.get(task.id, context.wall_ms(now))
         self.metrics.record_wait(task, context.wall_ms(now) - queued_ms)
         self._begin_attempt(task, borrowed, now, out)
-        self._send_order(task, order, borrowed, now, out)
+        self._send_order(task, with_trace(order, task, queued_ms), borrowed, now, out)
         self.changed(task, now, out)
         return True
 

@@ -355,6 +355,7 @@ class Runs(Service):
             options=order.options,
             chat=_chat_for(run),
             read_only=order.read_only,
+            trace=order.trace,
             idempotency_key=sha256(namespace + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
         )
         out.add(Instruct(order=task))

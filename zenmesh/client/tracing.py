@@ -1,0 +1,33 @@
+"""Wraps a submission in a span, and adds that span's trace context to the request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from zenmesh.codes import Code
+from zenmesh.errors import UsageError
+from zenmesh.tracing.spans import current_headers, span
+
+SUBMISSIONS = ("task/submit", "task/submit-many")
+
+Fields = Mapping[str, object]
+
+
+def submit_traced(send: Callable[[Fields], dict[str, Any]], fields: Fields) -> dict[str, Any]:
+    """Call `send` with the fields of one of the `SUBMISSIONS`, and return its result."""
+    type_ = str(fields.get("type", ""))
+    with span(f"submit {type_}".rstrip(), {"zenmesh.task.type": type_}, "PRODUCER") as submission:
+        if not (headers := current_headers()):
+            return send(fields)
+        try:
+            result = send({**headers, **fields})
+        except UsageError as error:
+            if error.error_code != Code.UNKNOWN_FIELD:
+                raise
+            result = send(fields)  # older nodes reject the headers; any other unknown field fails again
+        if "tasks" in result:
+            submission.set_attribute("zenmesh.task.count", len(result["tasks"]))
+        else:
+            submission.set_attribute("zenmesh.task.id", result["id"])
+        return result
