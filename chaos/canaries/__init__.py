@@ -44,6 +44,7 @@ from chaos.canaries.questions import RetryAsksAgain
 from chaos.canaries.relays import PlaceOutlivesMembership, RelayForgetsMembers
 from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
 from chaos.canaries.reviews import BranchBeforeRecord, CancellationWins, RevisionPaidTwice, SentBackCounts
+from chaos.canaries.shared_log import AcknowledgesAlone, SuccessorTrustsOwnLog
 from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
 from chaos.canaries.succession import NoSuccessor, OldTermAfterFailover, WorkLeftBehind
 from chaos.canaries.tallying import BallotAfterDeadline, WeightFromMessage
@@ -58,7 +59,7 @@ from chaos.canaries.voting import (
     VoteBeforeFsync,
 )
 from chaos.scenarios import founding as fleet
-from chaos.scenarios import rollout
+from chaos.scenarios import rollout, shared_tasks
 from chaos.scenarios.actions import (
     AnyAction,
     Ask,
@@ -226,6 +227,7 @@ class Canary:
     relay: bool = False  # the scenario includes a relay
     fleet: bool = False  # use the `founding` scenario instead of random faults
     autopilot: bool = False  # use the `rollout` scenario instead of random faults
+    shared: bool = False  # use the `shared` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario that tests this bug with the given seed, or None if the seed is unusable.
@@ -233,6 +235,8 @@ class Canary:
         The hosts in `self.core` must converge at the end of the run, so a seed that makes one of them hostile is
         unusable.
         """
+        if self.shared:
+            return replace(shared_tasks.shared_tasks(seed, self.swarms), canary=self.name)
         if self.autopilot:
             return replace(rollout.rollout(seed, self.swarms), canary=self.name)
         if self.fleet:
@@ -694,6 +698,18 @@ CANARIES: dict[str, Canary] = {
             rules=ReplacesOnHearsay,
             swarms=6,
             autopilot=True,
+        ),
+        Canary(
+            name="acknowledged-alone",
+            what="the leader of the shared tasks replies before a majority has its entries",
+            rules=AcknowledgesAlone,
+            shared=True,
+        ),
+        Canary(
+            name="successor-reads-no-majority",
+            what="a new leader of the shared tasks continues from its own log",
+            rules=SuccessorTrustsOwnLog,
+            shared=True,
         ),
         Canary(
             name="one-staging-area",

@@ -15,6 +15,7 @@ from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from lending.protocol.agent_io import AnswerEffect, Before
 from lending.protocol.lender.roster import borrower_of, task_in
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.effects import Effect, Instruct
 from mesh.protocol.events import InEvent
 
@@ -56,5 +57,7 @@ class ChargedOnce(Checker):
 
 def is_covered(world: World, run: str) -> bool:
     """Return True if the run's borrower is expected to keep its records."""
+    if borrower_of(run) == FLEET_PEER:
+        return True
     borrower = world.host_of(borrower_of(run))
     return borrower is not None and is_sound(world, borrower) and not was_replaced(world, borrower)

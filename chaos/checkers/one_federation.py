@@ -40,7 +40,7 @@ class FleetPanel(Panel):
     """Runs the checkers for a fleet scenario, whose processes may not have a chain yet."""
 
     def stepped(self, world: World, process: Running, event: InEvent) -> None:
-        if self._grew and member_node(process.host) is not None:
+        if (self._grew or self._stepped[True]) and member_node(process.host) is not None:
             super().stepped(world, process, event)
 
 

@@ -8,11 +8,17 @@ from chaos.canaries import Canary
 from chaos.checkers import ALL, OWN_INVARIANTS, Violation
 from chaos.checkers.one_federation import OneFederation
 from chaos.checkers.rollout import SafeRollout
+from chaos.checkers.shared_tasks import SHARED_CHECKERS
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
 
 MOST_SEEDS = 100
-_WITNESSES = {OWN_INVARIANTS, OneFederation.name, SafeRollout.name, *(checker.name for checker in ALL)}
+_WITNESSES = {
+    OWN_INVARIANTS,
+    OneFederation.name,
+    SafeRollout.name,
+    *(checker.name for checker in (*ALL, *SHARED_CHECKERS)),
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from chaos.scenarios import custom_decisions, messaging, month, rollout
+from chaos.scenarios import custom_decisions, messaging, month, rollout, shared_tasks
 from chaos.scenarios import founding as fleet
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.scenarios.generator import (
@@ -89,6 +89,8 @@ def named(
         drawn = fleet.founding(seed, count, faults_s)
     elif name == rollout.NAME:
         drawn = rollout.rollout(seed, count, faults_s)
+    elif name == shared_tasks.NAME:
+        drawn = shared_tasks.shared_tasks(seed, count, faults_s)
     elif name == ANSWERS:
         drawn = msgspec.structs.replace(
             with_answers(generate(seed, count, faults_s=faults_s, agents=True)), name=name
@@ -278,6 +280,11 @@ NAMED: dict[str, Named] = {
         swarms=6,
         least=rollout.LEAST_SWARMS,
         faults_s=rollout.FAULTS_S,
+    ),
+    shared_tasks.NAME: Named(
+        what="customers repeat shared tasks on a fleet, despite random faults and the replacement of its voters",
+        swarms=4,
+        faults_s=shared_tasks.FAULTS_S,
     ),
     ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4),
     PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4),

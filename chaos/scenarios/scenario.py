@@ -30,7 +30,7 @@ LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real pr
 # These fields are saved only if they are set, because older versions reject them.
 _NEWER = (
     *("projects", "agents_each", "writes_per_minute", "tasks_per_minute", "gossip_writes", *LIVE_ONLY),
-    *("autopilot", "rollout", "liar"),
+    *("autopilot", "rollout", "liar", "shared_per_minute"),
 )
 _LISTED = 16  # an error message lists up to this many hosts
 _ACTIONS = {kind.__struct_config__.tag: kind for kind in get_args(AnyAction)}
@@ -103,6 +103,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     autopilot: bool = False  # with `expect`: the hosts are started with `--autopilot`
     rollout: tuple[RolloutOrder, ...] = ()  # with `autopilot`: each entry replaces all voters once, in that order
     liar: str | None = None  # with `rollout`: the host that proposes to remove healthy members
+    shared_per_minute: Count = 0  # with `expect`: a steady load of shared tasks, each repeated on random hosts
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:
@@ -161,6 +162,8 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             raise ValueError("autopilot requires expect")
         if self.rollout and not (self.autopilot and self.expect + 1 == self.founders <= self.swarms):
             raise ValueError("`rollout` requires `autopilot`, and `founders` must equal `expect` + 1")
+        if self.shared_per_minute and not (self.expect and self.agents):
+            raise ValueError("shared_per_minute requires expect and agents")
         if self.liar and not self.rollout:
             raise ValueError("liar requires rollout")
 

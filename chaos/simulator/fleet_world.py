@@ -12,6 +12,7 @@ from functools import partial
 from typing import cast
 
 from chaos.scenarios.scenario import Scenario
+from chaos.simulator.customers import Customers
 from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.federation import PROJECT, TERM, Home, new_home
 from chaos.simulator.host import Host, Running
@@ -40,6 +41,7 @@ from mesh.protocol.node.node import Node
 from mesh.storage.store import Recovered, Store
 from wire import cbor
 from wire.ids import FederationId, sha256
+from wire.types import KIB
 
 _GENESIS, _CERTIFICATE, _ANCHOR = "genesis", "certificate", "anchor"
 _REMIND_S = 30  # mDNS reports an unchanged advertisement again after this time
@@ -166,7 +168,7 @@ class FleetProcess(Process):
     def _config(self) -> NodeConfig:
         world = self.world
         expect = world.scenario.expect if world.founds(self.host) else 0
-        return NodeConfig(
+        config = NodeConfig(
             profile=PROFILES[world.scenario.profile],
             secret=world.secret,
             expect=expect,
@@ -177,6 +179,10 @@ class FleetProcess(Process):
             expire_worker_after=EXPIRE_AFTER,
             stabilization=_STABILIZATION,
         )
+        if not world.scenario.shared_per_minute:
+            return config
+        # With small limits, a short run trims the shared log, copies snapshots and compacts the journal.
+        return replace(config, shared_log_tail_bytes=KIB, shared_log_catch_up_bytes=32 * KIB, compact_bytes=64 * KIB)
 
     def _now(self) -> int:
         return self.host.clocks.monotonic(self.world.now)
@@ -195,6 +201,7 @@ class FleetWorld(World):
             host = self.hosts[name] = self._addresses[address] = Host(name, self._keys(name, 0), address, disk)
             self.install(host)
         self.at(SECOND, partial(self._advertise, 1))
+        self.customers = Customers(self) if scenario.shared_per_minute else None
 
     def install(self, host: Host) -> None:
         """Create the keys and the store of a host whose disk is empty."""

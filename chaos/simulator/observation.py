@@ -36,12 +36,20 @@ from lending.protocol.borrower.store import TaskStore
 from mesh.protocol.commands import Failure, Success
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
+from mesh.protocol.shared_log.service import SharedLog
 
 _TASKS = 1_000  # the most running tasks that are searched on one host
 
 
 def leader(world: World) -> str | None:
-    """Return the leader that most swarms report, or None. There is no leader while the creator governs alone."""
+    """Return the leader that most swarms report, or None. There is no leader while the creator governs alone.
+
+    In a scenario with shared tasks, return the host that leads their log instead.
+    """
+    if world.scenario.shared_per_minute:
+        logs = {node.context.me.peer: node.services.find(SharedLog) for node in _nodes(world)}
+        terms = {log.storage.header.promised: peer for peer, log in logs.items() if log.is_leading}
+        return world.instances(terms[max(terms)])[0].name if terms else None
     named = (
         node.context.name_of(node.services.find(ReplicaDriver).replica.leader().swarm)
         for node in _nodes(world)

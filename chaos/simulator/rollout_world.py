@@ -23,6 +23,7 @@ from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND
 from consensus.governance.autopilot import EXPIRE_WORKERS, REPLACE_VOTER, voters_digest
 from consensus.governance.proposals import Subject
+from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import Propose, Vote
 from mesh.protocol.governance.voting import Voting
@@ -120,6 +121,7 @@ class RolloutWorld(FleetWorld):
         if host.process is not None:
             self.crashed(host, "destroyed", self._choices.choice((Left.KILL, Left.POWER_CUT)))
         host.disk, host.archive, host.robbed = SimulatedDisk(rng=host.disk.rng), MemoryArchive(), True
+        host.shared_archive = MemorySharedArchive()
         self.rules.deceivers.pop(host.name, None)
 
     # the users and the liar

@@ -30,6 +30,7 @@ from chaos.checkers.progress import calm
 from chaos.checkers.requests import disagreements
 from chaos.checkers.reviews import undecided
 from chaos.checkers.rollout import SafeRollout, unfinished_rollout
+from chaos.checkers.shared_tasks import SHARED_CHECKERS
 from chaos.checkers.statements import promised
 from chaos.checkers.succession import awaited
 from chaos.checkers.takeovers import unsettled
@@ -115,10 +116,11 @@ def run(
 
 
 def _world_and_panel(scenario: Scenario, checkers: Sequence[type[Checker]]) -> tuple[type[World], Panel]:
+    shared = [checker() for checker in SHARED_CHECKERS] if scenario.shared_per_minute else []
     if scenario.rollout:
-        return RolloutWorld, FleetPanel([SafeRollout(), OffersKnown()])
+        return RolloutWorld, FleetPanel([SafeRollout(), OffersKnown(), *shared])
     if scenario.expect:
-        return FleetWorld, FleetPanel([OneFederation(), OffersKnown()])
+        return FleetWorld, FleetPanel([OneFederation(), OffersKnown(), *shared])
     return World, Panel([checker() for checker in checkers])
 
 
@@ -236,11 +238,15 @@ def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[in
     return world.now - began
 
 
-def _is_settled(world: World, core: list[Host]) -> bool:
+def _is_fleet_settled(world: FleetWorld) -> bool:
     if isinstance(world, RolloutWorld):
         return not world.progress and not any(unfinished_rollout(world))
+    return not any(unfinished_founding(world))
+
+
+def _is_settled(world: World, core: list[Host]) -> bool:
     if isinstance(world, FleetWorld):
-        return not any(unfinished_founding(world))
+        return _is_fleet_settled(world) and not (world.customers and world.customers.audit())
     return (
         converged(world, core)
         and calm(world, core)

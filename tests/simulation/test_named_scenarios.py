@@ -25,6 +25,7 @@ SIZES: dict[str, dict[int, int]] = {
     "month": {6: 400},
     "founding": {1: 20, 3: 20, 7: 20},
     "rollout": {5: 20},
+    "shared": {1: 10, 4: 15},
     "projects": {3: 20},
     "decisions": {1: 10},
     "messages": {3: 15},

@@ -1,0 +1,125 @@
+"""Shared tasks behave as if one reliable node ran them: a key has one task and one result, and nothing is lost.
+
+`OneTaskPerKey` and `GrantedOnce` read only what customers and agents are told. `LogKept` reads the replicas.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from chaos.checkers.base import Checker, PerProcess
+from chaos.checkers.effects import ChargedOnce
+from chaos.checkers.steps import StepsKept
+from chaos.simulator.customers import row_in
+from chaos.simulator.fleet_world import FleetWorld, member_node
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
+from lending.protocol.agent_io import AnswerEffect, RunTask
+from lending.protocol.commands import TaskShow, TaskSubmit
+from mesh.protocol.commands import Failure, Operation
+from mesh.protocol.effects import Effect, Instruct, Reply, Send, Trace
+from mesh.protocol.parsing import Shared
+from mesh.protocol.shared_log.messages import LogEntry
+from mesh.protocol.shared_log.service import SharedLog
+from mesh.protocol.trace import TraceKind
+from wire.types import MessageType
+from zenmesh.codes import Code, code_in
+
+_OUTCOME = ("state", "result", "ended_ms", "swarm")
+
+
+class OneTaskPerKey(Checker):
+    """Checks that every reply about a key shows the same task and, once it has ended, the same outcome."""
+
+    name = "one-task-per-key"
+    judges = (Reply,)
+
+    def __init__(self) -> None:
+        self._tasks: dict[str, str] = {}  # by key
+        self._keys: dict[str, str] = {}  # by task
+        self._outcomes: dict[str, tuple[object, ...]] = {}  # by key
+        self._asked: dict[int, tuple[str, bool]] = {}  # by request: the key, and whether it had been seen to end
+
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+        match operation:
+            case Shared(operation=TaskSubmit(key=str(key))):
+                self._asked[request] = key, key in self._outcomes
+            case Shared(operation=TaskShow(task=task)) if task in self._keys:
+                self._asked[request] = self._keys[task], self._keys[task] in self._outcomes
+        return iter(())
+
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+        if not isinstance(effect, Reply) or effect.request_id not in self._asked:
+            return
+        key, had_ended = self._asked.pop(effect.request_id)
+        if not isinstance(effect.outcome, Failure):
+            yield from self._judge(key, had_ended, row_in(effect.outcome))
+        elif code_in(effect.outcome.message) == Code.UNKNOWN_TASK:
+            yield f"the task of {key} was acknowledged, but is now unknown"
+
+    def _judge(self, key: str, had_ended: bool, row: Mapping[str, Any]) -> Iterator[str]:
+        self._keys[row["id"]] = key
+        if (first := self._tasks.setdefault(key, row["id"])) != row["id"]:
+            yield f"{key} has two tasks: {first[:8]} and {row['id'][:8]}"
+        outcome = tuple(row[field] for field in _OUTCOME)
+        if row["ended_ms"] and self._outcomes.setdefault(key, outcome) != outcome:
+            yield f"{key} has two results: {self._outcomes[key]} and {outcome}"
+        if had_ended and not row["ended_ms"]:
+            yield f"{key} had ended, but a later request found it {row['state']}"
+
+    def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
+        assert isinstance(world, FleetWorld), "this checker requires a fleet"
+        for ticket in world.customers.audit() if world.customers else ():
+            yield f"{ticket.key} did not finish" if ticket.task else f"{ticket.key} was never accepted"
+
+
+class GrantedOnce(Checker):
+    """Checks that only one run of a ticket is told that it is the first to perform an action."""
+
+    name = "granted-once"
+    judges = (Instruct,)
+
+    def __init__(self) -> None:
+        self._inputs: dict[str, bytes] = {}  # by run; each ticket has its own input
+        self._grants: dict[tuple[bytes, str], tuple[str, str]] = {}  # by input and action: the host and run
+
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+        match effect:
+            case Instruct(order=RunTask(run=run, input=given)):
+                self._inputs[run] = given
+            case Instruct(order=AnswerEffect(run=run, key=action, granted=True)):
+                holder = process.host.name, run
+                if (first := self._grants.setdefault((self._inputs[run], action), holder)) != holder:
+                    yield f"{action!r} was granted twice: to run {first[1][:36]} on {first[0]}, and to {run[:36]}"
+
+
+class LogKept(Checker):
+    """Checks that all replicas commit the same entries, and that each new leader has all that were committed."""
+
+    name = "log-kept"
+    judges = (Send, Reply, Trace)
+    words = frozenset((MessageType.LOG_APPEND, MessageType.LOG_ACK))
+
+    def __init__(self) -> None:
+        self._entries: dict[int, LogEntry] = {}  # an entry that is trimmed very quickly may be missing
+        self._commit = 0
+        self._term = 0  # of the entry at `_commit`
+        self._checked: PerProcess[list[int]] = PerProcess(lambda: [0])
+
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+        if (node := member_node(process.host)) is None:
+            return
+        storage, checked = node.services.find(SharedLog).storage, self._checked.of(process)
+        for index in range(max(checked[0], storage.base) + 1, storage.commit + 1):
+            if self._entries.setdefault(index, storage.entry(index)) != storage.entry(index):
+                yield f"two different entries were committed at index {index}"
+        checked[0] = storage.commit
+        if storage.commit > self._commit:
+            self._commit, self._term = storage.commit, storage.term_at(storage.commit)
+        begins = isinstance(effect, Trace) and effect.record.kind is TraceKind.SHARED_LOG
+        if begins and storage.header.promised > self._term and storage.last < self._commit:
+            yield f"the leader's log ends at entry {storage.last}, but entry {self._commit} was committed"
+
+
+SHARED_CHECKERS: tuple[type[Checker], ...] = (OneTaskPerKey, GrantedOnce, LogKept, ChargedOnce, StepsKept)
