@@ -18,11 +18,11 @@ from chaos.simulator.world import World
 from lending.protocol.agent_io import AnswerEffect, RunTask
 from lending.protocol.commands import TaskShow, TaskSubmit
 from mesh.protocol.commands import Failure, Operation
-from mesh.protocol.effects import Effect, Instruct, Reply, Send, Trace
+from mesh.protocol.effects import Effect, Instruct, Reply, Send
 from mesh.protocol.parsing import Shared
 from mesh.protocol.shared_log.messages import LogEntry
 from mesh.protocol.shared_log.service import SharedLog
-from mesh.protocol.trace import TraceKind
+from wire.frame import code_of
 from wire.types import MessageType
 from zenmesh.codes import Code, code_in
 
@@ -98,7 +98,7 @@ class LogKept(Checker):
     """Checks that all replicas commit the same entries, and that each new leader has all that were committed."""
 
     name = "log-kept"
-    judges = (Send, Reply, Trace)
+    judges = (Send, Reply)
     words = frozenset((MessageType.LOG_APPEND, MessageType.LOG_ACK))
 
     def __init__(self) -> None:
@@ -117,9 +117,11 @@ class LogKept(Checker):
         checked[0] = storage.commit
         if storage.commit > self._commit:
             self._commit, self._term = storage.commit, storage.term_at(storage.commit)
-        begins = isinstance(effect, Trace) and effect.record.kind is TraceKind.SHARED_LOG
-        if begins and storage.header.promised > self._term and storage.last < self._commit:
-            yield f"the leader's log ends at entry {storage.last}, but entry {self._commit} was committed"
+        leads = isinstance(effect, Send) and code_of(effect.message) == MessageType.LOG_APPEND
+        if not leads or storage.header.promised <= self._term or storage.base >= self._commit:
+            return
+        if storage.last < self._commit or storage.term_at(self._commit) != self._term:
+            yield f"the leader of term {storage.header.promised} lacks the committed entry {self._commit}"
 
 
 SHARED_CHECKERS: tuple[type[Checker], ...] = (OneTaskPerKey, GrantedOnce, LogKept, ChargedOnce, StepsKept)
