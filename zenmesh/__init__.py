@@ -1,9 +1,18 @@
-"""Use a zenmesh federation from Python.
+"""Run durable agents on a zenmesh federation, and call them from Python.
 
-    with zenmesh.connect() as node:
-        task = node.submit("coder", text="fix the test", repo=".")
-        print(task.result(timeout=600))
-        task.apply()
+An agent is a function. Each step's result is stored, so a retry on another machine does not compute it again:
+
+    # support.py
+    async def support(task: zenmesh.agent.Task, ticket: Ticket) -> Reply:
+        return await task.step_async("draft", draft_reply, ticket)
+
+Lend it on one node, and submit tasks from any other:
+
+    with zenmesh.LocalFederation("shop", "worker") as mesh:
+        mesh["worker"].lend("support", "support:support")
+        reply = mesh["shop"].submit("support", ticket, key=ticket.id).result(result_type=Reply)
+
+`connect` returns the same kind of client for a node that is already running. See docs/start/tutorial.md.
 
 The names in `__all__` are stable. docs/reference/stability.md lists the other stable names. Everything else is
 internal.

@@ -51,7 +51,8 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
     for name in ("mesh", "lending", "bootstrap", "wire"):
         (repo / f"{name}.py").write_text("raise SystemExit('the module of the user was imported')\n")
     assert run(python, "-c", "import zenmesh; print(zenmesh.__file__)").startswith(str(packages))
-    manual = (ROOT / "docs/guides/python.md").read_text()
+    pages = "guides/python.md", "reference/python-coding.md"
+    manual = "".join((ROOT / "docs" / page).read_text() for page in pages)
     examples = re.findall(r"```python\n(.*?)```", manual, re.DOTALL)
     printed = ""
     for number, example in enumerate(examples):
