@@ -1,4 +1,4 @@
-"""The time from `task.write` to a reader on another node, for one task and for a hundred that share a process."""
+"""The time from `task.write` to a reader on another node, for up to a hundred tasks that share a process."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from benchmarks.report import Figure, milliseconds, percentile
 from tests.support.surroundings import ROOT
 
 PATIENCE_S = 300
-CASES = ((1, 500, 50), (100, 200, 20))  # tasks, tokens per task, tokens per second and task
+CASES = ((1, 500, 50), (10, 500, 50), (100, 200, 20))  # tasks, tokens per task, tokens per second and task
 WORKER = """
 import asyncio, random, time
 from zenmesh.agent import agent
