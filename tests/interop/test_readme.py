@@ -145,7 +145,9 @@ def test_the_readme_works_in_its_printed_order(tmp_path):
         for block in README.blocks():
             if block.language == "python":
                 (app := tmp_path / "app.py").write_text(block.text)
-                assert subprocess.check_output([sys.executable, app], cwd=tmp_path, timeout=TURN_S) == b"3\n"
+                assert (
+                    subprocess.check_output([sys.executable, app], cwd=tmp_path, timeout=TURN_S) == b"refunded $480\n"
+                )
             for command in block.commands():
                 program, *words = shlex.split(command.text, comments=True)
                 if program == "zenmesh":  # the other commands build and install it

@@ -48,7 +48,7 @@ def test_the_python_application_and_the_readme_script_run_without_bubblewrap(tmp
 
     (readme,) = (one for one in documents() if one.name == "README.md")
     (script,) = (block.text for block in readme.blocks() if block.language == "python")
-    assert run_python(script) == "3\n"
+    assert run_python(script) == "refunded $480\n"
 
     application = (ROOT / "examples/three_swarms.py").read_text()
     assert len(application.splitlines()) < 100
