@@ -16,7 +16,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 
@@ -40,7 +40,7 @@ _BINARIES = Path(sys.executable).parent  # where `make` installs the `zenmesh` c
 class Machine:
     """One user on one computer."""
 
-    def __init__(self, directory: Path, prefix: Sequence[str]) -> None:
+    def __init__(self, directory: Path, prefix: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
         directory.mkdir()
         self.directory = directory
         self.prefix = prefix
@@ -49,6 +49,7 @@ class Machine:
             "HOME": str(directory),
             "LANG": "C.UTF-8",
             "TERM": "dumb",
+            **(environment or {}),
         }
 
     def type(self, text: str, typed: str = "") -> subprocess.CompletedProcess[str]:
@@ -120,15 +121,21 @@ class Node:
 class Typist:
     """Runs one document. Leaving the block stops the nodes, which must exit cleanly."""
 
-    def __init__(self, directory: Path, machines: Iterable[str], lan: Lan | None = None) -> None:
-        self._machines = {
-            name: Machine(directory / (name or "here"), lan.argv(number, ()) if lan else ())
+    def __init__(
+        self,
+        directory: Path,
+        machines: Iterable[str],
+        lan: Lan | None = None,
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
+        self.machines = {
+            name: Machine(directory / (name or "here"), lan.argv(number, ()) if lan else (), environment)
             for number, name in enumerate(machines)
         }
         self._nodes: list[Node] = []
         self._meant: dict[str, str] = {}  # the actual text for each word with `…`
         self._places: dict[str, str] = {}  # what stands in for a machine's name in a command
-        for number, (name, machine) in enumerate(self._machines.items()):
+        for number, (name, machine) in enumerate(self.machines.items()):
             if lan and name:
                 self._places |= {f"//{name}:": f"//{lan.ipv4(number)}:", f"scp {name}:": f"cp {machine.directory}/"}
 
@@ -143,7 +150,7 @@ class Typist:
 
     def follow(self, command: Command) -> None:
         """Run one command. Raise AssertionError if it fails or its output differs from the document's."""
-        machine = self._machines[command.machine]
+        machine = self.machines[command.machine]
         text, typed = command.text, command.typed
         for word, meant in (self._places | self._meant).items():
             text, typed = text.replace(word, meant), typed.replace(word, meant)
