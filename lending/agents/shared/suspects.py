@@ -77,7 +77,7 @@ class Suspects:
 
     def _record(self, order: RunTask) -> Suspect:
         key = order.borrower, order.task
-        suspect = self._tasks[key] = self._tasks.pop(key, None) or Suspect()
+        suspect = self._tasks[key] = self._tasks.pop(key, Suspect())
         if len(self._tasks) > MAX_SUSPECTS:
             del self._tasks[next(iter(self._tasks))]
         return suspect
