@@ -289,7 +289,7 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.ARCHIVE_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
     MessageType.ARCHIVE_PAGE: Spec((Channel.MESH,), 513 * KIB, _LINK, work=True),
     MessageType.SHARED_CALL: Spec((Channel.MESH,), 2 * MIB, _SECRET, work=True),
-    MessageType.SHARED_REPLY: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),
+    MessageType.SHARED_REPLY: Spec((Channel.MESH,), 268 * KIB, _LINK, work=True),
     MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK, work=True),
     MessageType.TASK_STEER: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),

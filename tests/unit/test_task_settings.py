@@ -136,6 +136,7 @@ def test_the_api_has_all_settings_with_their_bounds():
         "tracestate",
         "charge_to",
         "made_from",
+        "rerun",
         "hosts",
         "tools",
         "env",

@@ -58,7 +58,6 @@ def recipe(language, containing):
     return next(block.text for block in page.blocks() if block.language == language and containing in block.text)
 
 
-@pytest.mark.smoke
 def test_a_key_means_one_task_on_every_machine(mesh):
     tasks = [node.submit("work", 7, key="seven", shared=True) for node in mesh.nodes]
     assert len({task.id for task in tasks}) == 1
