@@ -13,6 +13,7 @@ MUTANTS := $(VENV)/mutants
 SEED ?= 1
 SAMPLE ?= 150
 MINUTES ?= 45
+HANG_S ?= 900
 
 # These tests cover every branch of wire/, crdt/ and consensus/.
 CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
@@ -35,8 +36,8 @@ unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 STAGE := @$(BIN)/python -m tests.support.stages
 TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=5
 # A test that hangs prints its stack and fails. By default, a stage would delete the temporary files of earlier stages.
-PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true \
-	-o tmp_path_retention_count=8 $(HYPOTHESIS_PROFILE:%=--hypothesis-profile %)
+PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=$(HANG_S) -o faulthandler_exit_on_timeout=true \
+	-o tmp_path_retention_count=8 $(HYPOTHESIS_PROFILE:%=--hypothesis-profile %) $(SLOWEST:%=--durations %)
 # Keep the file order from tests/conftest.py. By default, xdist runs files with a few slow tests last.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
@@ -133,12 +134,13 @@ test-all: test
 
 # Tests of real nodes often wait for timers. The simulations use that idle time, at a lower priority so that they do
 # not delay the nodes. The examples start when one of the first two stages has finished.
-SIMULATED := tests/simulation tests/laws $(PROTOCOL)
+# .ci/run gives the SIMULATED tests only otherwise idle CPU time, so none of them may have a timeout in real time.
+SIMULATED := tests/simulation $(filter-out tests/unit/chaos,$(PROTOCOL))
 .PHONY: test-long-nodes test-long-simulated test-long-examples
 
 test-long: $(READY)
 	$(STAGE) "make test-long" $(MAKE) --no-print-directory --keep-going --jobs=2 \
-		test-long-nodes test-long-simulated test-long-examples
+		$(filter-out $(SKIP),test-long-nodes test-long-simulated test-long-examples)
 
 test-long-nodes: $(READY)
 	$(STAGE) nodes $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) -m "$(ANY_USER) and long" \

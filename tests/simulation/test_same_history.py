@@ -4,6 +4,7 @@ file.
 
 from __future__ import annotations
 
+import math
 import os
 from pathlib import Path
 
@@ -19,13 +20,13 @@ from tests.support.processes import zenmesh
 def digest_elsewhere(*arguments: str) -> str:
     """Return the digest from a new interpreter, whose hash seed differs from this one's."""
     hash_seed = "1" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
-    ran = zenmesh("chaos", *arguments, "--json", env={"PYTHONHASHSEED": hash_seed}, patience_s=600)
+    ran = zenmesh("chaos", *arguments, "--json", env={"PYTHONHASHSEED": hash_seed}, patience_s=math.inf)
     return str(ran.json["trace_digest"])
 
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    ("name", "seed"), [("random", 16), pytest.param("random", 21, marks=pytest.mark.soak), ("byzantine", 3)]
+    ("name", "seed"), [("byzantine", 3), *(pytest.param("random", seed, marks=pytest.mark.soak) for seed in (16, 21))]
 )
 def test_a_run_has_the_same_digest_in_another_process(name: str, seed: int) -> None:
     found = digest_elsewhere("run", name, "--swarms", "4", "--seed", str(seed), "--for", "30s")
@@ -33,23 +34,20 @@ def test_a_run_has_the_same_digest_in_another_process(name: str, seed: int) -> N
 
 
 @pytest.mark.processes
-def test_a_saved_scenario_replays_with_the_same_digest(tmp_path: Path) -> None:
-    scenario = named("recovery", seed=5, swarms=3, faults_s=6)
-    first = run(scenario)
-    file = tmp_path / "kept.json"
-    file.write_bytes(dump(replace(scenario, digest=first.digest, note="kept")))
-    assert digest_elsewhere("replay", str(file)) == first.digest
-
-
 @pytest.mark.parametrize(
     "scenario",
     [
+        pytest.param(named("recovery", seed=5, swarms=3, faults_s=6), id="all nodes restart"),
         pytest.param(named("random", seed=9, swarms=3, faults_s=20, govern=False), id="a creator governs"),
         pytest.param(named("random", seed=155, swarms=4, faults_s=15, govern=True), id="who is late is let in"),
     ],
 )
-def test_checkers_and_tracing_do_not_change_the_digest(scenario: Scenario) -> None:
-    assert run(scenario).digest == run(scenario, checkers=(), keep=True, progress=lambda now: None).digest
+def test_saving_checkers_and_tracing_do_not_change_the_digest(tmp_path: Path, scenario: Scenario) -> None:
+    """The first run is traced and has no checkers. Its replay in another process is checked and not traced."""
+    first = run(scenario, checkers=(), keep=True, progress=lambda now: None)
+    file = tmp_path / "kept.json"
+    file.write_bytes(dump(replace(scenario, digest=first.digest, note="kept")))
+    assert digest_elsewhere("replay", str(file)) == first.digest
 
 
 def test_another_seed_gives_another_digest() -> None:

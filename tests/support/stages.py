@@ -19,7 +19,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 
 REPORT = "ZENMESH_REPORT"
-_SLOWEST = 10
+_SLOWEST = int(os.environ.get("SLOWEST") or 10)  # the Makefile passes the same number to pytest
 
 Row = tuple[str, str, float]  # a section, a name in it, and seconds or a count; equal names are added up
 
