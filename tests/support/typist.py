@@ -3,6 +3,7 @@
 Each machine has its own home directory. If the document starts nodes, each also has a network namespace on a LAN, so
 that nodes use the documented ports and discovery. Nodes run until the end of the document, and are then stopped as by
 a service manager. While nodes run, a command with unexpected output is retried, because nodes take time to meet.
+Plain `zenmesh` commands are forked (see `tests.support.forking`). Pipelines and lists run the installed command.
 `export` holds for a machine's later commands. A machine's name works as the host of a URL, and of `scp NAME:FILE ~`.
 """
 
@@ -16,18 +17,24 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from types import TracebackType
+from typing import Any
 
 from bootstrap.client.legacy import CallFailed, Client
 from bootstrap.home.socket_path import find_socket
 from chaos.live.netns import Lan
 from tests.support.documents import Command
+from tests.support.forking import forked
+from tests.support.processes import ZENMESH
 from wire.errors import NotRunning
 
 ELLIPSIS = "…"
 _HEX = re.compile(r"[0-9a-f]{8,}…")
+
+# A `zenmesh` command without redirections, pipes, lists or substitutions.
+_PLAIN = re.compile(r"""zenmesh( (?:[^'"|&;<>`$()]|'[^']*'|"[^"`$]*")*)""")
 
 _COMMAND_S = 300  # only a command that hangs takes this long
 _PATIENCE_S = 60.0
@@ -40,10 +47,11 @@ _BINARIES = Path(sys.executable).parent  # where `make` installs the `zenmesh` c
 class Machine:
     """One user on one computer."""
 
-    def __init__(self, directory: Path, prefix: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
+    def __init__(self, directory: Path, netns: str, environment: Mapping[str, str] | None = None) -> None:
         directory.mkdir()
         self.directory = directory
-        self.prefix = prefix
+        self.netns = netns
+        self._forks = environment is None  # other variables may select another installation
         self.environment = {
             "PATH": f"{_BINARIES}{os.pathsep}{os.environ['PATH']}",
             "HOME": str(directory),
@@ -54,15 +62,21 @@ class Machine:
 
     def type(self, text: str, typed: str = "") -> subprocess.CompletedProcess[str]:
         """Run a command to its end, with `typed` as its input."""
-        return subprocess.run(
-            [*self.prefix, "sh", "-c", text],
-            cwd=self.directory,
-            env=self.environment,
-            input=typed,
-            capture_output=True,
-            text=True,
-            timeout=_COMMAND_S,
-        )
+        with self._launch(text, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                out, err = process.communicate(typed, _COMMAND_S)
+            finally:
+                process.kill()
+        return subprocess.CompletedProcess(text, process.returncode, out, err)
+
+    def _launch(self, line: str, *, prefix: str = "", **options: Any) -> subprocess.Popen[Any]:
+        """Start a command line. If it needs a shell, `prefix` is put before it."""
+        place = {"cwd": self.directory, "env": self.environment}
+        command = ["sh", "-c", prefix + line]
+        if self._forks and (plain := _PLAIN.fullmatch(line)):
+            expanded = subprocess.check_output(["sh", "-c", rf"printf '%s\0' zenmesh{plain[1]}"], text=True, **place)
+            command = [*ZENMESH, *expanded.split("\0")[1:-1]]
+        return forked(command, netns=self.netns, stdin=subprocess.PIPE, **place, **options)
 
     def export(self, text: str) -> None:
         """Keep the variables that an `export` command sets."""
@@ -76,14 +90,7 @@ class Machine:
         home = self.directory / _RELAY if words[1] == "relay" else home
         log = self.directory / f"node-{home.name}.log"
         with log.open("ab") as out:
-            process = subprocess.Popen(
-                [*self.prefix, "sh", "-c", f"exec {text}"],
-                cwd=self.directory,
-                env=self.environment,
-                stdin=subprocess.PIPE,
-                stdout=out,
-                stderr=out,
-            )
+            process = self._launch(text, prefix="exec ", stdout=out, stderr=out)
         with process.stdin as keyboard:
             keyboard.write(typed.encode())
         return Node(process, home, log)
@@ -129,7 +136,7 @@ class Typist:
         environment: Mapping[str, str] | None = None,
     ) -> None:
         self.machines = {
-            name: Machine(directory / (name or "here"), lan.argv(number, ()) if lan else (), environment)
+            name: Machine(directory / (name or "here"), lan.names[number] if lan else "", environment)
             for number, name in enumerate(machines)
         }
         self._nodes: list[Node] = []
