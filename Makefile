@@ -33,6 +33,9 @@ SHORT := $(ANY_USER) and not long
 # Ignore the developer's PYTHON* variables. For example, disabling bytecode would make each node recompile its modules.
 unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 
+# .ci/run sets SEPARATE to the parts of test-all that it runs separately.
+SEPARATE :=
+
 STAGE := @$(BIN)/python -m tests.support.stages
 TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=5
 # A test that hangs prints its stack and fails. By default, a stage would delete the temporary files of earlier stages.
@@ -93,7 +96,7 @@ test-fast: $(READY)
 
 test: $(READY)
 	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol test-agents test-core \
-		$(if $(filter test-all,$(MAKECMDGOALS)),lint test-code TRACE=test-all) test-examples
+		$(if $(filter test-all,$(MAKECMDGOALS)),$(filter-out $(SEPARATE),lint test-code) TRACE=test-all) test-examples
 	@echo "Other targets: make check (static checks), make test-all (long tests), make test-root, make interop."
 
 # Each stage runs in a single process, because every xdist worker would collect all the tests again. The stages that
@@ -140,7 +143,7 @@ SIMULATED := tests/simulation $(filter-out tests/unit/chaos,$(PROTOCOL))
 
 test-long: $(READY)
 	$(STAGE) "make test-long" $(MAKE) --no-print-directory --keep-going --jobs=2 \
-		$(filter-out $(SKIP),test-long-nodes test-long-simulated test-long-examples)
+		$(filter-out $(SEPARATE),test-long-nodes test-long-simulated test-long-examples)
 
 test-long-nodes: $(READY)
 	$(STAGE) nodes $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) -m "$(ANY_USER) and long" \
