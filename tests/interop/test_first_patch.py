@@ -18,7 +18,7 @@ from bootstrap.version import VERSION
 from chaos.live.netns import Lan
 from lending.gateway import bridge
 from tests.support.coding import KEY, repository
-from tests.support.installing import copy_source
+from tests.support.installing import copy_source, give_uv
 from tests.support.processes import patiently
 from tests.support.scripted_model import Say, ScriptedModel, Shell
 from tests.support.terminal import CTRL_D, ENTER, Terminal
@@ -46,6 +46,7 @@ def users(model):
             shutil.copytree(repository(source, {}), bob.files / "origin")
             shutil.copy(source / "install.sh", bob.files)
             repository(bob.files / "shop", {"cart.py": "def total(prices):\n    return max(prices)\n"})
+            give_uv(bob.files)  # Alice's install covers the download of uv, and the compilation
             alice.give()
             bob.give()
             yield alice, bob

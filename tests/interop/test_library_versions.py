@@ -20,10 +20,12 @@ from tests.support.installing import ROOT, copy_source, manual_sources, run
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 
 # The demo would also play without the stubs, and has neither a web server nor prices.
+# Importing the adapter caches its bytecode, which every sandbox would otherwise compile again.
 IMPORTS = """
 from mesh.runtime.stubs import import_libp2p_lean
 assert import_libp2p_lean()
 import frontends.web.connections, lending.gateway.prices, lending.gateway.server
+import lending.coding.acp.adapter
 """
 
 

@@ -5,7 +5,6 @@ uv, systemd and the nodes are real. The agent is a shell that waits for a file, 
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from chaos.live.netns import Lan
-from tests.support import earlier, pypi
+from tests.support import earlier
 from tests.support.cases import in_soak
 from tests.support.coding import git, repository
-from tests.support.installing import copy_source
+from tests.support.installing import copy_source, give_uv
 from tests.support.processes import patiently
 from tests.support.user_session import UserSession
 
@@ -26,11 +25,6 @@ V0_5, V0_6 = "492ce47", "5b59583"
 OF_UV = ".local/share/uv/tools/zenmesh"  # where those two are installed
 GATES = Path("/home", "gates")  # beside the user's home, where the test can write
 CURRENT = ".local/share/zenmesh/current/zenmesh"
-# The scripts make uv compile every library, which is most of an install's time. The nodes compile what they import.
-LAZY_UV = """#!/bin/sh
-for word; do shift; [ "$word" = --compile-bytecode ] || set -- "$@" "$word"; done
-exec "$0-real" "$@"
-"""
 
 
 class Node:
@@ -75,14 +69,6 @@ class Node:
         return self.user.run(f"git -C shop show {branch}:fields").out.split()[-1]
 
 
-def give_uv(user):
-    """Put uv where the scripts would download it."""
-    (programs := user.files / ".local/share/zenmesh/uv/bin").mkdir(parents=True)
-    shutil.copy(pypi.uv(), programs / "uv-real")
-    (programs / "uv").write_text(LAZY_UV)
-    (programs / "uv").chmod(0o755)
-
-
 @contextmanager
 def user_of(release, tmp_path):
     """Yield a user who has installed `release` from `old`, and has today's source in `new`."""
@@ -94,7 +80,7 @@ def user_of(release, tmp_path):
         git(shop, "config", "user.email", "alice@example.org")
         (alice.files.parent / "gates").mkdir()
         (alice.files.parent / "gates").chmod(0o755)
-        give_uv(alice)
+        give_uv(alice.files)
         alice.give()
         alice.run("sh old/install.sh", online=True)
         yield alice

@@ -1,4 +1,4 @@
-"""The pip command of the manual."""
+"""Helpers that install zenmesh with the manual's pip command or with `install.sh`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,15 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from tests.support import pypi
+
 ROOT = Path(__file__).parents[2]
 PLACEHOLDERS = {"coincurve", "fastecdsa", "miniupnpc"}  # see packaging/README.md
+# install.sh makes uv compile every library, which is most of an install's time. The nodes compile what they import.
+LAZY_UV = """#!/bin/sh
+for word; do shift; [ "$word" = --compile-bytecode ] || set -- "$@" "$word"; done
+exec "$0-real" "$@"
+"""
 
 
 def manual_sources() -> list[str]:
@@ -28,6 +35,14 @@ def copy_source(target: Path) -> Path:
             (target / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, target / name)
     return target
+
+
+def give_uv(home: Path) -> None:
+    """Put a uv that does not compile bytecode where `install.sh` would download it."""
+    (programs := home / ".local/share/zenmesh/uv/bin").mkdir(parents=True)
+    shutil.copy(pypi.uv(), programs / "uv-real")
+    (programs / "uv").write_text(LAZY_UV)
+    (programs / "uv").chmod(0o755)
 
 
 def run(*command: str | Path, **changes: str) -> str:
