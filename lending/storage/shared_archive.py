@@ -95,6 +95,8 @@ class SharedArchive(SqliteArchive):
                     _store_page(database, order.page)
                 if order.position > position and (order.page is None or order.page.is_last):
                     _advance(database, order, clear=not position or order.page is not None)
+                if order.page is not None and order.page.is_last:
+                    database.execute("DELETE FROM pages")
                 if order.write is not None:  # it commits the position with its own changes
                     written = self.write(order.write)
         except StoreError as error:
@@ -157,7 +159,6 @@ def _advance(database: sqlite3.Connection, order: UpdateSharedArchive, *, clear:
     if order.page is not None:
         with closing(database.execute("SELECT data FROM pages ORDER BY number")) as pages:
             _load(database, (data for (data,) in pages))
-        database.execute("DELETE FROM pages")
 
 
 def _dump(database: sqlite3.Connection) -> Iterator[bytes]:

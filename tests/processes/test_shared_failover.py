@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.live.user_traces import lines_of
 from zenmesh.testing import Federation
 
 pytestmark = pytest.mark.processes
@@ -48,8 +49,8 @@ def test_a_task_resumes_elsewhere_with_its_subtask_payment_and_progress(tmp_path
         task = one.submit("refund", str(tmp_path), key="ticket-1", shared=True, subtask_depth=1)
         key = next(iter(task.stream()))
         other.lend("refund", "refunds:refund")
-        chunks = [federation.directory / name / "chunks" for name in "abc"]
-        federation.wait_for(lambda: all(any(path.is_file() for path in one.rglob("*")) for one in chunks))
+        trace = federation.directory / f"{leader}.trace"
+        federation.wait_for(lambda: any(line.get("step") == "received" for line in lines_of(trace)))  # its progress
         with federation.kill(leader):
             again = other.submit("refund", str(tmp_path), key="ticket-1", shared=True, subtask_depth=1)
             assert (again.id, again.result(timeout=120)) == (task.id, [40, "receipt", "paid", "@fleet"])

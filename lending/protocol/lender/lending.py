@@ -410,7 +410,8 @@ class Lending(Service):
 
     def is_asleep(self, borrower: PeerId) -> bool:
         """Return True if the borrower's node is disconnected or is not answering probes."""
-        link = self._context.links.get(self._context.successor_of(borrower))
+        node = self._context.fleet_host if borrower == FLEET_PEER else self._context.successor_of(borrower)
+        link = None if node is None else self._context.links.get(node)
         return not self._direct.reaches(borrower) or (link is not None and link.missed > 0)
 
     def _has_lease(self, peer: PeerId, body: Any) -> bool:

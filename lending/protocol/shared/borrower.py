@@ -232,8 +232,9 @@ class FleetBorrower:
     def _execute_call(self, call: ExecuteCall, now: Instant, out: Outbox) -> None:
         try:
             operation = parse(call.operation, call.body)
-        except BadRequest as error:
-            out.notify(CallExecuted(call=call, failure=Failure(kind=FailureKind.USAGE, message=error.coded_message)))
+        except Exception as error:  # the call comes from another swarm, and must not crash one leader after another
+            why = error.coded_message if isinstance(error, BadRequest) else "the request is invalid"
+            out.notify(CallExecuted(call=call, failure=Failure(kind=FailureKind.USAGE, message=why)))
             return
         if isinstance(operation, TaskSubmit | TaskSubmitMany) and (failure := refusal(operation)) is not None:
             out.notify(CallExecuted(call=call, failure=failure))
@@ -249,7 +250,10 @@ def _saved_roots(task: Task) -> list[bytes]:
 def _executed(call: ExecuteCall, outcome: Outcome) -> CallExecuted:
     if isinstance(outcome, Failure):
         return CallExecuted(call=call, failure=outcome)
-    return CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result), enc_hook=plain))
+    try:
+        return CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result), enc_hook=plain))
+    except (ValueError, OverflowError) as error:  # a stored text can contain a lone surrogate
+        return _executed(call, Failure(kind=FailureKind.FAILED, message=f"the response cannot be encoded: {error}"))
 
 
 def _refuse_memory(request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:

@@ -10,8 +10,9 @@ from msgspec import inspect
 
 from consensus.bft.messages import Heard
 from consensus.bft.replica import BODIES
+from lending.protocol.senders import SENDERS
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
-from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetHosting, ProgressCopied
+from lending.protocol.shared.messages import FROM_FLEET, ArchivePage, ArchiveRequest, FleetHosting, ProgressCopied
 from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
@@ -106,3 +107,9 @@ def test_two_messages_of_maximum_size_fit_the_queue_and_one_fits_a_frame(kind: M
     assert [lane.put(message) for message in messages] == [True, True]
     assert not stats, "nothing was dropped"
     assert len(encode_frame(messages[:1], compress=False)) < MAX_BODY
+
+
+def test_the_envelopes_of_the_fleet_fit_the_messages_that_they_enclose() -> None:
+    overhead = 4 * 9
+    for envelope, kinds in (MessageType.FROM_FLEET, FROM_FLEET), (MessageType.TO_FLEET, SENDERS):
+        assert max(REGISTRY[kind].limit for kind in kinds) + overhead <= REGISTRY[envelope].limit
