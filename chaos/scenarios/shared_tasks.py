@@ -27,6 +27,8 @@ def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
     actions: list[AnyAction] = []
     for _ in range(faults_s // _FAULT_EVERY_S):
         actions += _faults(rng, hosts, _FOUNDING_MS + rng.randbelow(max(1, length - _FOUNDING_MS)))
+    if rollout:  # a machine whose disk fails during its installation needs an operator
+        actions = [action for action in actions if not isinstance(action, Disk)]
     return Scenario(
         name=NAME,
         seed=seed,
