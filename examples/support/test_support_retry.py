@@ -17,6 +17,12 @@ TIMEOUT_S = 180  # only a failing test waits this long
 BILLING = Path(__file__).with_name("billing.py").read_text()
 # After paying the refund, this release fails for items whose name is not ASCII.
 BAD_BILLING = BILLING.replace('    return f"We have ref', '    order.item.encode("ascii")\n    return f"We have ref')
+# No ticket needs the real agent, which is slow to start.
+KNOWLEDGE = """from zenmesh.agent import Task, agent
+@agent()
+def knowledge(task: Task, question: str) -> str:
+    "Answer a general question."
+"""
 
 
 def test_failed_tickets_are_rerun_without_repeating_refunds_or_model_calls(services, tmp_path, monkeypatch):
@@ -25,12 +31,13 @@ def test_failed_tickets_are_rerun_without_repeating_refunds_or_model_calls(servi
         monkeypatch.setitem(services.orders, order.id, order)
     worker = tmp_path / "released_billing.py"
     worker.write_text(BAD_BILLING)
+    (tmp_path / "unused_knowledge.py").write_text(KNOWLEDGE)
     monkeypatch.syspath_prepend(tmp_path)
 
     with Federation("support", "billing") as mesh:
 
         def zenmesh(*arguments, swarm="support"):
-            command = Path(sys.executable).with_name("zenmesh"), *arguments, "--home", mesh.directory / swarm
+            command = sys.executable, "-m", "bootstrap.cli", *arguments, "--home", mesh.directory / swarm
             return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
         def listed(*filters):
@@ -41,7 +48,7 @@ def test_failed_tickets_are_rerun_without_repeating_refunds_or_model_calls(servi
         payments = {"env": "PAYMENTS_URL", "allow_hosts": [os.environ["PAYMENTS_URL"].removeprefix("http://")]}
         node = mesh["support"]
         node.lend("triage", "triage:triage", **model)
-        node.lend("knowledge", "knowledge:knowledge", **model)
+        node.lend("knowledge", "unused_knowledge:knowledge")
         mesh["billing"].lend("billing", "released_billing:billing", **payments, **model)
 
         tickets = [{"id": str(n), "text": f"Order B-{n} arrived broken. {'Please help! ' * 20}"} for n in range(100)]

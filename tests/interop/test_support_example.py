@@ -25,7 +25,7 @@ def test_requirements_are_the_tested_versions() -> None:
 
 def test_example_passes_its_own_tests(tmp_path: Path) -> None:
     # The worker tests run first, and their imports cache the frameworks' bytecode, which a sandbox cannot write.
-    files = [EXAMPLE / "test_support_workers.py", EXAMPLE / "test_support_nodes.py"]
+    files = [EXAMPLE / f"test_support_{name}.py" for name in ("workers", "nodes", "retry")]
     command = [pypi.frameworks(), "-m", "pytest", "-q", "-p", "no:cacheprovider", *files]
     if os.geteuid() == 0:  # bubblewrap masks parts of root's /proc, but a nested sandbox needs an unmasked /proc
         (tmp_path / "proc").mkdir()
