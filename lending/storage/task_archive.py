@@ -76,6 +76,8 @@ _TURNS = """
 BEGIN;
 CREATE INDEX IF NOT EXISTS turns ON tasks (number, conversation) WHERE conversation IS NOT NULL;
 CREATE INDEX IF NOT EXISTS listing ON tasks (number, state, type, swarm, ended_ms, key, parent);
+CREATE INDEX IF NOT EXISTS failures ON tasks (state, number, type, swarm, ended_ms, key, parent)
+WHERE state != 'DONE';
 CREATE TABLE IF NOT EXISTS origins (number INTEGER PRIMARY KEY, origin TEXT NOT NULL);
 CREATE INDEX IF NOT EXISTS by_origin ON origins (origin);
 CREATE TRIGGER IF NOT EXISTS turn_removed AFTER DELETE ON tasks BEGIN
@@ -197,8 +199,8 @@ class SqliteArchive:
 
     def heads(self, search: Search, limit: int) -> list[bytes]:
         where, values = _where(search)
-        tables = _source(search, values.keys())
-        query = f"SELECT id, head FROM {tables} WHERE {where} ORDER BY number DESC LIMIT :limit"
+        source = _source(search, values.keys())
+        query = f"SELECT id, head FROM {source} {where} ORDER BY number DESC LIMIT :limit"
         return self._checked(query, {**values, "limit": limit})
 
     def body(self, id_: str) -> bytes | None:
@@ -322,16 +324,18 @@ def _where(search: Search) -> tuple[str, dict[str, object]]:
 
 
 def _source(search: Search, conditions: Set[str]) -> str:
-    """Return the FROM clause for a search.
+    """Return the part of a search's query between FROM and its conditions.
 
-    A filter that may match most tasks, or none, scans the small index `listing`. Without statistics, SQLite would
-    read or sort every candidate row.
+    A filter that may match most tasks, or none, scans a small index that has all its columns. Without statistics,
+    SQLite would read or sort every candidate row.
     """
     if search.origin is not None:
-        return "origins CROSS JOIN tasks USING (number)"
+        return "origins CROSS JOIN tasks USING (number) WHERE"
     if conditions & _SELECTIVE or not conditions & _LISTED:
-        return "tasks"
-    return f"tasks INDEXED BY {'listing' if search.state in (None, 'DONE') else 'by_state'}"
+        return "tasks WHERE"
+    if search.state in (None, "DONE"):
+        return "tasks INDEXED BY listing WHERE"
+    return "tasks INDEXED BY failures WHERE state != 'DONE' AND"
 
 
 def _totals(database: sqlite3.Connection) -> Totals:

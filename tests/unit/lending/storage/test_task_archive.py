@@ -107,7 +107,7 @@ def test_conversations_are_found_by_their_last_turns_also_in_a_file_of_an_earlie
     with closing(SqliteArchive.open(tmp_path / "tasks.db")) as archive:
         archive.write(order(turn(1, 1), turn(2, 2), task(3), turn(4, 1)))
         archive._writer.executescript(
-            "DROP INDEX turns; DROP INDEX listing; DROP TRIGGER turn_removed; DROP TABLE origins"
+            "DROP INDEX turns; DROP INDEX listing; DROP INDEX failures; DROP TRIGGER turn_removed; DROP TABLE origins"
         )
     with closing(SqliteArchive.open(tmp_path / "tasks.db")) as archive:
         assert archive.heads(Search(key_prefix="k3"), 10) == [task(3).head]
@@ -146,7 +146,7 @@ def test_everyday_reads_and_writes_scan_no_table() -> None:
             {"parent": "a"},
             {"before": 20},
             {"key_prefix": "k", "type": "t", "ended_since_ms": 1},
-            {"key_prefix": "k", "state": "FAILED", "last_of_key": True},
+            {"top_level": True, "state": "FAILED", "last_of_key": True},
         ):
             archive.heads(Search(**fields), 10)
         archive.roots(0)
