@@ -67,7 +67,7 @@ class Leadership:
         self._storage = replica.storage
         self._peers = peers
         self._followers: dict[str, _Follower] = {}
-        self._standbys: set[str] = set()
+        self._standbys: dict[str, None] = {}
         self._barriers: deque[_Barrier] = deque()
         self._serial = 0
         self._recent_commit = 0  # the commit index at the last heartbeat
@@ -78,11 +78,11 @@ class Leadership:
         self._barriers.append(_Barrier(self._storage.last, self._serial, then))
 
     def add_standby(self, peer: PeerId) -> None:
-        self._standbys.add(peer)
+        self._standbys[peer] = None
 
     def forget(self, peer: PeerId) -> None:
         """Drop all knowledge of a replica whose link has closed. It may return with less on its disk."""
-        self._standbys.discard(peer)
+        self._standbys.pop(peer, None)
         self._followers.pop(peer, None)
 
     def hears_majority(self, now: Instant) -> bool:
