@@ -93,7 +93,6 @@ def test_each_home_opens_alone(homes: list[Home], number: int) -> None:
     )
 
 
-@pytest.mark.smoke
 def test_governance_is_transferred_and_the_queens_decide(homes: list[Home]) -> None:
     alpha, beta, gamma = homes
     hand_over(homes)

@@ -17,7 +17,6 @@ from tests.support.processes import Federation
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 
-@pytest.mark.smoke
 def test_a_running_node_switches_and_keeps_pools_and_conversations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -58,7 +58,6 @@ def test_history_is_sent_and_a_branch_is_returned_over_two_turns(cli, tmp_path):
     assert sh(repo, "git fsck --strict; git status -s; git show fix:a") == "a\n1\n2\n"
 
 
-@pytest.mark.smoke
 def test_steps_on_one_repository_become_one_branch_and_an_answer_is_never_run(cli, tmp_path):
     repo = repository(tmp_path / "project", {"a": "a\n", "b": "b\n"})
     submit = "task", "submit", "--type", "shell", "--repo", str(repo), "--text"

@@ -147,7 +147,6 @@ def test_a_rewind_keeps_the_excludes_and_limits_of_later_turns(node: zenmesh.Cli
     assert (talk.options["history"], talk.info()["last_turn"]["limits"]) == (True, {"max_tokens": 500})
 
 
-@pytest.mark.smoke
 def test_commit_needs_reverted_work_applied_again_and_survives_an_undo(alpha: Home, tmp_path: Path) -> None:
     told: list[str] = []
     repo = repository(tmp_path / "repo", {"a": "a\n"})

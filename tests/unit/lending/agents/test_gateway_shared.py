@@ -190,6 +190,7 @@ def test_worker_tags_only_a_tasks_requests_to_the_gateway(model):
     assert tags == ["sync", None, "async", None, "urllib", None, None, None]
 
 
+@pytest.mark.long
 def test_bridge_tunnels_more_data_than_fits_in_the_sockets_buffers(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     data, loop = random.Random(1).randbytes(8 << 20), bridge._Loop()

@@ -168,6 +168,7 @@ async def test_a_task_that_ends_the_process_runs_alone(tmp_path: Path, monkeypat
         assert await result_of(driver, "test-3", GO) == json.loads((await end_of(driver, resumed)).value)
 
 
+@pytest.mark.long
 async def test_a_task_that_ends_the_process_runs_alone_even_if_others_are_blamed(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(suspects, "MAX_EXITS", 2)
     code = """
@@ -222,6 +223,7 @@ async def test_a_subtask_that_runs_alone_does_not_wait_for_its_parent(tmp_path: 
         assert await result_of(driver, "test-3", "return 1", calls=True) == 1
 
 
+@pytest.mark.long
 async def test_a_task_that_is_starting_when_the_process_ends_uses_no_retry(tmp_path: Path, monkeypatch) -> None:
     read_input, entered, replaced = Slot._input, trio.Event(), trio.Event()
 
@@ -254,6 +256,7 @@ async def test_the_files_of_a_task_are_removed_after_an_error_in_its_slot(tmp_pa
         assert await result_of(driver, "test-2", code, borrower="bb") == []
 
 
+@pytest.mark.long
 async def test_the_timeout_of_an_action_kills_the_process_and_neighbours_resume(tmp_path: Path) -> None:
     async with working(tmp_path, pool_of()) as driver:
         neighbour = await waiting(driver, "test-1", code := f"if task.resumed: return task.saved\n{WAIT}", key="n")
@@ -267,6 +270,7 @@ async def test_the_timeout_of_an_action_kills_the_process_and_neighbours_resume(
         assert await result_of(driver, "test-3", code, key="n") == 7
 
 
+@pytest.mark.long
 async def test_an_oversized_result_fails_only_its_task(tmp_path: Path) -> None:
     async with working(tmp_path, pool_of()) as driver:
         neighbour = await waiting(driver, "test-1")
@@ -276,6 +280,7 @@ async def test_an_oversized_result_fails_only_its_task(tmp_path: Path) -> None:
         assert await result_of(driver, "test-2", GO) == json.loads((await end_of(driver, neighbour)).value)
 
 
+@pytest.mark.long
 async def test_saved_progress_survives_a_restart_of_the_node(tmp_path: Path) -> None:
     code = f"if task.resumed: return task.saved\n{WAIT}"
     async with working(tmp_path, pool_of()) as driver:
@@ -284,6 +289,7 @@ async def test_saved_progress_survives_a_restart_of_the_node(tmp_path: Path) -> 
         assert await result_of(driver, "test-1", code, key="n") == 7
 
 
+@pytest.mark.long
 async def test_new_code_serves_while_the_old_process_finishes_its_task(tmp_path: Path) -> None:
     async with working(tmp_path, pool_of()) as driver:
         old = await waiting(driver, "test-1")

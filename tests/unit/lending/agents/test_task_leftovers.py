@@ -14,6 +14,7 @@ from zenmesh.agent.thread_pool import AbandoningThreadPool
 THREADS = 43  # for three slots
 
 
+@pytest.mark.long
 async def test_threads_of_a_cancelled_task_do_not_exhaust_the_pool(tmp_path):
     code = f"""
 shared["stop"], started = threading.Event(), []
@@ -54,6 +55,7 @@ await asyncio.sleep({600 * is_cancelled})
         assert ended == [True, False, False]
 
 
+@pytest.mark.long
 async def test_run_async_also_has_a_thread_for_each_slot(tmp_path):
     main = "async def main(): await asyncio.to_thread(int); await work.run_async()\nasyncio.run(main())"
     pool = replace(pool_of(), command=(sys.executable, "-c", WORKER.replace("work.run()", main), "asyncio"))
