@@ -42,11 +42,18 @@ def found(federation: Federation, earlier: Earlier) -> list[Home]:
     for home in homes:
         home.wait_until(all_vote, "all members with a vote")
         home.wait_until(lambda status: len(status["members"]) == len(NAMES), "four members")
+    wait_for_all_links(homes)
     return homes
 
 
 def takes_part(status: Status) -> bool:
     return all_vote(status) and status["quorum"]["state"] == "QUORATE"
+
+
+def wait_for_all_links(homes: list[Home]) -> None:
+    """Wait until every node reaches all the others, so that any three of them can decide."""
+    for home in homes:
+        home.wait_until(lambda status: status["quorum"]["weight"] == len(homes), "links to all members")
 
 
 def decide(home: Home, target: str) -> str:
@@ -81,6 +88,7 @@ def test_four_nodes_are_upgraded_one_by_one_under_writes(
             home.launch = QUICK
             home.run(listen=listen)
             home.wait_until(takes_part, f"{home.name} to vote again, upgraded", 40.0)
+            wait_for_all_links(homes)
             decisions.append(decide(home, f"{home.name} is upgraded"))
             assert all(writer.wait_for(MORE, 40.0) for writer in writers)
         for writer in writers:
