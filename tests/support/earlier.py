@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tests.support import forking
 from tests.support.archives import extract
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -65,17 +66,19 @@ class Earlier:
     def _surroundings(self) -> dict[str, Any]:
         return {"cwd": self.place, "env": {**os.environ, "PYTHONPATH": str(self.packages)}}
 
-    def launch(self, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
+    def launch(self, command: list[str], **options: Any) -> subprocess.Popen[Any]:
         """Start the earlier version like `Popen`, from a command written for the current one."""
         env = {**(options.pop("env", None) or os.environ), "PYTHONPATH": str(self.packages)}
+        if "PYTEST_VERSION" in os.environ:  # benchmarks start new processes
+            return forking.forked(command, **options, packages=str(self.packages), cwd=self.place, env=env)
         return subprocess.Popen(command, **options, cwd=self.place, env=env)
 
     def zenmesh(self, *arguments: str) -> None:
         """Run a command of the earlier version, and assert that it succeeds."""
-        done = subprocess.run(
-            [sys.executable, "-m", "bootstrap.cli", *arguments], capture_output=True, text=True, **self._surroundings
-        )
-        assert done.returncode == 0, f"zenmesh {' '.join(arguments)}: {done.stdout}\n{done.stderr}"
+        command = [sys.executable, "-m", "bootstrap.cli", *arguments]
+        with self.launch(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+            output, _ = process.communicate()
+        assert process.returncode == 0, f"zenmesh {' '.join(arguments)}: {output}"
 
     def origin(self) -> str:
         """Return the path from which the earlier version loads its code."""

@@ -8,7 +8,8 @@ imported, or how `run` execs the node. Tests of that use `Popen`, as do tests th
 such as PYTHONPATH. What a fork starts is forked too: the nodes of `zenmesh demo`, or a node's gateway.
 A fork takes more memory than a node. With FRESH_NODES in its environment, `run` execs the node as it does for a user.
 
-The first command of a test run starts the server. The server and its forks end with the run.
+The first command of a test run starts the server. The server and its forks end with the run. Each earlier release has
+its own server, which also runs this file. This file therefore imports only the standard library.
 """
 
 from __future__ import annotations
@@ -32,9 +33,7 @@ import traceback
 from collections.abc import Mapping
 from importlib import import_module
 from pathlib import Path
-from typing import Any, NoReturn
-
-from zenmesh.common.launch import LAUNCHER
+from typing import Any, ClassVar, NoReturn
 
 ROOT = Path(__file__).parents[2]
 AVAILABLE = hasattr(os, "pidfd_open")  # on Linux
@@ -45,16 +44,18 @@ _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of <sys/prctl.h>
 _ON_INTERRUPT = signal.getsignal(signal.SIGINT)  # the handler at start; a script's background jobs ignore SIGINT
 # Few forks need these. They would double the server's start, and make each fork larger.
 _RARE = ("frontends.acp.", "frontends.chat.", "frontends.mcp.", "lending.coding.acp.", "lending.ray.")
+_RARE += ("bootstrap.acp.", "bootstrap.chat.", "bootstrap.mcp.", "mesh.agents.acp.", "mesh.agents.ray.")  # old paths
 _LATE = ("multiaddr.codecs.cid", "multiaddr.codecs.ip4", "libp2p.network.connection.swarm_connection")  # on first use
 _OPTIONS = inspect.signature(subprocess.Popen._execute_child)
 _starting = threading.Lock()
 
 
 class _Here:
-    """This process's socket to the fork server, and its network namespace if it is a fork."""
+    """This process's sockets to the fork servers, and its network namespace if it is a fork."""
 
-    server: socket.socket | None = None
+    servers: ClassVar[dict[str, socket.socket]] = {}  # by the directory of a release's packages; "" is this version
     netns = ""
+    packages = str(ROOT)  # where the release that this process runs is installed
 
 
 def _for_python(environment: Mapping[str, str]) -> dict[str, str]:
@@ -66,29 +67,35 @@ def _for_python(environment: Mapping[str, str]) -> dict[str, str]:
 _SETTINGS = _for_python(os.environ)  # the fork server gets these, even if a test changes them before it starts
 
 
+def _settings(packages: str) -> dict[str, str]:
+    return _SETTINGS | ({"PYTHONPATH": packages} if packages else {})
+
+
 class forked(subprocess.Popen[Any]):
     """A `Popen` that forks `python -m MODULE` from the server, and starts any other command as usual.
 
     A fork is not the caller's child. In the namespace `netns` it still sees the host's /sys. It runs the Python code
-    `prelude` first.
+    `prelude` first. If `packages` names the directory of another release, that release runs the command.
     """
 
     _report: socket.socket | None = None  # gives the fork's process id, then its wait status
 
-    def __init__(self, *words: Any, netns: str = "", prelude: str = "", **options: Any) -> None:
-        self._netns, self._prelude = netns, prelude
+    def __init__(self, *words: Any, netns: str = "", prelude: str = "", packages: str = "", **options: Any) -> None:
+        self._netns, self._prelude, self._packages = netns, prelude, packages
         super().__init__(*words, **options)
 
     def _execute_child(self, command: Any, *more: Any) -> None:
         given = _OPTIONS.bind(self, command, *more).arguments
         environment = dict(os.environ if given["env"] is None else given["env"])
-        unusual = given["preexec_fn"] or given["pass_fds"] or _for_python(environment) != _SETTINGS
+        unusual = given["preexec_fn"] or given["pass_fds"] or _for_python(environment) != _settings(self._packages)
         if unusual or not AVAILABLE or not _is_ours(command):
             assert not self._prelude, "only a fork runs it"
             super()._execute_child(["ip", "netns", "exec", self._netns, *command] if self._netns else command, *more)
             return
         with _starting:
-            server = _Here.server = _Here.server or _start_server()
+            if self._packages not in _Here.servers:
+                _Here.servers[self._packages] = _start_server(self._packages)
+        server = _Here.servers[self._packages]
         ends = [given[name] for name in ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")]
         streams = [number if end == -1 else end for number, end in enumerate((ends[0], ends[3], ends[5]))]
         place = os.path.abspath(given["cwd"] or ".")
@@ -121,9 +128,12 @@ class forked(subprocess.Popen[Any]):
 def _module_and_arguments(command: Any) -> list[str]:
     """Return the words after `python -m` or after zenmesh's launcher. Another command has none."""
     words = list(command) if isinstance(command, list | tuple) else []
-    for start in ([sys.executable, "-m"], [sys.executable, "-P", "-m"], [sys.executable, "-P", LAUNCHER]):
+    for start in ([sys.executable, "-m"], [sys.executable, "-P", "-m"]):
         if words[: len(start)] == start:
             return words[len(start) :]
+    launcher = Path(_Here.packages, "zenmesh_launcher.py")
+    if words[:2] == [sys.executable, "-P"] and os.path.realpath(words[2]) == os.path.realpath(launcher):
+        return words[3:]
     return []
 
 
@@ -132,14 +142,15 @@ def _is_ours(command: Any) -> bool:
     return bool(words) and words[0].startswith(("bootstrap.", "frontends.cli", "lending.gateway", "tests."))
 
 
-def _start_server() -> socket.socket:
-    """Start the fork server, and return the socket that sends requests to it."""
+def _start_server(packages: str) -> socket.socket:
+    """Start a fork server, and return the socket that sends requests to it."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         number = theirs.fileno()
         environment = {name: value for name, value in os.environ.items() if name not in _for_python(os.environ)}
-        command = [sys.executable, "-m", __name__, str(number)]
-        subprocess.Popen(command, cwd=ROOT, env=environment | _SETTINGS, pass_fds=[number])
+        program = ["-P", __file__] if packages else ["-m", __name__]
+        command = [sys.executable, *program, str(number), packages or str(ROOT)]
+        subprocess.Popen(command, cwd=ROOT, env=environment | _settings(packages), pass_fds=[number])
     return ours
 
 
@@ -189,7 +200,7 @@ def _be(request: tuple[list[str], dict[str, str], str, str, str, bool], files: l
         os.write(2, f"cannot enter the network namespace {netns}\n".encode())
         os._exit(1)
     os.closerange(4, os.sysconf("SC_OPEN_MAX"))
-    _Here.server, _Here.netns = socket.socket(fileno=3), netns
+    _Here.servers[""], _Here.netns = socket.socket(fileno=3), netns
     sys.stdin, sys.stdout, sys.stderr = map(_reopened, (sys.stdin, sys.stdout, sys.stderr))
     os.chdir(directory)
     os.environ.clear()
@@ -231,18 +242,20 @@ def _import_all() -> None:
 
     import_libp2p_lean()
     for package in ("mesh", "lending", "bootstrap", "frontends", "chaos"):
-        for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
+        for module in pkgutil.walk_packages([os.path.join(_Here.packages, package)], f"{package}."):
             if not module.name.startswith(_RARE) and not module.name.endswith("__main__"):
                 import_module(module.name)
     for name in _LATE:
         import_module(name)
-    with contextlib.redirect_stdout(io.StringIO()):
-        import_module("frontends.cli.main").main(["version"])  # typer imports many modules only when it parses
+    if cli := sys.modules.get("frontends.cli.main"):  # the oldest releases have it elsewhere
+        with contextlib.redirect_stdout(io.StringIO()):
+            cli.main(["version"])  # typer imports many modules only when it parses
 
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the test runner, which stops everything in order
     subprocess.Popen = forked  # type: ignore[misc]
+    _Here.packages = sys.argv[2]
     gc.disable()
     _import_all()
     gc.enable()
