@@ -76,6 +76,18 @@ def test_join_needs_only_an_address_and_the_members_approval(tmp_path: Path) -> 
 
 
 @pytest.mark.processes
+def test_a_swarm_that_is_admitted_before_it_confirms_the_code_is_not_told_to_wait(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        alice, bob = up(federation.home("alice"), "--swarm", "alice"), federation.home("bob").init()
+        with Terminal(bob, tmp_path, "join", alice.addresses()[0], columns=200) as terminal:
+            terminal.shows("Does alice see the same code?")
+            alice.cli("federation", "admit", "bob", "--code", code_at(alice))
+            terminal.press("y" + ENTER)
+            terminal.shows("alice has approved your request.")
+            assert "Waiting for alice" not in terminal.text
+
+
+@pytest.mark.processes
 def test_a_first_start_waits_for_its_member_and_outlives_a_restart_of_either(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alice = up(federation.home("alice"), "--swarm", "alice")
