@@ -34,7 +34,7 @@ from wire.time import Instant, seconds
 from wire.types import MIB, MessageType
 
 KEEP_DAYS = 30  # after a shared task has ended; not configurable, so that no voter can forget a key early
-SNAPSHOT_BYTES = 4 * MIB  # of changes since the last snapshot, or that snapshot's size if it is larger
+SNAPSHOT_BYTES = 1 * MIB  # of changes since the last snapshot, or that snapshot's size if it is larger
 SNAPSHOT_EVERY = seconds(600)  # lets the voters delete outdated saved progress
 FIRST_PAUSE = seconds(0.25)  # before FLEET_HOST is repeated to a lender that has not answered; it doubles each time
 ANNOUNCE_EVERY = seconds(10)  # each lender answers with its offers, in case a message was lost
