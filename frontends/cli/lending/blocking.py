@@ -92,19 +92,22 @@ def _running_at(option: str | None, name: str) -> list[str]:
 
 
 def _show_blocked(result: Result) -> None:
+    from mesh.protocol.core.fleet_borrower import FLEET_NAME
+
     swarm, types = result["swarm"], ", ".join(result["types"])
     say(
         f"Blocked {swarm}"
         + (f". It can no longer borrow {types}, and its tasks on this node will stop" if types else "")
     )
-    say(
-        "Members that the blocked swarm invites from now on can use only the pools that list them by name. Check"
-        " `zenmesh members` for members that it invited earlier"
-    )
-    say(
-        "Your new tasks will not be sent to the blocked swarm, or to swarms that it invites from now on, unless you"
-        " select them with --to"
-    )
+    if swarm != FLEET_NAME:
+        say(
+            "Members that the blocked swarm invites from now on can use only the pools that list them by name."
+            " Check `zenmesh members` for members that it invited earlier"
+        )
+        say(
+            "Your new tasks will not be sent to the blocked swarm, or to swarms that it invites from now on, unless"
+            " you select them with --to"
+        )
     say(f"To undo this, run `zenmesh lent unblock {swarm}`")
     for task in result["tasks"]:
         warn(f"one of your tasks is still running on {swarm}: run `zenmesh task cancel {task[:8]}` to cancel it")

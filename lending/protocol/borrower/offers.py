@@ -623,7 +623,8 @@ class ReceivedOffers:
         """Describe which of these members are offline, or return an empty string."""
         context = self._context
         members = (one for one in context.chain.members() if one.peer in peers and one.swarm != context.me.swarm)
-        names = sorted(one.name for one in members if not in_reach(context, one.swarm, now))
+        others = (one for one in members if one.peer != context.fleet_host)
+        names = sorted(one.name for one in others if not in_reach(context, one.swarm, now))
         if len(names) > NAMED_AT_MOST:
             return f"{len(names)} members are offline"
         if len(names) > 1:

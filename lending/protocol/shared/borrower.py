@@ -80,7 +80,9 @@ class FleetBorrower:
         now: Instant,
     ) -> None:
         me = replace(node.me, swarm=FLEET_SWARM, name=FLEET_NAME, peer=FLEET_PEER)
-        context = self.context = replace(node, me=me, timers=Timers(), started=now, _epoch=None)
+        context = self.context = replace(
+            node, me=me, fleet_host=node.me.peer, timers=Timers(), started=now, _epoch=None
+        )
         self._node = node
         self.files = files
         self.direct = FleetDirect(context, direct, term)

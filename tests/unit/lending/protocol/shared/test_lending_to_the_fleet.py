@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+import hashlib
+
 import pytest
 
 from lending.protocol.agent_io import RunUsage
 from lending.protocol.commands import TaskSubmit
+from lending.protocol.config import NodeConfig
+from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.usage import GetUsage
 from mesh.protocol.commands import GetStatus
+from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature
+from mesh.protocol.node.leftovers import is_federation_file, is_federation_record
+from mesh.protocol.parsing import Shared
 from tests.support.lenders import ask, pool, tell
-from tests.support.shared_fleet import SharedFleet, shared_fleet
+from tests.support.shared_fleet import SECRET, SharedFleet, shared_fleet
+from tests.support.simulated_agents import SimulatedAgents
+from tests.support.small_swarms import SimFederation
+from wire import cbor
 from wire.time import SECOND
 
 
@@ -42,10 +52,8 @@ def test_the_pools_that_the_leader_lends_to_the_fleet(
         assert fleet.wait(fleet.submit(swarm=fleet.leader))["state"] == "DONE"
     else:
         fleet.sim.world.run(3 * SECOND)
-        assert (
-            "lent to every member or to @fleet"
-            in fleet.refused(TaskSubmit(type="indexer", swarm=fleet.leader)).message
-        )
+        message = fleet.refused(TaskSubmit(type="indexer", swarm=fleet.leader)).message
+        assert ("lent to every member or to @fleet" in message, "offline" in message) == (True, False)
 
 
 def test_a_lender_that_blocks_a_member_is_told_how_to_serve_the_fleet(fleet: SharedFleet) -> None:
@@ -72,3 +80,15 @@ def test_usage_is_charged_to_the_fleet_also_at_its_leader(fleet: SharedFleet) ->
         [("@fleet", 70)],
         [],
     )
+
+
+@pytest.mark.long
+def test_idempotency_keys_keep_the_namespace_of_an_earlier_federation() -> None:
+    sim = SimFederation("alpha", config=NodeConfig(secret=SECRET))
+    agents = SimulatedAgents(sim, {"alpha": (pool(),)})
+    assert not is_federation_record(RecordKind.FLEET_NAMESPACE)
+    assert not is_federation_file(FleetLending.name)
+    sim["alpha"].records = [(RecordKind.FLEET_NAMESPACE, cbor.encode([b"n" * 16, b"the earlier federation"]))]
+    sim.form()
+    assert ask(sim, "alpha", Shared(TaskSubmit(type="indexer", key="ticket-1", wait_s=30)))["state"] == "DONE"
+    assert agents.runs[0].order.idempotency_key == hashlib.sha256(b"n" * 16 + b"ticket-1").hexdigest()[:32]
