@@ -244,3 +244,21 @@ def test_a_shared_task_and_its_subtask_are_traced_and_counted_once(mesh):
         'zenmesh_task_outcomes_total{outcome="done",shared="true",type="plain"} 1',
         'zenmesh_task_outcomes_total{outcome="done",shared="true",type="shared"} 1',
     ]
+
+
+def test_a_moved_attempt_continues_without_queueing_again(mesh):
+    lend(mesh["billing"], "in_trio")
+    with request() as traced:
+        task = mesh["front"].submit("in_trio", "SECRET hang")
+    until(lambda: "started" in task.logs())
+    lend(mesh["support"], "in_trio")
+    mesh["billing"].migrate(task.refresh()["agent"], to="support")
+    assert task.result(PATIENCE_S) == "SECRET result"
+    assert traced.outline("run in_trio") == [*one_attempt("in_trio", "interrupted"), *one_attempt("in_trio")[3:]]
+
+
+def test_a_plain_program_gets_the_context_in_its_environment(mesh):
+    mesh["billing"].lend("program", ["sh", "-c", 'echo "$TRACEPARENT $TRACESTATE"'])
+    with request(traceparent=f"00-{'a' * 32}-{'b' * 16}-01", tracestate="a=1") as traced:
+        printed = mesh["front"].submit("program").result(PATIENCE_S)
+    assert printed == f"00-{'a' * 32}-{traced.spans('submit program')[0].id.hex()}-01 a=1"

@@ -61,7 +61,7 @@ async def _act(task):
                 await task.sleep_async(0.01)
         elif action == "ask":
             return await task.ask_async("SECRET question?")
-        elif action == "hang":
+        elif action == "hang" and not task.resumed:
             task.say("started")
             await task.sleep_async(600)
         elif action == "unencodable":
