@@ -25,6 +25,7 @@ def billing(task):
     task.step("refund", refund, task.input["order"], once=True)
     return {"EUR": "€"}[task.input["currency"]]
 """
+SHARED = "us/1", "us/2"  # the others belong to the node
 NOTE = "<img src=x onerror=alert(1)> " + "please " * 50 + "the end"
 
 
@@ -40,7 +41,7 @@ def test_failures_are_found_explained_and_rerun(tmp_path, monkeypatch) -> None:
         currencies = {"eu/1": "EUR", "us/1": "<u>USD", "us/10": "<u>USD", "us/2": "<u>USD", "uk/1": "GBP"}
         for key, currency in currencies.items():
             ticket = {"order": key, "currency": currency, "note": NOTE}
-            node.submit("triage", ticket, key=key, subtask_depth=1).wait(60)
+            node.submit("triage", ticket, key=key, subtask_depth=1, shared=key in SHARED).wait(60)
 
         def card(name: str):
             return page.get_by_role("region", name=name, exact=True)
@@ -61,7 +62,7 @@ def test_failures_are_found_explained_and_rerun(tmp_path, monkeypatch) -> None:
             page.locator("tbody a").click()
             expect(card("Input")).to_contain_text(NOTE)
             expect(card("Execution").locator(".badge")).to_have_text([*["failed"] * 4, "done"])
-            expect(card("Execution").locator(".attempt").last).to_contain_text("billing-1 on desk, release ")
+            expect(card("Execution").locator(".place").last).to_contain_text("billing-1 on desk, release ")
             expect(card("Traceback")).to_contain_text("began in the subtask billing")
             first_frame, *_, error = card("Traceback").locator("pre").inner_text().splitlines()[1:]
             assert ("desk_workers.py" in first_frame, error) == (True, "KeyError: '<u>USD'")
@@ -71,7 +72,7 @@ def test_failures_are_found_explained_and_rerun(tmp_path, monkeypatch) -> None:
             node.lend("billing", "desk_workers:billing")
             press("Rerun", "Rerun")
             expect(card("Result")).to_contain_text("$")
-            expect(card("Execution").locator(".once .badge")).to_have_text("reused")
+            expect(card("Execution").locator("[data-kind=once] .badge")).to_have_text("reused")
             page.go_back()
             expect(page.get_by_text("This task was rerun successfully.")).to_be_visible()
 

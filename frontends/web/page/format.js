@@ -19,6 +19,11 @@ export const cost = ({ cost }) => (cost?.usd == null ? null : dollars(cost.usd) 
 export const title = (task) => (task.summary && task.summary !== "null" ? task.summary : `Task ${shortId(task.id)}`);
 /** Returns the key that the task's submitter chose, or "". A subtask's key is a hash. */
 export const keyOf = (task) => (task.parent || task.key === task.id ? "" : visible(task.key));
+/** Returns a task's heading. JSON input reads badly, so its key is preferred. */
+export const headline = (task) => (/^[[{]/.test(task.summary) && keyOf(task)) || title(task);
+/** Shortens the error of a task that failed because of a call, so that the cause fits in a list. */
+export const briefError = ({ error }) =>
+    visible(shorten(error.replace(/(TaskFailed: )?the call to '(.+?)' \(task \w+\) failed/g, "$2"), 200));
 
 export function duration(ms) {
     const seconds = Math.max(0, ms) / 1000;

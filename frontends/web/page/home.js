@@ -5,7 +5,8 @@ import { call, may } from "./api.js";
 import { hasPlan } from "./conversations.js";
 import { size } from "./diff.js";
 import { h } from "./dom.js";
-import { ago, cost, duration, keyOf, plural, pretty, shortId, shorten, sum, title, visible } from "./format.js";
+import { ago, briefError, cost, duration, headline, keyOf, plural, pretty } from "./format.js";
+import { shortId, shorten, sum, title, visible } from "./format.js";
 import { fromBoth, listTasks, sharedProblem } from "./listing.js";
 import { alarms } from "./overview.js";
 import { checkBadge, stateBadge, subject } from "./reviews.js";
@@ -66,7 +67,7 @@ export async function home({ status, memo, redraw }) {
     const own = [...running.toReversed(), ...queued].slice(0, MAX_RUNNING);
     const lent = runs.filter((run) => run.state === "running" && run.borrower !== status.swarm).slice(-MAX_RUNNING);
     const ended = newest
-        .filter((task) => task.ended_ms)
+        .filter((task) => task.ended_ms && !task.parent)
         .toReversed()
         .slice(0, MAX_ENDED);
     const sizes = sizesOf([...own, ...ended], memo, redraw);
@@ -183,11 +184,11 @@ const unresolvedFailures = (status) =>
 /** One item for the failed tasks of an agent type, which describes the newest of them. */
 function failureItem(tasks, mayBeMore) {
     const [task] = tasks;
-    const about = joined(ago(task.ended_ms), keyOf(task), shorten(task.error, 200));
-    if (tasks.length === 1 && !mayBeMore) return item(`#/tasks/${task.id}`, badge("failed"), title(task), about);
+    const about = joined(ago(task.ended_ms), briefError(task));
+    if (tasks.length === 1 && !mayBeMore) return item(`#/tasks/${task.id}`, badge("failed"), headline(task), about);
     const name = `${mayBeMore ? "At least " : ""}${plural(tasks.length, `${task.type} task`)} failed`;
     const href = `#/tasks?${new URLSearchParams({ state: "unresolved", type: task.type })}`;
-    return item(href, badge("failed"), name, ["Latest: ", about]);
+    return item(href, badge("failed"), name, `Latest: ${joined(keyOf(task), about)}`);
 }
 
 function workerQuestionItem({ task, type, swarm, summary, text, asked_ms }) {
@@ -237,7 +238,6 @@ const requestItem = (one) => item(null, badge("open", "request"), ...joinRequest
 function taskItem(task, work) {
     const agent = task.swarm ? `${task.type} at ${task.swarm}` : task.type;
     const about = joined(
-        keyOf(task),
         agent,
         ago(task.ended_ms ?? task.submitted_ms),
         cost(task),
@@ -245,7 +245,7 @@ function taskItem(task, work) {
     );
     const state = task.review ? stateBadge(task.review) : badge(task.state);
     const change = task.review ?? work;
-    return item(placeOf(task), state, title(task), about, branchOf(change), sizeOf(change), checkOf(task));
+    return item(placeOf(task), state, headline(task), about, branchOf(change), sizeOf(change), checkOf(task));
 }
 
 function lentItem(run) {

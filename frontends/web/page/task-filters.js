@@ -38,21 +38,19 @@ export function fieldsOf({ state, type, swarm, key, match, period, since, until,
 }
 
 export function filterBar(query, types, swarms) {
-    const change = (name, value) => location.replace(withQuery({ [name]: value, ...FIRST_PAGE }));
-    const choice = (name, label, options) =>
-        select({ "aria-label": label, onchange: ({ target }) => change(name, target.value) }, options, query[name] ?? "");
+    const onchange = ({ target }) => location.replace(withQuery({ [target.name]: target.value, ...FIRST_PAGE }));
+    const choice = (name, label, options) => select({ name, "aria-label": label, onchange }, options, query[name] ?? "");
     const oneOf = (name, known) =>
         choice(name, `Filter by ${name}`, [["", `Any ${name}`], ...distinct([...known, query[name]].filter(Boolean))]);
     const input = (name, label, attributes) =>
-        h("input", {
-            key: name,
-            "aria-label": label,
-            value: query[name],
-            oninput: ({ target }) => change(name, target.value),
-            ...attributes,
-        });
-    const key = { type: "search", placeholder: "ticket/42", maxlength: MAX_KEY, autocomplete: "off" };
+        h("input", { key: name, name, "aria-label": label, value: query[name], oninput: onchange, ...attributes });
+    const key = { type: "search", placeholder: "Search by key", maxlength: MAX_KEY, autocomplete: "off" };
     const time = { type: "datetime-local" };
+    const range = ["Ended between", input("since", "Ended after", time), "and", input("until", "Ended before", time)];
+    // A redraw keeps what the user has entered, but a link may have changed the URL since.
+    for (const control of document.querySelectorAll(".filters [name]:not(:focus)")) {
+        control.value = query[control.name] ?? "";
+    }
     return h(
         "div.row.filters",
         { role: "search" },
@@ -61,6 +59,6 @@ export function filterBar(query, types, swarms) {
         oneOf("swarm", swarms),
         choice("period", "Filter by end time", PERIODS),
         choice("subtasks", "Subtasks", SUBTASKS),
-        query.period === "range" && [input("since", "Ended after", time), input("until", "Ended before", time)],
+        query.period === "range" && h("div.row", {}, range),
     );
 }

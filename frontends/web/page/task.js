@@ -7,8 +7,8 @@ import { perform } from "./conversations.js";
 import { hasChanges, taskDiff } from "./diff.js";
 import { h } from "./dom.js";
 import { eventsCard, merged } from "./events.js";
-import { clock, cost, dollars, duration, keyOf, number, plain, pretty } from "./format.js";
-import { shortId, shorten, title, visible } from "./format.js";
+import { clock, cost, dollars, duration, headline, keyOf, number, plain, pretty } from "./format.js";
+import { shortId, shorten, visible } from "./format.js";
 import { questionCard } from "./questions.js";
 import { rerunButton } from "./rerun.js";
 import { askedReview } from "./reviews.js";
@@ -16,7 +16,9 @@ import { tracebackCard, treeCard } from "./tree.js";
 import { badge, card, empty, facts, heading, meter, notice } from "./widgets.js";
 
 const MAX_RESULT = 100_000; // characters
+const MAX_HEADING = 160;
 const MAX_AFTER = 20; // links to earlier tasks
+const UNSUCCESSFUL = ["FAILED", "CANCELLED"];
 const TREE_EVERY_MS = 2000; // while the task is unchanged, since a step does not change its revision
 
 export async function task({ id, memo, redraw }) {
@@ -26,16 +28,15 @@ export async function task({ id, memo, redraw }) {
     const act = (operation, fields) => perform(operation, fields, memo, redraw);
     const ended = task.ended_ms !== null;
     const result = task.result ?? task.output ?? null;
-    const isStructured = /^[[{]/.test(task.summary);
-    const hasFailed = ["FAILED", "CANCELLED"].includes(task.state);
+    const standsAlone = !(task.parent || task.continues || task.repo || task.works_on);
     return [
         heading(
-            shorten(isStructured ? keyOf(task) || `${task.type} ${shortId(task.id)}` : title(task), 160),
+            shorten(headline(task), MAX_HEADING),
             [badge(task.state), " ", ended ? "" : task.note],
             task.conversation && h("a.button", { href: `#/conversations/${task.id}` }, "Open conversation"),
             task.parent && h("a.button", { href: `#/tasks/${task.parent}` }, "Open parent"),
             !ended && cancelButton(task),
-            hasFailed && !(task.parent || task.conversation || task.retried_as) && rerunButton(task),
+            UNSUCCESSFUL.includes(task.state) && standsAlone && !task.retried_as && rerunButton(task),
         ),
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
         questions.map((question) => h("div", { key: question.id }, questionCard(question, task, act))),
@@ -60,7 +61,7 @@ export async function task({ id, memo, redraw }) {
                 "div.stack",
                 {},
                 askedReview(task),
-                input !== task.summary && inputCard(task, input),
+                (input !== headline(task) || input.length > MAX_HEADING) && input !== "null" && inputCard(task, input),
                 result !== null &&
                     result !== "" &&
                     card("Result", null, h("pre", { tabindex: 0 }, shorten(plain(pretty(result)), MAX_RESULT))),
@@ -80,8 +81,9 @@ export async function task({ id, memo, redraw }) {
 
 /** Brings `memo` up to date with the task's row and events, and with its result and changes once it has ended. */
 async function follow(id, memo) {
-    const mayBeRerun = ["FAILED", "CANCELLED"].includes(memo.task?.state) && memo.task.retried_state !== "DONE";
-    if (memo.live === false && !mayBeRerun && memo.task.review?.state !== "waiting" && !memo.task.review?.revising) return memo;
+    const mayBeRerun = UNSUCCESSFUL.includes(memo.task?.state) && memo.task.retried_state !== "DONE";
+    const isInReview = memo.task?.review?.state === "waiting" || memo.task?.review?.revising;
+    if (memo.live === false && !mayBeRerun && !isInReview) return memo;
     const { events = [], after = 0 } = memo;
     const asked = { task: id, after, wait_s: 0 };
     // An older node does not know `typed`; any other error recurs on the retry.

@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { h } from "./dom.js";
-import { ago, cost, distinct, duration, keyOf, number, shortId, shorten, title, tokens, visible } from "./format.js";
+import { ago, briefError, cost, distinct, duration, keyOf, number, shortId, title, tokens } from "./format.js";
 import { FIRST_PAGE, hasShared, listTasks, sharedProblem } from "./listing.js";
 import { rerunAllButton } from "./rerun.js";
 import { stateBadge } from "./reviews.js";
@@ -45,9 +45,9 @@ export async function tasks({ status, query, memo }) {
     );
     const swarms = status.members.map((row) => row.swarm);
     const older = page.older && withQuery(await page.older());
-    const owners = hasShared(status) ? `${status.swarm}'s tasks and the fleet's shared tasks` : `Work that ${status.swarm} has submitted`;
+    const shared = hasShared(status) ? ", and the fleet's shared tasks" : "";
     return [
-        heading("Tasks", `${owners}, newest first`),
+        heading("Tasks", `Work that ${status.swarm} has submitted${shared}, newest first`),
         sharedProblem(page.problem),
         h(
             "section.card",
@@ -76,12 +76,12 @@ function taskTable(rows) {
                 : badge(task.state);
     const key = (task) =>
         task.parent
-            ? muted(`subtask of ${shortId(task.parent)}`)
+            ? h("span.clip.muted", {}, `subtask of ${shortId(task.parent)}`)
             : h("span.clip", { title: keyOf(task) }, keyOf(task) || muted(shortId(task.id)));
     const about = (task) => [
         h("a", { href: `#/tasks/${task.id}` }, title(task)),
         task.state === "FAILED" &&
-            h("small.clip", { class: task.retried_as ? "muted" : "error", title: task.error }, visible(shorten(task.error, 300))),
+            h("small.clip", { class: task.retried_as ? "muted" : "error" }, briefError(task)),
     ];
     return table(rows, (task) => task.id, [
         ["Key or ID", key, "key mono"],

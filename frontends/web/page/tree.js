@@ -6,7 +6,7 @@ import { card, muted, tone } from "./widgets.js";
 
 const TONES = { waiting: "queued", suspended: "queued", lost: "queued", unfinished: "queued", timed_out: "failed" };
 const OPEN = ["queued", "running", "waiting", "suspended"];
-const INDENT_PX = 18;
+const LAST_OFFSET = 0.99; // so that a short bar at the end stays visible
 
 export function treeCard(tree) {
     const [root] = tree.entries;
@@ -19,27 +19,31 @@ export function treeCard(tree) {
         const { kind, state, started_ms, reused } = entry;
         const colour = reused ? "idle" : tone(TONES[state] ?? state);
         const length = started_ms === null ? null : endOf(entry) - started_ms;
-        const style = { left: percent((started_ms - root.started_ms) / span), width: percent(length / span) };
+        const offset = Math.min((started_ms - root.started_ms) / span, LAST_OFFSET);
+        const style = { left: percent(offset), width: percent(length / span) };
         const bar = h("i.bar", { class: `${colour} ${entry.ended_ms ? "" : "running"}`, style });
-        const indent = { paddingLeft: `${entry.depth * INDENT_PX}px` };
+        const indent = { paddingLeft: `calc(${entry.depth} * var(--indent))` };
         // An error is shown once: the page shows the task's own, and a subtask's row shows that of its attempts.
         const isRepeated = kind === "attempt" ? errors.get(entry.task)?.startsWith(entry.error) : entry === root;
+        const date = started_ms !== null && new Date(started_ms).toLocaleString();
+        const tokens = entry.tokens > 0 && `${number(entry.tokens)} tokens`;
         const cells = [
             h("div.name.clip", { style: indent }, nameOf(entry, entry === root)),
             h("div", {}, h("span.badge", { class: colour }, reused ? "reused" : state.replace("_", " "))),
-            h("div.track.wide", { title: started_ms && new Date(started_ms).toLocaleString() }, length !== null && !reused && bar),
-            h("small.wide.right.muted", {}, started_ms !== null && clock(started_ms)),
+            h("div.track.wide", {}, length !== null && !reused && bar),
+            h("small.wide.right.muted", { title: date }, date && clock(started_ms)),
             h("small.right", {}, length !== null && duration(length)),
-            h("small.wide.right", { title: entry.tokens > 0 && `${number(entry.tokens)} tokens` }, cost(entry)),
+            h("small.wide.right", { title: tokens }, cost(entry) ?? tokens),
         ];
-        const note = (selector, text) => h("div.note", { style: indent }, h(selector, {}, visible(text)));
+        const note = (selector, text) => h("div.detail", { style: indent }, h(selector, {}, visible(text)));
         const key = `${entry.task} ${kind} ${entry.name} ${started_ms}`;
         if (entry.result !== null && kind !== "question" && kind !== "task") {
-            return h("li", { key, class: kind }, h("details", {}, h("summary.entry", {}, cells), note("code", entry.result)));
+            const details = h("details", {}, h("summary.entry", {}, cells), note("code", entry.result));
+            return h("li", { key, "data-kind": kind }, details);
         }
         return h(
             "li",
-            { key, class: kind },
+            { key, "data-kind": kind },
             h("div.entry", {}, cells),
             kind === "question" && entry.result !== null && note("small.muted", `Answer: ${entry.result}`),
             entry.error && !isRepeated && note("small.problem", entry.error),
