@@ -76,9 +76,8 @@ def _costs(home: Home) -> dict[str, float]:
 
 
 def _searches(home: Home, count: int) -> Iterator[Figure]:
-    filters = {"key prefix": {"key_prefix": "none/"}, "type": {"type": "none"}, "time": {"until_ms": 1}}
-    for name, fields in filters.items():
-        took = _timed(20, partial(home.call, "task/list", {"limit": 100, **fields}))
+    for name, field, value in ("key prefix", "key_prefix", "no/"), ("type", "type", "no"), ("time", "until_ms", 1):
+        took = _timed(20, partial(home.call, "task/list", {"limit": 100, field: value}))
         yield Figure(
             name=f"a search by {name}, {count:,} ended tasks",
             value=milliseconds(took),

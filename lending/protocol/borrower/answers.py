@@ -179,8 +179,8 @@ class Answers:
             "commit": task.commit or None,
             "requests": list(task.requests),
             "requested_from": task.requested or None,
-            "retried_as": rerun and rerun.id,
-            "retried_state": rerun and rerun.state.value,
+            "retried_as": None if rerun is None else rerun.id,
+            "retried_state": None if rerun is None else rerun.state.value,
             "shared": self._store.is_shared,
         }
 
