@@ -94,7 +94,7 @@ class FleetBorrower:
         self.tasks.metrics, metrics.held = metrics, []
         self._batch = Batch()
         self._calls: dict[int, ExecuteCall] = {}  # from running tasks, by request ID
-        self._call_ids = count(-1, -1)  # the host's IDs are positive
+        self._call_ids = count(1 << 62)  # above the host's IDs; `SubtaskSteps` uses the negative ones
 
     def restore(self, records: Iterable[Record]) -> None:
         for kind, body in records:
