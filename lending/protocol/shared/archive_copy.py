@@ -136,6 +136,8 @@ class ArchiveCopies(Service):
         if request.page == outgoing.last.page + 1:
             data = outgoing.export.read(PAGE_BYTES)
             outgoing.last = ArchivePage(request.copy, request.page, outgoing.export.position, data)
+            if len(data) < PAGE_BYTES:
+                outgoing.export.close()  # an open export blocks `task rm`, and with it all later writes
         return outgoing.last if request.page == outgoing.last.page else None
 
     def _close(self, peer: PeerId) -> None:
