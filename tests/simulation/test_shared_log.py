@@ -36,6 +36,9 @@ class Values:
     def committed(self, now, out):
         self.values |= {index: self.log.entry(index) for index in range(len(self.values) + 1, self.log.commit + 1)}
 
+    def obstacle(self):
+        return ""
+
     def covers(self, index):
         return len(self.values) >= index
 
@@ -117,6 +120,7 @@ def test_no_leader_is_named_until_a_worker_wants_one() -> None:
     fleet.wait(20)
     assert (fleet.log("s2").leader(), fleet.chain("s1").standing.protocol_version) == (None, 6)
     assert fleet.begin("s2") == "s1"
+    assert fleet.log("s1").followers() == [], "a worker that has proven the secret is not a replica"
     fleet.write("s1", b"one")
     fleet.kill("s1")
     fleet.up("s1")

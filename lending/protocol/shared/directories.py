@@ -9,11 +9,11 @@ An agent is never told that its progress is stored, so a leader that lacks a dir
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from lending.protocol.files import Arrived, Files
-from lending.protocol.shared.entries import Change, ChangeKind
+from lending.protocol.shared.entries import Change, ChangeKind, ChangeReader
 from lending.protocol.shared.messages import ProgressCopied
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, Service
@@ -45,7 +45,7 @@ class SharedDirectories(Service):
         self._fetching: set[bytes] = set()
         self._offered: set[tuple[bytes, PeerId]] = set()
         self._awaited: dict[Call, tuple[bytes, set[PeerId]]] = {}  # the voters that have not confirmed a root
-        files.keep_found("shared tasks", lambda now: self._older | self._recent)
+        files.keep_found("shared tasks", self._needed)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.PROGRESS_COPIED: Inbound(ProgressCopied, self._on_copied)}
@@ -55,13 +55,21 @@ class SharedDirectories(Service):
         if change.kind == ChangeKind.SNAPSHOT:
             self._older, self._recent = self._recent, {}
         elif change.kind == ChangeKind.DIRECTORIES:
-            roots = [change.data[at : at + ROOT_BYTES] for at in range(0, len(change.data), ROOT_BYTES)]
+            roots = _roots_in(change)
             self._recent |= dict.fromkeys(roots)
             if (leader := self._log.leader()) is not None and leader.peer != self._context.me.peer:
                 for root in roots:
                     self._fetching.add(root)
                     self._files.fetch(root, leader.peer, partial(self._confirm, root, leader.peer), now, out)
             self._offer(now, out)
+
+    def _needed(self, now: Instant) -> Iterator[bytes]:
+        """Yield the directories to keep. After a restart, no entry counts as committed until there is a leader."""
+        yield from self._older | self._recent
+        reader, log = ChangeReader(), self._log
+        for index in range(log.commit + 1, log.last + 1):
+            if (change := reader.add(index, log.entry(index))) is not None and change.kind == ChangeKind.DIRECTORIES:
+                yield from _roots_in(change)
 
     def check(self, root: bytes, done: Arrived, now: Instant, out: Outbox) -> None:
         """Call `done` with an error if this node lacks part of the directory."""
@@ -74,15 +82,12 @@ class SharedDirectories(Service):
         """Call `done` when the connected voters have fetched a directory that this leader is about to log."""
         self._recent[root] = None
         self._offer(now, out)
-        self._awaited[done] = root, (voters := set(self._voters()))
+        self._awaited[done] = root, (voters := set(self._log.followers()))
         wait = WAIT_FOR_VOTERS if voters else 1
         self._context.timers.set(("progress copies", done), now + wait, partial(self._end_wait, done))
 
-    def _voters(self) -> list[PeerId]:
-        return [link.peer for link in self._context.links.members() if self._log.is_replica(link)]
-
     def _offer(self, now: Instant, out: Outbox) -> None:
-        voters = self._voters() if self._log.is_leading else []
+        voters = self._log.followers()
         wanted = {(root, peer) for root in self._older | self._recent for peer in voters}
         for root, peer in sorted(self._offered - wanted):
             self._files.withdraw(root, peer)
@@ -172,3 +177,7 @@ class FleetFiles:
     def delete(self, roots: Iterable[bytes], done: Call | None, now: Instant, out: Outbox) -> None:
         if done is not None:
             done(now, out)
+
+
+def _roots_in(change: Change) -> list[bytes]:
+    return [change.data[at : at + ROOT_BYTES] for at in range(0, len(change.data), ROOT_BYTES)]

@@ -120,13 +120,24 @@ class FleetHost(Service):
 
     def committed(self, now: Instant, out: Outbox) -> None:
         log = self._log
-        if (leader := log.leader()) is not None and leader.peer != self._context.me.peer:
-            self._forget_restore(out)
         first, self._read = max(self._read, log.base) + 1, max(self._read, log.commit)
         for index in range(first, log.commit + 1):
             if (change := self._reader.add(index, log.entry(index))) is not None:
                 self.replica.apply(change, now, out)
                 self.directories.apply(change, now, out)
+                if self._is_restored and self._is_from_another_leader(index):
+                    self._forget_restore(out)
+
+    def _is_from_another_leader(self, index: int) -> bool:
+        """Whether another node appended this entry in the current term.
+
+        A term's first change is a snapshot, in which a restored leader has already marked the open tasks.
+        """
+        leader, term = self._log.leader(), self._log.storage.term_at(index)
+        return leader is not None and leader.peer != self._context.me.peer and leader.term == term
+
+    def obstacle(self) -> str:
+        return "" if self.is_serving else self.replica.obstacle
 
     def covers(self, index: int) -> bool:
         return self.replica.position >= index

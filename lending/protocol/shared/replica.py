@@ -63,6 +63,12 @@ class ArchiveReplica(Service):
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {SharedArchiveUpdated: self._on_updated}
 
+    @property
+    def obstacle(self) -> str:
+        """Why the archive cannot catch up with the log, or ""."""
+        is_stuck = self._error and (self._writes or self._current is not None)
+        return f"cannot write the archive of shared tasks: {self._error}" if is_stuck else ""
+
     def warnings(self, now: Instant) -> Iterator[str]:
         if self._error:
             yield Coded(Code.ARCHIVE_TROUBLE, f"cannot write the archive of shared tasks: {self._error}")

@@ -36,6 +36,10 @@ class LogMachine(Protocol):
     def committed(self, now: Instant, out: Outbox) -> None:
         """Handle an increase of the commit index. After a restart, entries are committed again from the base."""
 
+    def obstacle(self) -> str:
+        """Return why this node could not start serving, or "". It then leaves the leadership to another voter."""
+        ...
+
     def covers(self, index: int) -> bool:
         """Whether the durable snapshot makes the entries up to `index` unnecessary."""
         ...

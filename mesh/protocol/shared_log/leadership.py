@@ -85,6 +85,10 @@ class Leadership:
         self._standbys.pop(peer, None)
         self._followers.pop(peer, None)
 
+    @property
+    def followers(self) -> list[PeerId]:
+        return [PeerId(peer) for peer in self._followers]
+
     def hears_majority(self, now: Instant) -> bool:
         return self._voters.have_majority(self._responsive(now))
 

@@ -124,6 +124,10 @@ class SharedLog(Service):
         """Whether the peer has proven, in a message of the log on this link, that it knows the current secret."""
         return self._peers.is_proven(link.peer)
 
+    def followers(self) -> list[PeerId]:
+        """Return the connected nodes to which this leader replicates the log, including standbys."""
+        return list(filter(self._peers.is_proven, self._leadership.followers)) if self._leadership else []
+
     def want(self, now: Instant, out: Outbox) -> None:
         """Ask the voters for a first leader. Once there has been one, they replace it without being asked."""
         if self._is_in_use or (self._asked_at is not None and now < self._asked_at + self._period):
@@ -180,9 +184,8 @@ class SharedLog(Service):
             problems = [f"waiting for {names}, which must have the same secret and an intact disk"]
         if problems:
             return f"shared tasks require a majority of the voters: {', '.join(problems)}"
-        return (
-            reach(self._context, now).refusal or "the voters, which must all have the secret, are choosing a leader"
-        )
+        choosing = "the voters, which must all have the secret, are choosing a leader"
+        return reach(self._context, now).refusal or self._own_obstacle() or choosing
 
     # for the services that change the voters
 
@@ -315,7 +318,11 @@ class SharedLog(Service):
         elif leader is not None and context.config.expect and (self._replica.heard_at or 0) + 4 * self._period < now:
             self._peers.send(leader.peer, LogWanted, True, out=out)
         is_working = self._leadership is not None or (self._recovery is not None and self._recovery.is_working)
-        self._nomination.act(self._is_wanted(now) and self._recovery is None, is_working, now, out)
+        is_candidate = self._is_wanted(now) and self._recovery is None and not self._own_obstacle()
+        self._nomination.act(is_candidate, is_working, now, out)
+
+    def _own_obstacle(self) -> str:
+        return "" if self.machine is None else self.machine.obstacle()
 
     def _recover(self, leader: Leader, now: Instant, out: Outbox) -> None:
         is_new = leader.proposal in self._nomination.proposed and leader.term > self.storage.header.promised
@@ -349,6 +356,8 @@ class SharedLog(Service):
     def _lead(self, leadership: Leadership, now: Instant, out: Outbox) -> None:
         if self.secret is None:
             self._step_down("this node no longer has the secret", now, out)
+        elif obstacle := self._own_obstacle():
+            self._step_down(obstacle, now, out)
         elif leadership.hears_majority(now):
             self._since = self._replica.heard_at = now
             leadership.heartbeat(now, out)

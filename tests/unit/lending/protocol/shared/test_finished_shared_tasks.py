@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.archive_io import Search
+from lending.protocol.archive_io import ArchiveWritten, Search
 from lending.protocol.commands import TaskRemove, TaskSubmit
+from lending.protocol.shared.archive_io import SharedArchiveUpdated
 from lending.protocol.shared.entries import PART_BYTES, ChangeKind, encode_records, replay_journal, split_change
 from lending.storage.shared_archive import MemorySharedArchive
 from mesh.protocol.shared_log.service import SharedLog
@@ -105,3 +106,13 @@ def test_a_removed_task_is_erased_on_every_voter() -> None:
         host = fleet.sim[name]
         stored = host.shared_archive.__reduce__()[1][0], *host.files.values(), *(body for _, body in host.records)
         assert not any(b"a private message" in data for data in stored), name
+
+
+def test_a_voter_that_cannot_write_its_archive_lets_another_one_lead() -> None:
+    fleet = shared_fleet()
+    sim, first = fleet.sim, finish(fleet, "first")
+    damaged = ArchiveWritten(error="database disk image is malformed")
+    sim[fleet.leader].shared_archive.update = lambda order: SharedArchiveUpdated(written=damaged)
+    sim.restart(fleet.leader)
+    assert fleet.serving() != fleet.leader
+    assert fleet.submit(key="first")["id"] == first["id"]

@@ -7,7 +7,16 @@ import pytest
 
 from chaos.scenarios.actions import Ask, Workflow
 from chaos.workloads.workers import Payment
-from lending.protocol.agent_io import RunCall, RunEnded, RunOutput, RunSaved
+from lending.protocol.agent_io import (
+    AnswerCall,
+    AnswerStep,
+    RunCall,
+    RunEnded,
+    RunOutput,
+    RunSaved,
+    StepAsked,
+    SubtaskRequest,
+)
 from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskStop, TaskStream, TaskSubmit, TaskWait
 from lending.protocol.lender.lending import Lending
 from lending.protocol.messages import TaskCancel
@@ -17,6 +26,7 @@ from mesh.protocol.commands import FailureKind, GetStatus
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import Command
 from mesh.protocol.parsing import Shared
+from mesh.protocol.shared_log.service import SharedLog
 from tests.support import lenders
 from tests.support.lenders import ask, forge, needed, tell
 from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet
@@ -41,6 +51,15 @@ def lose_acknowledgements(fleet: SharedFleet) -> None:
         if peer == fleet.sim[fleet.leader].peer and code_of(send.message) == MessageType.LOG_ACK
         else send.message
     )
+
+
+def restore_homes(fleet: SharedFleet) -> None:
+    sim = fleet.sim
+    for name in NAMES:
+        sim.world.stop(sim[name])
+        sim[name].records = [*sim[name].records, (RecordKind.RESTORED, cbor.encode(True))]
+    for name in NAMES:
+        sim.world.start(sim[name])
 
 
 def test_a_running_task_continues_on_its_lender_through_a_failover(fleet: SharedFleet) -> None:
@@ -200,11 +219,7 @@ def test_open_tasks_of_restored_homes_never_run_again(fleet: SharedFleet) -> Non
     sim, agents = fleet.sim, fleet.agents
     agents.takes = 100 * SECOND
     task = fleet.start()
-    for name in NAMES:
-        sim.world.stop(sim[name])
-        sim[name].records = [*sim[name].records, (RecordKind.RESTORED, cbor.encode(True))]
-    for name in NAMES:
-        sim.world.start(sim[name])
+    restore_homes(fleet)
     fleet.serving()
     assert (fleet.wait(task)["error_code"], len(agents.runs)) == ("restored", 1)
     later = fleet.start(swarm=fleet.other)
@@ -255,3 +270,48 @@ def test_a_result_that_needs_a_file_fails_with_the_limit(fleet: SharedFleet) -> 
     failed = fleet.wait(task)
     assert (failed["state"], failed["output_files"]) == ("FAILED", None)
     assert "limited to 1,048,576 bytes" in failed["error"]
+
+
+def test_a_step_and_a_socket_call_can_wait_for_subtasks_concurrently(fleet: SharedFleet) -> None:
+    sim, agents, answers = fleet.sim, fleet.agents, []
+    agents.takes = 100 * SECOND
+    fleet.start(swarm=fleet.one, subtask_depth=1)
+    run, agents.takes = agents.runs[0].order.run, 3 * SECOND
+    sim.world.instruct = lambda host, order: (
+        answers.append(order) if isinstance(order, AnswerStep | AnswerCall) else agents.take(host, order)
+    )
+    start, wait = (SubtaskRequest(one, options=b'{"type": "indexer"}', input=b"1") for one in ("start", "wait"))
+    tell(sim, fleet.one, StepAsked(run=run, call=0, name="child", subtask=start))
+    body = msgspec.json.encode({"task": answers[0].subtask, "wait_s": 20})
+    tell(sim, fleet.one, RunCall(run=run, call=1, operation="task/wait", body=body))
+    tell(sim, fleet.one, StepAsked(run=run, call=2, name="child", subtask=wait))
+    sim.world.run(5 * SECOND)
+    assert sorted(answer.call for answer in answers) == [0, 1, 2]
+
+
+def test_restored_tasks_never_run_although_the_first_leader_fails_before_it_serves(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    agents.takes = 100 * SECOND
+    task, agents.takes = fleet.start(), SECOND
+    restore_homes(fleet)
+    sim.world.run_until(lambda: any(sim.node(name).services.find(SharedLog).is_leading for name in NAMES))
+    first = next(name for name in NAMES if sim.node(name).services.find(SharedLog).is_leading)
+    fleet.host(first)._starting = None  # its archive is slow
+    sim.world.run(2 * SECOND)
+    sim.world.crash(sim[first])
+    fleet.ask(TaskList(), at=(successor := fleet.serving()))
+    sim.world.start(sim[first])
+    ended = fleet.ask(TaskWait(task=task["id"], wait_s=60), at=successor)
+    assert (ended["error_code"], len(agents.runs)) == ("restored", 1)
+
+
+def test_a_restarted_voter_keeps_saved_progress_while_there_is_no_leader(fleet: SharedFleet) -> None:
+    sim, agents = fleet.sim, fleet.agents
+    agents.takes = 100 * SECOND
+    fleet.start(swarm=fleet.one)
+    tell(sim, fleet.one, RunSaved(run=agents.runs[0].order.run, files=None, state=PROGRESS))
+    sim.world.run(SECOND)
+    for name in NAMES:
+        sim.world.crash(sim[name])
+    sim.world.start(sim[fleet.other])
+    assert PROGRESS in needed(sim, fleet.other)
