@@ -71,7 +71,7 @@ class TaskMetrics:
         self._record(partial(self._of(task).waiting.observe, waited_ms))
 
     def record_run(self, task: Task) -> None:
-        """Record the attempt that has just ended, including its time at the lenders from which it has moved."""
+        """Record the task's last attempt, including its time at the lenders from which it has moved."""
         parts = [attempt for attempt in task.attempts if attempt.run == task.run]
         if parts:
             self._record(partial(self._of(task).running.observe, parts[-1].ended_ms - parts[0].started_ms))

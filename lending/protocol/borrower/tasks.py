@@ -148,6 +148,8 @@ class Tasks(Service):
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
         # QUEUED tasks whose last run may still be active at an unreachable lender.
         self._cut_off: dict[str, Task] = {}
+        # The waits of tasks that were sent to a lender's backlog. They are not final, since the task may be returned.
+        self._provisional_waits_ms: dict[str, int] = {}
         self._has_expired = context.has_expired()
         self._unchecked: list[str] = []  # tasks that were submitted before this node had received all offers
         files.keep_found("tasks", store.roots)
@@ -769,7 +771,12 @@ class Tasks(Service):
             return False
         task.began_with = order.checkpoint
         queued_ms = self.queue.since_ms.get(task.id, context.wall_ms(now))
-        self.metrics.record_wait(task, context.wall_ms(now) - queued_ms)
+        if task.id in self._cut_off:
+            self._measure_attempt(task)
+        if order.ahead:
+            self._provisional_waits_ms[task.id] = context.wall_ms(now) - queued_ms
+        else:
+            self.metrics.record_wait(task, context.wall_ms(now) - queued_ms)
         self._begin_attempt(task, borrowed, now, out)
         self._send_order(task, with_trace(order, task, queued_ms), borrowed, now, out)
         self.changed(task, now, out)
@@ -1132,6 +1139,7 @@ class Tasks(Service):
         The run does not count as an attempt.
         """
         self._step(task, TaskState.QUEUED, out, why="returned to the queue without being started")
+        self._provisional_waits_ms.pop(task.id, None)
         task.attempt = 0
         task.attempts = ()
         task.on = None
@@ -1158,8 +1166,9 @@ class Tasks(Service):
             final = Coded(code_in(useless), f"{useless}: {task.agent} of {task.at}: {cause}")
             self._end(task, TaskState.FAILED, final, now, out, useless)
             return
+        if self._may_be_running(task) and not cut_off:
+            self._measure_attempt(task)
         if task.state is TaskState.RUNNING:
-            self.metrics.record_run(task)
             self._step(task, TaskState.QUEUED, out, why=logged[:SUMMARY], **identify_error(error))
         if cut_off:
             self._cut_off[task.id] = task
@@ -1172,6 +1181,15 @@ class Tasks(Service):
         task.not_before_ms = wall_ms + delay // MILLISECOND
         self._enqueue(task, now, delay)
         self._save(task, now, out)
+
+    def _may_be_running(self, task: Task) -> bool:
+        return task.state is TaskState.RUNNING or task.id in self._cut_off
+
+    def _measure_attempt(self, task: Task) -> None:
+        """Record the task's last attempt in the metrics, once it can no longer resume or be returned unstarted."""
+        if (waited_ms := self._provisional_waits_ms.pop(task.id, None)) is not None:
+            self.metrics.record_wait(task, waited_ms)
+        self.metrics.record_run(task)
 
     def _useless(self, task: Task) -> str:
         if task.lost >= MAX_LOST:
@@ -1203,7 +1221,7 @@ class Tasks(Service):
     def _end(
         self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox, logged: str = REPORTED
     ) -> None:
-        was_running = task.state is TaskState.RUNNING
+        had_open_attempt = self._may_be_running(task)
         self._keep_progress(task, state)
         if error:
             self._step(task, state, out, why=logged[:SUMMARY], **identify_error(error))
@@ -1213,8 +1231,8 @@ class Tasks(Service):
         self._context.timers.cancel(("deadline", task.id))
         self._context.counters[f"tasks_{state.lower()}"] += 1
         self.metrics.record_outcome(task)
-        if was_running:
-            self.metrics.record_run(task)
+        if had_open_attempt:
+            self._measure_attempt(task)
         self._store.save(task, now)
         self.count_attempt(task, NO_USAGE, now)
         self.charge(task, NO_USAGE, now, out)

@@ -88,6 +88,8 @@ def test_tasks_behind_a_slow_one_go_to_another_agent_and_lose_no_attempt():
     assert any(result.unstarted for result in tap.to("alpha", MessageType.TASK_RESULT, TaskResult))
     assert {(task.attempt, len(task.attempts)) for task in finished(sim)} == {(1, 1)}
     assert sorted(inputs(agents)) == list(range(120))
+    measured = sim.node("alpha").services.find(Tasks).metrics.types["indexer"]
+    assert sum(measured.waiting.counts) == sum(measured.running.counts) == 120
 
 
 @pytest.mark.long

@@ -8,6 +8,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from bootstrap.daemon.type_metrics import task_families
 from lending.protocol.agent_io import Awaited, StepAsked, StepQuestion
 from lending.protocol.borrower.metrics import TaskMetrics
+from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.commands import TaskAnswer, TaskStop
 from mesh.api.metrics import Metrics, render
@@ -69,6 +70,24 @@ def test_waiting_for_an_answer_is_not_waiting_for_an_agent():
     ask(sim, "alpha", TaskAnswer(task=task["id"], text="yes"))
     assert wait(sim, task)["state"] == "DONE"
     assert (value(sim, "wait_seconds_sum"), value(sim, "run_seconds_sum")) == (about(0), about(20))
+
+
+@pytest.mark.parametrize(("then", "attempts"), [("resumes", 1), ("is cancelled", 1), ("runs elsewhere", 2)])
+def test_an_attempt_that_was_cut_off_is_counted_once(then, attempts):
+    sim, agents = sim_of({**POOLS, "gamma": (pool("indexer" if attempts == 2 else "other"),)})
+    task, _ = running(sim, agents, 90)
+    stored = sim.node("alpha").services.find(TaskStore).get(task["id"])
+    lender = stored.at
+    sim.world.partition([sim[lender]], [sim[name] for name in ("alpha", "beta", "gamma") if name != lender])
+    sim.world.run_until(lambda: stored.attempts[0].ended_ms, 80 * SECOND)
+    if then == "resumes":
+        sim.world.heal()
+    elif then == "is cancelled":
+        ask(sim, "alpha", TaskStop(task=task["id"]))
+    sim.world.run_until(lambda: stored.ended, 200 * SECOND)
+    assert len(agents.runs) == value(sim, "run_seconds_count") == value(sim, "wait_seconds_count") == attempts
+    if then == "resumes":
+        assert value(sim, "run_seconds_sum") == about(90)
 
 
 def test_the_oldest_wait_survives_a_restart():
