@@ -12,7 +12,14 @@ from typing import Literal, NamedTuple, Protocol
 
 from msgspec import Struct, field
 
+from wire.ids import sha256
+
 STEP_PREFIX = "\x1estep:"  # starts the key of an effect that only holds the result of a repeatable step
+
+
+def subtask_prefix(key: str) -> str:
+    """Return the start of the keys of a task's subtasks. All attempts and reruns of the task share it."""
+    return f"{sha256(key.encode())[:16].hex()}/"
 
 
 class Retention(IntEnum):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import zlib
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence, Set
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property
@@ -25,6 +25,7 @@ from lending.protocol.archive_io import (
     Search,
     Totals,
     WriteArchive,
+    subtask_prefix,
 )
 from mesh.storage.files import FILE_MODE, POSIX, disk_errors
 from wire.errors import CorruptLog, StoreError
@@ -80,6 +81,7 @@ CREATE INDEX IF NOT EXISTS failures ON tasks (state, number, type, swarm, ended_
 WHERE state != 'DONE';
 CREATE TABLE IF NOT EXISTS origins (number INTEGER PRIMARY KEY, origin TEXT NOT NULL);
 CREATE INDEX IF NOT EXISTS by_origin ON origins (origin);
+CREATE TABLE IF NOT EXISTS removed_subtasks (key TEXT PRIMARY KEY) WITHOUT ROWID;
 CREATE TRIGGER IF NOT EXISTS turn_removed AFTER DELETE ON tasks BEGIN
     DELETE FROM origins WHERE number = old.number;
 END;
@@ -256,6 +258,8 @@ class SqliteArchive:
                 before = _totals(database)
                 for search in order.remove:
                     _remove(database, search, order.busy_keys)
+                if order.remove:
+                    _forget_subtasks(database, order.busy_keys)
                 after = _totals(database)
                 _expire(database, order)
                 evicted = _evict(database, order)
@@ -373,10 +377,36 @@ def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
 
 def _remove(database: sqlite3.Connection, search: Search, busy_keys: Sequence[str]) -> None:
     where, values = _where(search)
-    query = f"SELECT key FROM tasks WHERE {where} AND EXISTS (SELECT 1 FROM effects WHERE task_key = tasks.key)"
+    selected = f"SELECT key FROM tasks WHERE {where}"
+    database.execute(f"INSERT OR IGNORE INTO removed_subtasks {selected} AND parent IS NOT NULL", values)
+    query = f"{selected} AND parent IS NULL AND EXISTS (SELECT 1 FROM effects WHERE task_key = tasks.key)"
     keys = {key for (key,) in database.execute(query, values)}
     database.execute(f"DELETE FROM tasks WHERE {where}", values)
     _forget_effects(database, keys.difference(busy_keys))
+
+
+def _forget_subtasks(database: sqlite3.Connection, busy_keys: Sequence[str]) -> None:
+    """Delete the effects of removed subtasks, unless an unfinished task or a retry may still submit them again."""
+    if keys := {key for (key,) in database.execute("SELECT key FROM removed_subtasks")}:
+        keys -= _repeatable_keys(database, busy_keys)
+        database.executemany("DELETE FROM removed_subtasks WHERE key = ?", zip(sorted(keys)))
+        _forget_effects(database, keys)
+
+
+def _repeatable_keys(database: sqlite3.Connection, busy_keys: Sequence[str]) -> set[str]:
+    """Return the keys of the unfinished tasks and the unresolved failures, and of their subtasks at all levels."""
+    query = f"""
+        SELECT key FROM tasks INDEXED BY failures
+        WHERE state != 'DONE' AND parent IS NULL AND {_CONDITIONS["last_of_key"]}
+    """
+    keys = [*busy_keys, *(key for (key,) in database.execute(query))]
+    subtasks = defaultdict[str, list[str]](list)  # by `subtask_prefix`
+    query = "SELECT key FROM tasks WHERE parent IS NOT NULL UNION ALL SELECT key FROM removed_subtasks"
+    for (key,) in database.execute(query) if keys else ():
+        subtasks[key[: key.find("/") + 1]].append(key)
+    for key in keys:  # the list grows as subtasks are found
+        keys += subtasks.pop(subtask_prefix(key), ())
+    return set(keys)
 
 
 def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:

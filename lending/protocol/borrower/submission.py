@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from consensus.governance.actions import Priority
 from lending.protocol.agent_io import Ability, Project
-from lending.protocol.archive_io import Search
+from lending.protocol.archive_io import Search, subtask_prefix
 from lending.protocol.borrower.answers import Answers, Refused, refusable
 from lending.protocol.borrower.chats import chat_of
 from lending.protocol.borrower.conversations.requested import add_request_outcomes
@@ -574,14 +574,9 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, f"{what} rejected: {full}", 1.0 if batch else 5.0)
 
 
-def subtask_keys(parent: Task) -> str:
-    """Return the key prefix for a task's subtasks. The prefix is unique per task and stable across attempts."""
-    return f"{sha256(parent.key.encode())[:16].hex()}/"
-
-
 def subtask_key(parent: Task, key: str) -> str:
     """Return the key of the subtask that `parent` submits with `key`."""
-    return subtask_keys(parent) + sha256(key.encode())[:16].hex()
+    return subtask_prefix(parent.key) + sha256(key.encode())[:16].hex()
 
 
 def _tries_project(task: Task) -> bool:

@@ -16,11 +16,12 @@ from typing import Any
 
 from msgspec import Struct
 
+from lending.protocol.archive_io import subtask_prefix
 from lending.protocol.borrower.answers import Refused, refusable
 from lending.protocol.borrower.attempt import task_of
 from lending.protocol.borrower.operations import TaskOperations
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import Submission, subtask_key, subtask_keys
+from lending.protocol.borrower.submission import Submission, subtask_key
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
@@ -225,7 +226,7 @@ class Calls(Service):
 
         An unknown ID and the ID of an unrelated task produce the same error.
         """
-        keys = subtask_keys(parent)
+        keys = subtask_prefix(parent.key)
         for id_ in ids:
             task = self._store.get(id_)
             if task is None or not task.key.startswith(keys):

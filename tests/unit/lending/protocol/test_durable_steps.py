@@ -263,6 +263,7 @@ def test_a_retry_runs_a_failed_subtask_again_with_its_steps(caller: Worker) -> N
     agents.takes = 1000 * SECOND
     refusal, retried = ask(sim, "alpha", TaskRetry(tasks=(subtask, caller.task["id"])))["tasks"]
     assert (caller.task["id"][:8] in refusal["reason"], retried["started"]) == (True, True)
+    ask(sim, "alpha", TaskRemove(tasks=(subtask,)))
     sim.world.run(SECOND)
     assert [row["key"] for row in ask(sim, "alpha", TaskList(top_level=True))["tasks"]] == ["order"] * 2
     caller.run = agents.runs[-1]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -59,6 +60,31 @@ def test_a_write_that_does_not_fit_changes_nothing() -> None:
     archive._writer.execute("PRAGMA max_page_count = 100")
     assert "full" in archive.write(order(task(1), task(2, bytes(1_000_000)))).error
     assert archive.heads(Search(), 9) == []
+
+
+def subtask(number: int, parent: ArchivedTask) -> ArchivedTask:
+    key = f"{hashlib.sha256(parent.key.encode()).hexdigest()[:32]}/{number}"
+    return task(number)._replace(key=key, parent=parent.id)
+
+
+def test_a_removed_subtasks_effects_are_kept_while_its_top_level_task_can_run_again() -> None:
+    archive, failed = MemoryArchive(), task(1)
+    grandchild = subtask(3, child := subtask(2, failed))
+    archive.write(order(failed, child, grandchild, effects=(ArchivedEffect(grandchild.key, "pay", 1, b"paid"),)))
+    for removed, busy_keys in (grandchild, ()), (child, ()), (failed, (failed.key,)):
+        assert archive.write(order(remove=(Search(prefix=removed.id),), busy_keys=busy_keys)).removed == 1
+        assert archive.effect(grandchild.key, "pay") == b"paid"
+    rerun = task(5)._replace(key=failed.key)
+    archive.write(order(rerun, remove=(Search(prefix=rerun.id),)))
+    assert archive.effect(grandchild.key, "pay") is None
+
+
+def test_a_subtasks_effects_are_removed_with_it_once_a_rerun_has_succeeded() -> None:
+    archive, failed = MemoryArchive(), task(1)
+    child, rerun = subtask(3, failed), task(4)._replace(key=failed.key)
+    archive.write(order(failed, child, rerun, effects=(ArchivedEffect(child.key, "pay", 1, b"paid"),)))
+    archive.write(order(remove=(Search(prefix=child.id),)))
+    assert archive.effect(child.key, "pay") is None
 
 
 def test_effects_survive_a_full_archive_until_they_expire() -> None:
