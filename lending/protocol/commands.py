@@ -36,6 +36,7 @@ Root = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{64}\Z")]
 Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
 Key = Annotated[str, Meta(min_length=1, max_length=128)]
+TraceHeader = Annotated[str, Meta(max_length=MAX_VALUE)]  # a long header is shortened or ignored, not rejected
 Data = Annotated[bytes, Meta(max_length=MAX_VALUE)]  # base64 in JSON, while a plain `bytes` field is JSON text
 Ids = Annotated[tuple[Id, ...], Meta(max_length=MAX_BATCH)]
 Roots = Annotated[tuple[Root, ...], Meta(max_length=MAX_ATTACHMENTS)]  # each a directory with one file
@@ -154,9 +155,9 @@ class TaskOptions(AgentOptions, ServiceOperation):
     list is not sent to the lender."""
     request_changes: ProjectNames = ()
     """Like `ask`, but the agent may also request changes to these projects without the user's approval."""
-    traceparent: str | None = None
+    traceparent: TraceHeader | None = None
     """The W3C `traceparent` header of the caller's span. An invalid value is ignored."""
-    tracestate: str | None = None
+    tracestate: TraceHeader | None = None
     """The W3C `tracestate` header that accompanies `traceparent`. An invalid value is ignored."""
 
 

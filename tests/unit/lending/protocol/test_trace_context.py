@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 
@@ -14,6 +15,7 @@ from lending.protocol.borrower.store import TaskStore
 from lending.protocol.messages import MAX_VALUE, TaskOrder
 from lending.protocol.tracing import RunTrace
 from mesh.protocol.core.sendable import sendable
+from mesh.protocol.parsing import parse
 from tests.support import earlier
 from tests.support.borrower import ask, pool, running, sim_of, submit, wait
 from tests.support.lenders import restart, tell
@@ -39,6 +41,14 @@ def test_every_attempt_gets_the_context_even_after_a_restart():
     second = agents.runs[1].order.trace
     assert (second.traceparent, second.tracestate, second.attempt) == (PARENT, "a=1,b=2", 2)
     assert second.queued_ms > task["submitted_ms"]
+
+
+def test_a_long_tracestate_is_shortened_instead_of_rejected():
+    sim, agents = sim_of(POOLS)
+    state = ",".join(["a=1", *(f"k{number}={'x' * 250}" for number in range(31))])
+    body = json.dumps({"type": "indexer", "traceparent": PARENT, "tracestate": state, "wait_s": 60})
+    ask(sim, "alpha", parse("task/submit", body.encode()))
+    assert agents.runs[0].order.trace.tracestate == f"a=1,k0={'x' * 250},k1={'x' * 250}"  # 511 characters
 
 
 def test_a_shared_task_keeps_the_context_through_a_failover():
