@@ -8,12 +8,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from zenmesh.client.session import Session, without_none
+from zenmesh.codes import Code
 from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
 
-    from zenmesh.results import Retried, TaskInfo
+    from zenmesh.results import Retried, RetriedTask, TaskInfo
 
 _PAGE = 200
 _MAX_RETRIED = 100  # the node's limit for one request
@@ -61,10 +62,23 @@ def retry(session: Session, ids: Sequence[str], *, dry_run: bool = False) -> Ret
     """Retry any number of tasks."""
     result: Retried = {"started": 0, "tasks": []}
     for start in range(0, len(ids), _MAX_RETRIED):
-        page = session.retry("task/retry", {"tasks": ids[start : start + _MAX_RETRIED], "dry_run": dry_run})
-        result["started"] += page["started"]
-        result["tasks"] += page["tasks"]
+        result["tasks"] += _retry_page(session, ids[start : start + _MAX_RETRIED], dry_run)
+    result["started"] = sum(row["started"] for row in result["tasks"])
     return result
+
+
+def _retry_page(session: Session, ids: Sequence[str], dry_run: bool) -> list[RetriedTask]:
+    def send(tasks: Sequence[str], dry_run: bool) -> list[RetriedTask]:
+        return list(session.retry("task/retry", {"tasks": tasks, "dry_run": dry_run})["tasks"])
+
+    try:
+        return send(ids, dry_run)
+    except UsageError as error:
+        if error.error_code != Code.UNKNOWN_TASK or len(ids) == 1:
+            raise
+    # One request cannot mix the node's own tasks with shared ones. If an ID is wrong, nothing is started.
+    found = {row["id"]: row for id_ in ids for row in send([id_], True)}
+    return list(found.values()) if dry_run else [row for id_ in found for row in send([id_], False)]
 
 
 def read_input(session: Session, task: str) -> tuple[bool, Iterable[bytes]]:

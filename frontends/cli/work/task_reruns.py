@@ -86,6 +86,8 @@ def retry(
         print_json(result)
     else:
         _show_retried(result, dry_run)
+        if not (ids or is_shared) and session.retry("status").get("shared_tasks", {}).get("leader"):
+            warn("to retry the fleet's shared tasks, add --shared")
     return int(FailureKind.REJECTED) if any(row["reason"] for row in result["tasks"]) else 0
 
 

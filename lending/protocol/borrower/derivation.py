@@ -60,6 +60,8 @@ def derive_rerun(task: Task, failed: Task) -> None:
     for setting in _STORED:
         set_setting(task, setting, get_setting(failed, setting))
     task.retries += failed.retries_used
+    # Approving a plan ends plan mode, but the new task's agent has to propose its own plan.
+    task.plan |= any(remark.reply and remark.reply.approve for remark in failed.remarks)
     task.batch, task.in_batch = failed.batch, failed.in_batch
 
 

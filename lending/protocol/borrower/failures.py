@@ -40,7 +40,7 @@ def why_not_retryable(store: TaskStore, task: Task) -> str:
     if task.after:
         return "it depends on other tasks: submit it again with --after"
     if task.dismissed:
-        return "it has already been run again, by a task that was removed"
+        return "it was dismissed, or has already been run again by a task that was removed: submit it again"
     return ""
 
 

@@ -136,6 +136,8 @@ class Reruns(Service):
         """Build the task that reruns `failed`, without queueing it. Raises Refused and StoreError."""
         if why := why_not_retryable(self._store, failed):
             raise Refused(FailureKind.REJECTED, why)
+        if failed.copied and self._context.backup() is not None:  # the queen would not learn of the retry
+            raise Refused(FailureKind.REJECTED, "this node is a backup: retry the task on the queen's node")
         if failed.restored:  # the records of its later once-only actions are lost
             why = "it was restored from an archive of the home, and may have already run: check, and submit it again"
             raise Refused(FailureKind.REJECTED, why)

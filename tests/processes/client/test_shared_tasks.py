@@ -74,6 +74,15 @@ def test_a_key_means_one_task_on_every_machine(mesh):
     assert raised.value.error_code == "unknown_task"
 
 
+def test_one_retry_can_name_both_shared_and_unshared_tasks(mesh):
+    node = mesh["a"]
+    ids = [node.submit("work", "fail", key="both", shared=shared).wait(PATIENCE_S)["id"] for shared in (True, False)]
+    assert "add --shared" in cli(mesh, "b", "task", "retry", "--key", "both").err
+    with pytest.raises(zenmesh.UsageError, match="f" * 8):
+        node.retry_tasks([*ids, "f" * 32])
+    assert [(row["id"], row["started"]) for row in node.retry_tasks(ids)["tasks"]] == [(id_, True) for id_ in ids]
+
+
 def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     submit = "task", "submit", "--shared", "--type", "work", "--input", '"ask"', "--json"
     answered, cancelled = (mesh["c"].task(cli(mesh, "a", *submit).json["id"]) for _ in range(2))

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from chaos.workloads.dialogue import heard_in
 from lending.protocol.agent_io import Pool, Reply, RunEnded, RunOutput
+from lending.protocol.borrower.reruns import TaskRetry
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.commands import (
     CancelMove,
@@ -338,6 +339,17 @@ def test_an_approved_plan_stays_approved_in_the_next_attempt() -> None:
     assert not agents.runs[-1].order.plan
     assert [words.approves for words in agents.runs[-1].order.words] == [True]
     assert heard(agents) == ["You proposed this plan: Paint The plan is approved. Carry it out."]
+
+
+def test_a_rerun_does_not_inherit_the_approval_of_a_plan() -> None:
+    sim, agents = lenders(beta=coder())
+    agents.asks, agents.takes = True, SECOND
+    task = start_at(sim, "beta", attached=True, plan=True)
+    sim.world.run(2 * SECOND)
+    assert not answer(sim, task, approve=True)["plan"]
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    (rerun,) = ask(sim, "alpha", TaskRetry(tasks=(task["id"],)))["tasks"]
+    assert shown(sim, {"id": rerun["retried_as"]})["plan"]
 
 
 @pytest.mark.long

@@ -166,11 +166,13 @@ def test_a_task_that_was_archived_without_its_input_is_listed_but_not_retried(wo
 
 
 @pytest.mark.long
-def test_a_backup_retries_a_task_that_failed_at_the_old_queen() -> None:
+def test_a_backup_retries_the_queens_task_only_after_taking_over() -> None:
     sim, agents = backed()
     agents.fails = lambda run: "a bad release"
     task = failed(sim, input=b"7")
     sim.world.run(5 * SECOND)
+    (refusal,) = ask(sim, SPARE, TaskRetry(tasks=(task["id"],)))["tasks"]
+    assert refusal["reason"] == "this node is a backup: retry the task on the queen's node"
     take_over(sim)
     assert ask(sim, SPARE, TaskRetry(tasks=(task["id"],)))["started"] == 1
     sim.world.run_until(lambda: len(agents.runs) == 2)
