@@ -87,6 +87,8 @@ class ArchiveReplica(Service):
 
         if change.kind == ChangeKind.ARCHIVE and change.last > self.position:
             self._enqueue(change.last, _WRITE.decode(change.data), applied, out)
+        elif change.kind == ChangeKind.ARCHIVE:  # a borrower waits for this only if its log was damaged, and retries
+            applied(ArchiveWritten(error="it is ahead of the shared log, which has lost entries"), now, out)
         elif change.kind == ChangeKind.SNAPSHOT:
             self.advance(change.first - 1, trim, out)
 

@@ -116,3 +116,11 @@ def test_a_voter_that_cannot_write_its_archive_lets_another_one_lead() -> None:
     sim.restart(fleet.leader)
     assert fleet.serving() != fleet.leader
     assert fleet.submit(key="first")["id"] == first["id"]
+
+
+def test_tasks_are_archived_again_after_the_log_has_lost_entries_that_the_archive_includes() -> None:
+    fleet = shared_fleet()
+    fleet.host(fleet.leader).replica.position = fleet.sim.node(fleet.leader).services.find(SharedLog).last + 8
+    finish(fleet, "k")
+    assert archived(fleet, fleet.leader) == 0
+    fleet.sim.world.run_until(lambda: archived(fleet, fleet.leader) == 1)
