@@ -247,3 +247,13 @@ def test_the_only_voter_hands_the_log_to_its_successor_before_it_is_removed(how:
     fleet.kill("s1")
     fleet.write(fleet.leader(), b"later")
     assert fleet.values("s2") == [b"kept", b"later"]
+
+
+def test_a_missing_minority_is_not_reported_as_a_missing_majority() -> None:
+    fleet = LogFleet(3, expect=3)
+    leader = fleet.begin()
+    other = fleet.others(leader)[0]
+    fleet.kill(leader, Left.KILL)
+    fleet.until(lambda: not fleet.log(other)._peers.is_linked(fleet.hosts[leader].peer))
+    reason = fleet.log(other).waiting_reason(fleet.hosts[other].clocks.monotonic(fleet.now))
+    assert reason.startswith(f"{leader} is unreachable, and the other voters have not chosen a leader yet")

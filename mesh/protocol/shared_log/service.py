@@ -182,6 +182,9 @@ class SharedLog(Service):
         if recovery is not None and not problems:
             names = ", ".join(self._context.name_of_peer(PeerId(peer)) for peer in recovery.missing)
             problems = [f"waiting for {names}, which must have the same secret and an intact disk"]
+        if problems and recovery is None and 2 * len(problems) < len(peers):
+            why = reach(self._context, now).refusal or "their secrets and clocks must agree"
+            return f"{', '.join(problems)}, and the other voters have not chosen a leader yet: {why}"
         if problems:
             return f"shared tasks require a majority of the voters: {', '.join(problems)}"
         choosing = "the voters, which must all have the secret, are choosing a leader"
