@@ -121,7 +121,7 @@ class Forwarding(Service):
         if hasattr(operation, "wait_s"):
             waiting: Any = operation
             operation = replace(waiting, wait_s=max(0, math.ceil((call.due - now) / SECOND)))
-        call.leader = leader and leader.peer
+        call.leader = None if leader is None else leader.peer
         if self._tell(call, now, out, *encode(operation)):
             call.is_sent = True
             self._plan(call, now + seconds(operation.patience_s()) + RESEND, self._on_silence)
