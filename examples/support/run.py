@@ -12,10 +12,11 @@ import payments
 import uvicorn
 import web
 from fastapi import FastAPI
+from machine import lend
 
 import zenmesh
 
-SWARMS = "support", "docs", "billing-east", "billing-west"
+SWARMS = {"support": "triage", "docs": "knowledge", "billing-east": "billing", "billing-west": "billing"}
 
 
 @contextmanager
@@ -33,13 +34,8 @@ def serve(app: FastAPI) -> Iterator[str]:
 
 
 def lend_agents(mesh: zenmesh.LocalFederation, **model: object) -> None:
-    """Lend the agents in closed sandboxes. They reach the model through their node's gateway, which adds the key."""
-    gateway = {"model_api": "openai", "tokens_per_day": 20_000_000, **model}
-    payments_host = os.environ["PAYMENTS_URL"].removeprefix("http://")
-    mesh["support"].lend("triage", "triage:triage", **gateway)
-    mesh["docs"].lend("knowledge", "knowledge:knowledge", **gateway)
-    for swarm in "billing-east", "billing-west":
-        mesh[swarm].lend("billing", "billing:billing", env="PAYMENTS_URL", allow_hosts=[payments_host], **gateway)
+    for swarm, agent in SWARMS.items():
+        lend(mesh[swarm], agent, **model)
 
 
 def main() -> None:

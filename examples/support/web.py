@@ -1,4 +1,4 @@
-"""The front end. It has no state of its own: tickets, replies and pending approvals are stored by its node."""
+"""The front end. It has no state of its own: tickets, replies and pending approvals belong to the fleet."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -20,7 +20,7 @@ def create_app(home: Path | None = None) -> FastAPI:
 
     @asynccontextmanager
     async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, zenmesh.AsyncClient]]:
-        async with zenmesh.AsyncClient(home) as node:
+        async with zenmesh.AsyncClient(home, shared=True) as node:
             yield {"node": node}
 
     app = FastAPI(lifespan=lifespan, exception_handlers={zenmesh.ZenmeshError: report_error})
@@ -47,7 +47,7 @@ async def index() -> FileResponse:
 
 @router.post("/tickets")
 async def open_ticket(request: Request, ticket: Ticket) -> str:
-    """Return the ID of the ticket's task. Posting a ticket again returns the same task, or reruns a failed one."""
+    """Return the ID of the ticket's task. Posting it again, on any machine, returns that task or reruns a failure."""
     task = await request.state.node.submit("triage", ticket, key=f"ticket/{ticket.id}", subtask_depth=1, retries=2)
     return task.id
 
