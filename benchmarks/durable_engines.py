@@ -45,8 +45,8 @@ def run() -> Iterator[Figure]:
         yield left_out("beside Temporal", NO_TEMPORAL)
     others = ["DBOS", "Temporal"] if has_temporal else ["DBOS"]
     for engine in ("zenmesh", *others):
-        _measure(engine, "waiting", "1")  # compiles the bytecode
-    ours = {slots: _measure("zenmesh", "waiting", str(slots)) for slots in (10, 100, 1000)}
+        measure(engine, "waiting", "1")  # compiles the bytecode
+    ours = {slots: measure("zenmesh", "waiting", str(slots)) for slots in (10, 100, 1000)}
     for slots in (10, 100):
         for engine in others:
             yield from _compare(slots, ours[slots], engine)
@@ -58,9 +58,9 @@ def run() -> Iterator[Figure]:
     )
     node = ours[100].lender_megabytes
     yield Figure(name="the lender's node with 100 busy slots", value=f"{node:.0f} MB", broken=over(node, 100, "MB"))
-    stepping = _measure("zenmesh", "steps").seconds
+    stepping = measure("zenmesh", "steps").seconds
     for engine in others:
-        theirs = _measure(engine, "steps").seconds
+        theirs = measure(engine, "steps").seconds
         yield Figure(
             name=f"a task of {STEPS} steps, beside {engine}'s",
             value=f"{milliseconds(stepping)} / {milliseconds(theirs)}",
@@ -70,7 +70,7 @@ def run() -> Iterator[Figure]:
 
 
 def _compare(slots: int, ours: Run, engine: str) -> Iterator[Figure]:
-    theirs = _measure(engine, "waiting", str(slots))
+    theirs = measure(engine, "waiting", str(slots))
     yield Figure(
         name=f"{slots} at a time, beside {engine}",
         value=f"{ours.seconds:.1f} s / {theirs.seconds:.1f} s",
@@ -85,7 +85,7 @@ def _compare(slots: int, ours: Run, engine: str) -> Iterator[Figure]:
     )
 
 
-def _measure(engine: str, *arguments: str) -> Run:
+def measure(engine: str, *arguments: str) -> Run:
     command: list[str | Path] = [pypi.installed("durable-engines", *PINS), "-m"]
     command += [f"benchmarks.engines.on_{engine.lower()}", *arguments]
     with tempfile.TemporaryDirectory() as name, Path(name, "log").open("w") as log:

@@ -1,7 +1,8 @@
-"""The same two workloads on zenmesh, DBOS and Temporal. `durable_engines` runs each module as a program.
+"""The same workloads on zenmesh, DBOS and Temporal. `durable_engines` runs each module as a program.
 
 `waiting N` runs `TASKS_PER_SLOT * N` tasks, N at a time, in a worker that imports pydantic-ai. Each task sleeps for
 `SLEEP_S`, as if it waited for a model. `steps` runs tasks of `STEPS` empty steps, one after another.
+`batch N` runs N empty tasks on a worker with `BATCH_SLOTS` slots, after a first batch that is not timed.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from statistics import median
 
 SLEEP_S, TASKS_PER_SLOT = 2.0, 5
 STEPS, ROUNDS = 20, 30
+BATCH_SLOTS = 100
 RESULT_FILE = "seconds"
 
 
@@ -28,7 +30,15 @@ async def time_steps(run_task: Callable[[int], Awaitable[object]]) -> float:
     return median(times[1:])
 
 
-def main(waiting: Callable[[int], Awaitable[float]], steps: Callable[[], Awaitable[float]]) -> None:
+async def time_batch(run_batch: Callable[[range], Awaitable[list[int]]], count: int) -> float:
+    """Return the time of a batch of tasks that each add 1 to their input."""
+    await run_batch(range(-BATCH_SLOTS, 0))
+    began = time.perf_counter()
+    assert await run_batch(range(count)) == list(range(1, count + 1))
+    return time.perf_counter() - began
+
+
+def main(*workloads: Callable[..., Awaitable[float]]) -> None:
     """Run the workload that the command line names, and write its time to `RESULT_FILE`."""
     import asyncio
 
@@ -36,7 +46,8 @@ def main(waiting: Callable[[int], Awaitable[float]], steps: Callable[[], Awaitab
         sys.exit("run `python -m benchmarks durable_engines`, which keeps these programs off the network")
 
     async def measure() -> None:
-        seconds = await (waiting(int(sys.argv[2])) if sys.argv[1] == "waiting" else steps())
+        workload = next(one for one in workloads if one.__name__ == sys.argv[1])
+        seconds = await workload(*map(int, sys.argv[2:]))
         Path(RESULT_FILE).write_text(str(seconds))  # noqa: ASYNC240  the measurement is over
         os._exit(0)  # the end of the namespace stops the servers and workers
 

@@ -14,7 +14,7 @@ from temporalio.client import Client
 from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from benchmarks.engines import SLEEP_S, STEPS, TASKS_PER_SLOT, main, time_steps
+from benchmarks.engines import BATCH_SLOTS, SLEEP_S, STEPS, TASKS_PER_SLOT, main, time_batch, time_steps
 
 QUEUE, PORT, TIMEOUT = "work", 7233, timedelta(minutes=5)
 
@@ -50,12 +50,21 @@ class Stepping:
         return number
 
 
+@workflow.defn
+class Adding:
+    """The workflow of `batch`."""
+
+    @workflow.run
+    async def run(self, number: int) -> int:
+        return await workflow.execute_activity(add_one, number, start_to_close_timeout=TIMEOUT)
+
+
 async def serve(slots: int) -> None:
     import_module("pydantic_ai")
     await Worker(
         await Client.connect(f"127.0.0.1:{PORT}"),
         task_queue=QUEUE,
-        workflows=[Waiting, Stepping],
+        workflows=[Waiting, Stepping, Adding],
         activities=[wait, add_one],
         max_concurrent_activities=slots,
         workflow_runner=UnsandboxedWorkflowRunner(),  # the faster of its two runners
@@ -88,7 +97,19 @@ async def steps() -> float:
     return await time_steps(lambda n: server.client.execute_workflow(Stepping.run, n, id=str(n), task_queue=QUEUE))
 
 
+async def batch(count: int) -> float:
+    server = await start_server()
+    await start_worker(BATCH_SLOTS)
+    in_flight = asyncio.Semaphore(BATCH_SLOTS)
+
+    async def run_task(number: int) -> int:
+        async with in_flight:
+            return await server.client.execute_workflow(Adding.run, number, id=str(number), task_queue=QUEUE)
+
+    return await time_batch(lambda inputs: asyncio.gather(*map(run_task, inputs)), count)
+
+
 if __name__ == "__main__":
     if sys.argv[1] == "serve":
         asyncio.run(serve(int(sys.argv[2])))
-    main(waiting, steps)
+    main(waiting, steps, batch)

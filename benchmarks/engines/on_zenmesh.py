@@ -1,4 +1,4 @@
-"""The workloads on two zenmesh nodes. The clock starts when the worker is lent."""
+"""The workloads on two zenmesh nodes, or three for a batch. The clock starts when the worker is lent."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 import zenmesh
-from benchmarks.engines import SLEEP_S, STEPS, TASKS_PER_SLOT, main, time_steps
+from benchmarks.engines import BATCH_SLOTS, SLEEP_S, STEPS, TASKS_PER_SLOT, main, time_batch, time_steps
 
 WAITING = f"""
 import asyncio
@@ -26,11 +26,15 @@ async def work(task):
         number = await task.step_async(str(step), add_one, number)
     return number
 """
+ADDING = """
+async def work(task):
+    return task.input + 1
+"""
 
 
-async def start(source: str) -> tuple[zenmesh.AsyncClient, ...]:
+async def start(source: str, *others: str) -> tuple[zenmesh.AsyncClient, ...]:
     Path("worker.py").write_text(source)  # noqa: ASYNC240  nothing else is running yet
-    federation = await zenmesh.LocalFederation("lender", "borrower", directory="nodes").__aenter__()
+    federation = await zenmesh.LocalFederation("lender", "borrower", *others, directory="nodes").__aenter__()
     return federation.nodes
 
 
@@ -52,5 +56,23 @@ async def steps() -> float:
     return await time_steps(run_task)
 
 
+async def batch(count: int, shared: bool = False) -> float:
+    lender, *others = await start(ADDING, "third")
+    await lender.lend("work", "worker:work", concurrency=BATCH_SLOTS)
+    borrower = others[0]
+    if shared:  # submit on a machine that has to forward its calls, as most do
+        await (await borrower.submit("work", 0, shared=True)).result()
+        borrower = others[(await borrower.status())["shared_tasks"]["leader"] == "borrower"]
+
+    async def run_batch(inputs: range) -> list[int]:
+        return [result async for result in borrower.map("work", inputs, shared=shared)]
+
+    return await time_batch(run_batch, count)
+
+
+async def shared_batch(count: int) -> float:
+    return await batch(count, shared=True)
+
+
 if __name__ == "__main__":
-    main(waiting, steps)
+    main(waiting, steps, batch, shared_batch)
