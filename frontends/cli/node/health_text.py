@@ -54,6 +54,15 @@ def fleet_text(fleet: Mapping[str, Any] | None) -> str | None:
     return f"autopilot is {'on' if fleet['autopilot'] else 'off'} for this node"
 
 
+def shared_tasks_text(shared: Mapping[str, Any] | None) -> str | None:
+    """Name the leader of the fleet's shared tasks. Return None if the fleet has never had one."""
+    if not (shared and shared["leader"]):
+        return None
+    if not shared["serving"]:
+        return f"shared tasks are unavailable: their last leader was {shared['leader']}"
+    return f"{shared['leader']} leads the shared tasks"
+
+
 def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
     """Return the `facts()` rows that show the quorum's state, the quorum rule, and how to restore a lost quorum.
 

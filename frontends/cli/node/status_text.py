@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result
 from frontends.cli.governance.decision_text import details_of_row
-from frontends.cli.node.health_text import LOST_VOTERS_HINT, POWERS, fleet_text, quorum_remedy, tolerance_text
+from frontends.cli.node.health_text import (
+    LOST_VOTERS_HINT,
+    POWERS,
+    fleet_text,
+    quorum_remedy,
+    shared_tasks_text,
+    tolerance_text,
+)
 from frontends.cli.work.waiting import waiting_lines
 from frontends.text.offers import free_text
 from frontends.text.times import duration_text
@@ -97,6 +104,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
         "members": _members(status) if member else None,
         "voters": tolerance_text(status["quorum"]) if member else None,
         "fleet": fleet_text(status.get("fleet")),
+        "shared": shared_tasks_text(status.get("shared_tasks")),
         "relays": ", ".join(relay["name"] for relay in status.get("relays", ()) if relay["connected"]) or None,
         "agents": [*_agents(activity), *_terms(status, activity)] if member else None,
         "sandbox": ", ".join(f"{pool['type']}: {pool['isolation']}" for pool in status.get("pools", ())) or None,

@@ -87,7 +87,8 @@ def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     submit = "task", "submit", "--shared", "--type", "work", "--input", '"ask"', "--json"
     answered, cancelled = (mesh["c"].task(cli(mesh, "a", *submit).json["id"]) for _ in range(2))
     question, _ = (task.wait_for_question(PATIENCE_S) for task in (answered, cancelled))
-    assert f"zenmesh task answer {answered.id[:8]}" in cli(mesh, "b", "status").out
+    status = cli(mesh, "b", "status").out
+    assert (f"zenmesh task answer {answered.id[:8]}" in status, "leads" in status) == (True, True)
     assert question["id"] in cli(mesh, "b", "task", "questions", "--shared").out
     assert answered.id[:8] in cli(mesh, "b", "task", "list", "--shared").out
     assert answered.id[:8] not in cli(mesh, "b", "task", "list").out
