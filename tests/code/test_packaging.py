@@ -125,7 +125,8 @@ def test_every_imported_dependency_is_declared(folders: tuple[str, ...], extras:
     distributions = packages_distributions()
     in_sample_projects = "namespace", "typed_workers"
     ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks", *in_sample_projects}
-    foreign = imported(*folders) - ours - sys.stdlib_module_names
+    of_the_application = {"opentelemetry"}  # imported only if the user's code has already imported it
+    foreign = imported(*folders) - ours - of_the_application - sys.stdlib_module_names
     known = declared("mcp", "ray", *extras) | (on_demand() if extras else set())
     undeclared = {name for name in foreign if not {normal(one) for one in distributions.get(name, [name])} & known}
     assert undeclared == set()

@@ -30,7 +30,8 @@ _FIELDS = {
 
 def refusal(operation: Operation) -> Failure | None:
     """Return the failure for an operation that shared tasks do not support, or None."""
-    if not (what := _OPERATIONS.get(name_of(type(operation))) or _unsupported_option(operation)):
+    kind: type = type(operation)
+    if not (what := _OPERATIONS.get(name_of(kind)) or _unsupported_option(operation)):
         return None
     message = f"a shared task cannot {what}: use a task without --shared (shared=True in Python)"
     return Failure(kind=FailureKind.USAGE, message=Coded(Code.NOT_SHAREABLE, message))
@@ -39,7 +40,8 @@ def refusal(operation: Operation) -> Failure | None:
 def _unsupported_option(operation: Operation) -> str:
     if not isinstance(operation, TaskSubmit | TaskSubmitMany):
         return ""
-    if any(item.input_files for item in getattr(operation, "items", (operation,))):
+    items = operation.items if isinstance(operation, TaskSubmitMany) else (operation,)
+    if any(item.input_files for item in items):
         return "have an input above 1 MB of JSON or 750 kB of text"
     if operation.best_of > 1:
         return "use --best-of"

@@ -261,8 +261,10 @@ class SharedLog(Service):
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._peers.forget(link.peer)
-        for phase in filter(None, (self._recovery, self._leadership)):
-            phase.forget(link.peer)
+        if self._recovery is not None:
+            self._recovery.forget(link.peer)
+        if self._leadership is not None:
+            self._leadership.forget(link.peer)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         standing = self._context.chain.standing

@@ -110,7 +110,7 @@ class Forwarding(Service):
         self._context.timers.set(("shared call", call.request_id), at, partial(step, call))
 
     def _send(self, call: _Call, now: Instant, out: Outbox) -> None:
-        leader, operation = self._log.leader(), call.shared.operation
+        operation = call.shared.operation
         if call.is_sent and isinstance(operation, TaskAnswer) and operation.id is None:
             self._fail(call, "the answer may have been accepted. Repeat it with the question's ID", now, out)
             return
@@ -121,7 +121,8 @@ class Forwarding(Service):
         if hasattr(operation, "wait_s"):
             waiting: Any = operation
             operation = replace(waiting, wait_s=max(0, math.ceil((call.due - now) / SECOND)))
-        call.leader = None if leader is None else leader.peer
+        leader = self._log.leader()
+        call.leader = leader.peer if leader is not None else None
         if self._tell(call, now, out, *encode(operation)):
             call.is_sent = True
             self._plan(call, now + seconds(operation.patience_s()) + RESEND, self._on_silence)
