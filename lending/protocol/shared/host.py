@@ -14,6 +14,7 @@ from itertools import count
 
 from msgspec import Struct
 
+from lending.protocol.archive_io import Search
 from lending.protocol.borrower.metrics import TaskMetrics
 from lending.protocol.files import Files
 from lending.protocol.lender.lending import Lending
@@ -44,6 +45,7 @@ from wire.ids import PeerId, sha256
 from wire.time import Instant, seconds
 from wire.types import MessageType
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 OPEN_AGAIN = seconds(5)  # after the archive could not be read
 DEPOSED = Failure(kind=FailureKind.NO_QUORUM, message="this node no longer leads the shared tasks", retry_after_s=1.0)
@@ -82,6 +84,7 @@ class FleetHost(Service):
         self._reader = ChangeReader()
         self._read = 0  # the index of the last committed entry that was applied
         self._starting: int | None = None  # the term that waits for the archive
+        self._read_error = ""  # why the archive cannot be read
         self._term: Term | None = None
         self._replies: dict[int, OnOutcome] = {}
         self._call_ids = count(1)
@@ -113,6 +116,8 @@ class FleetHost(Service):
             self._forward(RequestWithdrawn(call), now, out)
 
     def _answer(self, call: int, outcome: Outcome, now: Instant, out: Outbox) -> None:
+        if isinstance(outcome, Failure) and outcome.kind is FailureKind.STORAGE:
+            self._check_archive(now, out)
         if (reply := self._replies.pop(call, None)) is not None:
             reply(outcome, now, out)
 
@@ -137,7 +142,19 @@ class FleetHost(Service):
         return leader is not None and leader.peer != self._context.me.peer and leader.term == term
 
     def obstacle(self) -> str:
-        return "" if self.is_serving else self.replica.obstacle
+        is_tolerated = self.is_serving and not self.replica.keeps_failing
+        return self._read_error or ("" if is_tolerated else self.replica.obstacle)
+
+    def _check_archive(self, now: Instant, out: Outbox) -> None:
+        """Try the reads that every term and submission need, until they work. One damaged task does not matter."""
+        try:
+            self._archive.totals()
+            self._archive.heads(Search(key="\0"), 1)
+        except StoreError as error:
+            self._read_error = f"cannot read the archive of shared tasks: {error}"
+            self._context.timers.set("check shared archive", now + OPEN_AGAIN, self._check_archive)
+        else:
+            self._read_error = ""
 
     def covers(self, index: int) -> bool:
         return self.replica.position >= index
@@ -167,6 +184,7 @@ class FleetHost(Service):
                 context, number, self._direct, self._lending, files, self._archive, self._memory, self.metrics, now
             )
         except StoreError:
+            self._check_archive(now, out)
             context.timers.set("fleet host", now + OPEN_AGAIN, partial(self._serve, number))
             return
         records = replay_journal((index, log.entry(index)) for index in range(log.base + 1, log.commit + 1))
@@ -247,4 +265,7 @@ class FleetHost(Service):
         return {"shared_tasks": shown}
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        return iter(()) if self._term is None else self._term.borrower.store.warnings(now)
+        if self._read_error:
+            yield Coded(Code.ARCHIVE_TROUBLE, self._read_error)
+        if self._term is not None:
+            yield from self._term.borrower.store.warnings(now)

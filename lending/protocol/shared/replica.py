@@ -35,6 +35,8 @@ from zenmesh.codes import Code, Coded
 
 Written = Callable[[ArchiveWritten, Instant, Outbox], None]
 
+MAX_FAILURES = 3  # consecutive failed updates, after which the fault no longer counts as brief
+
 _WRITE = msgpack.Decoder(WriteArchive)
 
 
@@ -58,6 +60,7 @@ class ArchiveReplica(Service):
         self._pages: deque[_Update] = deque()
         self._current: _Update | None = None
         self._error = ""
+        self._failures = 0
         self._has_erased = False  # the log may still contain removed tasks
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
@@ -68,6 +71,10 @@ class ArchiveReplica(Service):
         """Why the archive cannot catch up with the log, or ""."""
         is_stuck = self._error and (self._writes or self._current is not None)
         return f"cannot write the archive of shared tasks: {self._error}" if is_stuck else ""
+
+    @property
+    def keeps_failing(self) -> bool:
+        return self._failures >= MAX_FAILURES
 
     def warnings(self, now: Instant) -> Iterator[str]:
         if self._error:
@@ -124,6 +131,7 @@ class ArchiveReplica(Service):
         update, self._current, self._error = self._current, None, updated.written.error
         assert update is not None, "an update must be in progress when its result arrives"
         order = update.order
+        self._failures = self._failures + 1 if self._error else 0
         if self._error and order.page is None:
             self._writes.appendleft(update)
             self._context.timers.set("shared archive", now + RETRY_AFTER, lambda then, late: self._start_next(late))

@@ -37,7 +37,7 @@ class LogMachine(Protocol):
         """Handle an increase of the commit index. After a restart, entries are committed again from the base."""
 
     def obstacle(self) -> str:
-        """Return why this node could not start serving, or "". It then leaves the leadership to another voter."""
+        """Return why this node cannot serve, or "". It then leaves the leadership to another voter."""
         ...
 
     def covers(self, index: int) -> bool:
