@@ -77,7 +77,7 @@ class FleetProcess(Process):
         process = host.process = cls(world, host, *Store.open(STATE, host.disk, expected=True))
         process.carry_out(process.node.begin(process._now()))
         process.feed(AddressesChanged(addresses=(host.address,)))
-        if world.scenario.autopilot:
+        if world.scenario.autopilot or world.scenario.shared_per_minute:
             process._tell_wall()
         return process
 
