@@ -1190,6 +1190,8 @@ class Reloaded(TypedDict):
     """Whether zenmesh's installed files have changed. If so, no agent starts until the node is restarted."""
     code_changed: NotRequired[list[str]]
     """The agent types whose code was edited. Each of their workers restarts after its current task."""
+    unset_variables: NotRequired[list[str]]
+    """The environment variables that the pools named in `deploy` pass to their agents, but the node does not have."""
 
 
 class Unblocked(TypedDict):

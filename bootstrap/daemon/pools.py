@@ -210,6 +210,9 @@ class Pools:
         }
         if edited := [pool.type for before, pool in kept if "" != before.code_version != pool.code_version != ""]:
             result["code_changed"] = edited
+        wanted = {name for pool in pools if pool.type in (deploy or ()) for name in pool.environment}
+        if unset := sorted(wanted.difference(os.environ)):
+            result["unset_variables"] = unset
         if own_files.have_changed():
             result["needs_restart"] = True
         return Success(result=result)

@@ -185,7 +185,13 @@ def change_pool(
             warnings += try_tools(home, config, pool)
         trial = _trial(home, config, pool) if with_trial else None
         edited_types: list[str] = []
-        running = save_and_reload(home, file, edited_types.extend, [type_] if deploys else [])
+        unset: list[str] = []
+        running = save_and_reload(home, file, edited_types.extend, [type_] if deploys else [], unset.extend)
+    if unset and not trusted:  # a local federation has its own warning, and cannot be restarted
+        warnings.append(
+            f"agents will not receive {', '.join(unset)}, which the node's environment lacks: restart the node with"
+            f" {'it' if len(unset) == 1 else 'them'} set"
+        )
     if function_of(pool.command)[0] and (release := ReleaseStore(home).current().get(type_)):
         pool = replace(pool, concurrency=release.applied_to(pool).concurrency)
     if wants_closed(pool) and "command" in given and not trusted:
@@ -368,18 +374,25 @@ def restart_notice(types: Sequence[str]) -> str:
 
 
 def save_and_reload(
-    home: Home, file: ConfigFile, on_edited: Callable[[list[str]], None] | None = None, deploy: Sequence[str] = ()
+    home: Home,
+    file: ConfigFile,
+    on_edited: Callable[[list[str]], None] | None = None,
+    deploy: Sequence[str] = (),
+    on_unset: Callable[[list[str]], None] | None = None,
 ) -> bool:
     """Save the config file, reload the node, and deploy the code of the agent types in `deploy`.
 
     Return False if no node is running. If the reload or the deployment fails, the previous file is restored. If the
     code of some agent types has changed, `on_edited` is called with those types. Without that callback, a notice is
-    printed.
+    printed. `on_unset` is called with the environment variables that the deployed types need and the node lacks.
     """
     file.save()
     try:
         try:
-            types = reload_pools(str(home.path), deploy).get("code_changed")
+            reloaded = reload_pools(str(home.path), deploy)
+            types = reloaded.get("code_changed")
+            if on_unset:
+                on_unset(reloaded.get("unset_variables", []))
         except NotRunning:
             _deploy_without_node(home, file.checked(), deploy)
             return False
