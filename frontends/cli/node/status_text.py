@@ -108,7 +108,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
         "relays": ", ".join(relay["name"] for relay in status.get("relays", ()) if relay["connected"]) or None,
         "agents": [*_agents(activity), *_terms(status, activity)] if member else None,
         "sandbox": ", ".join(f"{pool['type']}: {pool['isolation']}" for pool in status.get("pools", ())) or None,
-        "work": _work(status["work"]) if member and "work" in status else None,
+        "work": _work(status) if member and "work" in status else None,
     }
 
 
@@ -250,9 +250,12 @@ def _free(offer: Result) -> str:
     return free_text(offer, " free") if offer["total"] else "not accepting new tasks"
 
 
-def _work(work: Result) -> str:
-    counts = [(work[f"tasks_{state}"], state) for state in ("running", "queued", "done", "failed")]
+def _work(status: Result) -> str:
+    counts = [(status["work"][f"tasks_{state}"], state) for state in ("running", "queued", "done", "failed")]
     parts = [f"{count:,} {state}" for count, state in counts if count]
+    if status.get("shared_tasks", {}).get("leader"):
+        own = f"unshared tasks: {', '.join(parts)}" if parts else "no unshared tasks"
+        return f"{own}; for shared tasks, run `zenmesh task list --shared`"
     return f"your tasks: {', '.join(parts)}" if parts else "you have no tasks"
 
 

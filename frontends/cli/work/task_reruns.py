@@ -13,6 +13,7 @@ from frontends.cli.console import can_ask, confirm, say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
+from frontends.cli.work.shared_hint import suggest_shared
 from wire.errors import FailureKind
 from wire.text import counted
 from zenmesh import UsageError
@@ -74,7 +75,8 @@ def retry(
     fields |= filters.fields_of(key, key_prefix, since, until)
     if bool(tasks) == bool(fields or all_):
         raise UsageError("specify either task IDs, or filters such as --type, --key-prefix, --since or --all")
-    session = session_of(node_of(home, credentials, shared=is_shared))
+    node = node_of(home, credentials, shared=is_shared)
+    session = session_of(node)
     ids = tasks or finding.unresolved_ids(session, fields)
     if not (tasks or dry_run or as_json) and (count := finding.retry(session, ids, dry_run=True)["started"]):
         if yes or not can_ask():
@@ -85,13 +87,13 @@ def retry(
     if as_json:
         print_json(result)
     else:
-        _show_retried(result, dry_run)
-        if not (ids or is_shared) and session.retry("status").get("shared_tasks", {}).get("leader"):
-            warn("to retry the fleet's shared tasks, add --shared")
+        _show_retried(result, dry_run, is_shared)
+        if not (ids or is_shared):
+            suggest_shared(node, "retry")
     return int(FailureKind.REJECTED) if any(row["reason"] for row in result["tasks"]) else 0
 
 
-def _show_retried(result: Retried, dry_run: bool) -> None:
+def _show_retried(result: Retried, dry_run: bool, is_shared: bool) -> None:
     refused = defaultdict[str, list[str]](list)
     for row in result["tasks"]:
         if row["reason"]:
@@ -106,7 +108,7 @@ def _show_retried(result: Retried, dry_run: bool) -> None:
     elif len(new) == 1:
         say(f"started task {new[0]}: run `zenmesh task wait {new[0]}` for the result")
     elif new:
-        say(f"started {len(new)} tasks: run `zenmesh task list` to follow them")
+        say(f"started {len(new)} tasks: run `zenmesh task list{' --shared' * is_shared}` to follow them")
     for reason, ids in refused.items():
         more = f" and {len(ids) - MAX_NAMED} more" if len(ids) > MAX_NAMED else ""
         warn(f"cannot retry {', '.join(ids[:MAX_NAMED])}{more}: {reason}")

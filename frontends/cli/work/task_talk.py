@@ -12,6 +12,7 @@ from frontends.cli import console
 from frontends.cli.asking import node_of, print_result, typed_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
+from frontends.cli.work.shared_hint import suggest_shared
 from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer, open_question
 from frontends.cli.work.tasks import deliver_turns
 from frontends.text.times import ago
@@ -138,6 +139,8 @@ def questions(
     def show(_: object) -> None:
         if not found:
             console.say("no questions are open")
+            if task is None and not is_shared:
+                suggest_shared(node, "list the questions of")
             return
         rows = [
             (

@@ -21,6 +21,7 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work import task_text
 from frontends.cli.work.conversations import show_removed
 from frontends.cli.work.memories import PIPED, parsed
+from frontends.cli.work.shared_hint import suggest_shared
 from frontends.cli.work.task_branches import check_branch, make_branch, show_branch
 from frontends.cli.work.task_changes import apply_changes, has_changes, show_changes, show_preview
 from frontends.cli.work.task_comparison import show_comparison
@@ -343,6 +344,8 @@ def list_(
     except UsageError:  # an older node accepts no fields; any other error is raised again below
         page = node.call("task/list", fields)
     print_result(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
+    if not (page["tasks"] or is_shared or as_json):
+        suggest_shared(node, "list")
 
 
 def check(
@@ -473,7 +476,10 @@ def rm(
             say(f"  {line}")
         if not confirm("These changes may be deleted too. Continue?"):
             raise UsageError("nothing was deleted. Use `zenmesh task apply ID` to apply the changes")
-    print_result(node.call("task/rm", fields or {"all": True}), as_json, show_removed)
+    result = node.call("task/rm", fields or {"all": True})
+    print_result(result, as_json, show_removed)
+    if not (result["removed"] or tasks or is_shared or as_json):
+        suggest_shared(node, "delete")
 
 
 def _unapplied(node: Client, fields: Result) -> list[str]:

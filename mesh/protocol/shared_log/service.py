@@ -186,7 +186,7 @@ class SharedLog(Service):
             why = reach(self._context, now).refusal or "their secrets and clocks must agree"
             return f"{', '.join(problems)}, and the other voters have not chosen a leader yet: {why}"
         if problems:
-            return f"shared tasks require a majority of the voters: {', '.join(problems)}"
+            return f"a majority of the voters is required: {', '.join(problems)}"
         choosing = "the voters, which must all have the secret, are choosing a leader"
         return reach(self._context, now).refusal or self._own_obstacle() or choosing
 

@@ -92,12 +92,21 @@ def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     assert question["id"] in cli(mesh, "b", "task", "questions", "--shared").out
     assert answered.id[:8] in cli(mesh, "b", "task", "list", "--shared").out
     assert answered.id[:8] not in cli(mesh, "b", "task", "list").out
+    assert "zenmesh task list --shared" in status
+    for command in (["questions"], ["list", "--key", "unused"], ["rm", "--type", "unused"]):
+        assert "add --shared" in cli(mesh, "b", "task", *command).err
 
     cli(mesh, "b", "task", "answer", answered.id[:8], "3")
     cli(mesh, "b", "task", "cancel", cancelled.id[:8])
     assert cli(mesh, "c", "task", "wait", answered.id[:8], "--json").json["result"] == "ask"
     assert cancelled.wait(PATIENCE_S)["state"] == "CANCELLED"
     assert "conversation" in cli(mesh, "b", "task", "say", answered.id[:8], "more", check=False).error(2)
+
+
+def test_lend_names_the_variables_that_the_running_node_lacks(mesh, monkeypatch):
+    monkeypatch.setenv("SET_TOO_LATE", "value")
+    options = "--open", "--env", "PATH", "--env", "SET_TOO_LATE"
+    assert "will not receive SET_TOO_LATE, which" in cli(mesh, "a", "lend", "late", "cat", *options).err
 
 
 def test_waiting_clients_survive_a_failover(mesh):
