@@ -54,6 +54,7 @@ class TransferMachine:
         self.timers = Timers()
         context: Any = SimpleNamespace(
             me=SimpleNamespace(peer=peer),
+            fleet_host=None,
             name_of_peer=str,
             links=SimpleNamespace(get=_link, is_established=self.links.__contains__),
             timers=self.timers,

@@ -59,6 +59,7 @@ class Machine:
         self.counters: Counter[str] = Counter()
         context: Any = SimpleNamespace(
             me=SimpleNamespace(peer=self.peer),
+            fleet_host=None,
             name_of_peer=str,
             links=SimpleNamespace(get=_link, is_established=lambda peer: self._nodes.linked(self.peer, peer)),
             timers=self.timers,
