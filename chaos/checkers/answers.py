@@ -57,7 +57,7 @@ class AnswersFinal(Checker):
             if borrower in core and borrower.process is not None and _is_bound(world, borrower):
                 services = borrower.process.node.services
                 task = services.find(TaskStore).get(id_)
-                stored = task and services.find(Steps).get(task, NAME)
+                stored = task and services.find(Steps).outcome(task, NAME)
                 if not stored or _text(stored.result) != outcome:
                     yield f"{borrower.name} has lost the answer {outcome} in task {id_[:8]}"
 
