@@ -105,8 +105,9 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
 def imported(*folders: str) -> set[str]:
     """Top-level names that the modules below `folders` import."""
     names: set[str] = set()
+    helpers = "tests/interop/frameworks", "tests/interop/tracing", "tests/support/support_services.py"
     for source in modules(*folders):
-        if source.within("zenmesh/contrib", "tests/interop/frameworks"):  # they run in `pypi.frameworks()`
+        if source.within("zenmesh/contrib", *helpers):  # they run in an environment from `tests.support.pypi`
             continue
         for node in statements(source.tree):
             match node:

@@ -33,8 +33,9 @@ from wire.errors import NotRunning
 ELLIPSIS = "…"
 _HEX = re.compile(r"[0-9a-f]{8,}…")
 
-# A `zenmesh` command without redirections, pipes, lists or substitutions.
-_PLAIN = re.compile(r"""zenmesh( (?:[^'"|&;<>`$()]|'[^']*'|"[^"`$]*")*)""")
+# A `zenmesh` command without redirections, pipes, lists or substitutions. `chaos` is excluded, because a
+# fork cannot start a `multiprocessing` pool.
+_PLAIN = re.compile(r"""zenmesh(?! chaos)( (?:[^'"|&;<>`$()]|'[^']*'|"[^"`$]*")*)""")
 
 _COMMAND_S = 300  # only a command that hangs takes this long
 _PATIENCE_S = 60.0
