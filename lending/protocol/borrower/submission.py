@@ -574,9 +574,14 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, f"{what} rejected: {full}", 1.0 if batch else 5.0)
 
 
+def subtask_keys(parent: Task) -> str:
+    """Return the key prefix for a task's subtasks. The prefix is unique per task and stable across attempts."""
+    return subtask_prefix(parent.key)
+
+
 def subtask_key(parent: Task, key: str) -> str:
     """Return the key of the subtask that `parent` submits with `key`."""
-    return subtask_prefix(parent.key) + sha256(key.encode())[:16].hex()
+    return subtask_keys(parent) + sha256(key.encode())[:16].hex()
 
 
 def _tries_project(task: Task) -> bool:
