@@ -46,19 +46,33 @@ def test_the_users_frames_precede_libraries_and_causes() -> None:
     assert last.startswith("json.decoder.JSONDecodeError: ")
 
 
-def test_a_group_is_replaced_by_its_first_members() -> None:
-    async def fail(number: int) -> None:
-        raise ValueError(f"{number} {'x' * 100_000}")
+GROUP = """
+async def fail(number):
+    raise ValueError(f"{number} {message}")
 
-    async def work() -> None:
-        async with asyncio.TaskGroup() as group:
-            for number in range(50):
-                group.create_task(fail(number))
+async def work():
+    async with asyncio.TaskGroup() as group:
+        for number in range(50):
+            group.create_task(fail(number))
+"""
 
-    lines = outline(text := traceback_of(partial(asyncio.run, work())))
-    assert (lines[:2], lines[3], lines[4][:15]) == (["Traceback", "work"], "fail", "ValueError: 0 x")
-    assert (text.count("ValueError: "), lines[5], lines[-1]) == (5, "Also raised", "Further exceptions are omitted.")
-    assert len(text) < 8192
+
+@pytest.mark.parametrize(
+    ("file", "message", "shown"),
+    [
+        ("/shop/agent.py", "x" * 100_000, 5),
+        ("/shop/agent.py", "語" * 100_000, 2),  # 3 kB for each exception
+        ("/long" * 200 + "/agent.py", "x" * 100_000, 2),  # likewise
+    ],
+    ids=["ascii", "japanese", "long path"],
+)
+def test_a_group_is_replaced_by_the_first_members_that_fit_in_the_log(file, message, shown) -> None:
+    exec(compile(GROUP, file, "exec"), module := {"__name__": "agent", "asyncio": asyncio, "message": message})
+    lines = outline(text := traceback_of(partial(asyncio.run, module["work"]())))
+    assert (lines[:2], lines[3], lines[4][:14]) == (["Traceback", "work"], "fail", "ValueError: 0 ")
+    assert (text.count("ValueError: "), lines[5]) == (shown, "Also raised")
+    assert lines[-1] == "Further exceptions are omitted."
+    assert len(text.encode()) < 8192
 
 
 def test_an_agent_in_site_packages_is_the_users_code() -> None:

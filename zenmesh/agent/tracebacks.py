@@ -14,6 +14,7 @@ from pathlib import PurePath
 from typing import NamedTuple
 
 _MAX_ERRORS = 5  # of a group and a chain together
+_MAX_BYTES = 7 * 1024  # later exceptions must not push the first one out of the log
 _MAX_MESSAGE = 1000  # characters; the task's error has the whole message
 _MAX_PACKAGES = 4  # named in one line
 
@@ -42,8 +43,10 @@ def format_traceback(error: BaseException) -> str:
     if entry is None or os.environ.get("ZENMESH_DEBUG"):
         return "".join(traceback.format_exception(type(error), error, error.__traceback__))
     del frames[: [frame.package for frame in frames].index(entry)]
-    text = "\n".join(_format(raised, entry) for raised in errors[:_MAX_ERRORS])
-    return text + ("\nFurther exceptions are omitted.\n" if errors[_MAX_ERRORS:] else "")
+    parts = [_format(raised, entry) for raised in errors[:_MAX_ERRORS]]
+    while parts[1:] and sum(len(part.encode(errors="backslashreplace")) for part in parts) > _MAX_BYTES:
+        parts.pop()
+    return "\n".join(parts) + ("\nFurther exceptions are omitted.\n" if errors[len(parts) :] else "")
 
 
 def _unwind(heading: str, error: BaseException, outer: list[_Frame], seen: set[int]) -> Iterator[_Raised]:
