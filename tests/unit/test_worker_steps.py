@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import threading
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -204,6 +206,64 @@ def test_a_timeout_cancels_an_async_step(loop: Any) -> None:
 
     run = run_worker(worker, allow=TimeoutError)
     assert ("'slow'" in str(run.error), run.steps) == (True, {})
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+def test_blocking_steps_run_in_threads_with_the_callers_context(loop: Any) -> None:
+    name, both = ContextVar[str]("name"), threading.Barrier(2, timeout=60)
+
+    def meet() -> str:
+        both.wait()
+        return name.get()
+
+    @agent(loop=loop)
+    async def worker(task: Task) -> None:
+        name.set("caller")
+        async with anyio.create_task_group() as group:
+            group.start_soon(task.step_async, "plain", meet)
+            group.start_soon(partial(task.step_async, "once", lambda: meet(), once=True))
+
+    assert run_worker(worker).steps == {"plain": "caller", "once": "caller"}
+
+
+def test_a_step_can_create_asyncio_futures() -> None:
+    def start() -> Any:
+        return asyncio.get_running_loop().create_future()
+
+    async def worker(task: Task) -> object:
+        with pytest.raises(RuntimeError, match="async def"):
+            await task.step_async("start", start)
+        with pytest.raises(RuntimeError, match="StopIteration"):
+            await task.step_async("empty", next, iter(()))
+        return await task.step_async("both", lambda: asyncio.gather(asyncio.sleep(0, 1), asyncio.sleep(0, 2)))
+
+    assert run_worker(worker).result == [1, 2]
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "trio"])
+def test_a_cancellation_abandons_a_thread_unless_it_runs_a_once_only_action(loop: Any) -> None:
+    started, may_end = threading.Event(), threading.Event()
+
+    def pay() -> str:
+        started.set()
+        may_end.wait(60)
+        return "paid"
+
+    @agent(loop=loop)
+    async def worker(task: Task) -> None:
+        with pytest.raises(TimeoutError):
+            await task.step_async("slow", may_end.wait, 60, timeout=0.001, result_type=Any)
+        async with anyio.create_task_group() as group:
+            group.start_soon(partial(task.step_async, "pay", pay, once=True))
+            await anyio.to_thread.run_sync(started.wait)
+            group.cancel_scope.cancel()
+            with anyio.CancelScope(shield=True):
+                for _ in range(10):  # deliver the cancellation
+                    await anyio.lowlevel.checkpoint()
+            may_end.set()
+
+    run = run_worker(worker)
+    assert (run.actions, run.steps) == (["pay"], {"pay": "paid"})
 
 
 def test_calls_and_their_failures_are_not_repeated() -> None:

@@ -6,6 +6,7 @@ runner they never do.
 
 from __future__ import annotations
 
+import inspect
 import itertools
 import json
 import sys
@@ -40,6 +41,7 @@ class Runner(NamedTuple):
 
     wait: Wait
     resolve: Callable[[object], Awaitable[object]]  # turns what a user's function returned into its result
+    adapt: Callable[..., Callable[..., object]] = lambda function, finish=None: function  # like `off_loop`
 
 
 class Step(NamedTuple):
@@ -133,7 +135,8 @@ class Steps:
         if (stored := await self.find(step.name, runner.wait)) is not None:
             return stored
         began = time.monotonic()
-        result = await _within(step, runner.resolve(self._task._call_step(step)))
+        returned = self._task._call_step(step._replace(function=runner.adapt(step.function)))
+        result = await _within(step, runner.resolve(returned))
         if self._task._is_unwinding:  # the function may have caught its interruption, and returned a fallback
             raise Interrupted
         return await self.put(step.name, describe(result, began), runner.wait)
@@ -142,7 +145,7 @@ class Steps:
         self, step: Step, runner: Runner, describe: Callable[..., Answer], result_type: Any, results: list[object]
     ) -> Answer:
         task, name, began = self._task, step.name, time.monotonic()
-        happened = _bind_happened(step)
+        happened = _bind_happened(step, runner)
         # This lookup also confirms, before the action starts, that the borrower can store its result.
         if (answer := await self.get(name, runner.wait, once=True))["found"]:
             return answer
@@ -151,7 +154,14 @@ class Steps:
         sent: list[tuple[int, Answer]] = []
 
         async def act() -> None:
-            results.append(await runner.resolve(self._task._call_step(step)))
+            # The permission to act must not be released while a thread is still acting.
+            function = runner.adapt(step.function, store_despite_cancellation)
+            results.append(await runner.resolve(task._call_step(step._replace(function=function))))
+
+        def store_despite_cancellation(result: object) -> None:
+            if not inspect.isawaitable(result):
+                results.append(result)
+                store()
 
         async def check() -> bool:
             found = None if happened is None else await runner.resolve(happened())
@@ -386,7 +396,7 @@ def _describe_action(
 
 async def _recover(step: Step, runner: Runner, result_type: Any, record: Answer) -> object:
     """Return the result of an action that an earlier attempt has completed, but could not store exactly."""
-    if (happened := _bind_happened(step)) is not None:
+    if (happened := _bind_happened(step, runner)) is not None:
         found = await runner.resolve(happened())
         if found is not None and found is not False:
             return found
@@ -399,7 +409,7 @@ async def _recover(step: Step, runner: Runner, result_type: Any, record: Answer)
     )
 
 
-def _bind_happened(step: Step) -> Callable[[], object] | None:
+def _bind_happened(step: Step, runner: Runner) -> Callable[[], object] | None:
     """Bind the step's arguments to `happened`, unless it takes none.
 
     A mismatch is reported now. Otherwise it would go unnoticed until a crash made the callback necessary.
@@ -410,7 +420,7 @@ def _bind_happened(step: Step) -> Callable[[], object] | None:
     for args in (step.args, ()):
         with suppress(TypeError):
             signature.bind(*args)
-            return partial(step.happened, *args)
+            return partial(runner.adapt(step.happened), *args)
     raise TypeError(f"`happened` must accept the arguments of step {step.name!r}, or no arguments")
 
 

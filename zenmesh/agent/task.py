@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast, overload
 
+from zenmesh.agent.blocking import off_loop
 from zenmesh.agent.calls import Call, run_call
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, exit_as_failure
 from zenmesh.agent.questions import ask
@@ -312,10 +313,11 @@ class Task:
     ) -> Any:
         """Like `step`, but without blocking the event loop. `function` and `happened` may return awaitables.
 
-        Steps can run concurrently. If the task is cancelled or moves, `function` is cancelled, unless `once` is set.
+        Steps can run concurrently. A plain function runs in a thread, with a copy of the caller's context variables.
+        If the task is cancelled or moves, `function` is cancelled or its thread is abandoned, unless `once` is set.
         """
         step = Step(name, function, args, once, happened, timeout, result_type)
-        return await self._step(step, Runner(self._changes.wait_async, resolve_awaitable))
+        return await self._step(step, Runner(self._changes.wait_async, resolve_awaitable, off_loop))
 
     async def call(
         self,
