@@ -152,6 +152,7 @@ class PoolContext:
         self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
         self.gateway = Gateway(pool) if uses_gateway(pool) or pool.type == CHECKER else None
         self.starts = StartQueue()
+        self.is_on_trial = False  # its code is being tested, and the deployment reports any failure
         self.requests: list[Lack] = []  # the most recent unmet project requirements
         self.trees = KeptTrees(self.directory / "trees", host.trash, pool, host.cache, pool.closed and has_filter())
         self.own = None
@@ -319,6 +320,12 @@ class AgentContext:
     def count_failure(self) -> None:
         """Record for the metrics that one of the pool's processes has crashed or could not start."""
         self.host.failures[self.pool.type] += 1
+
+    def record_restart(self, failure: str, pause: float) -> None:
+        """Count and log the failure of a long-running process that restarts in `pause` seconds."""
+        if not self.shared.is_on_trial:
+            self.count_failure()
+            LOGGER.warning("agent %s: %s; restarting in %.1f s", self.name, self.log.without_quotes(failure), pause)
 
     async def log_errors(self, process: Process, show: Callable[[str, bytes], None] | None = None) -> None:
         """Copy a process's standard error to the log until end of file. Also pass the output to `show`, if given."""

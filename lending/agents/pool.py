@@ -216,6 +216,7 @@ class Agents:
         self._tell(PoolsChanged(pools=self.pools, blocked=blocked))
         for name in self._early.keys() & self._wanted.keys():
             del self._early[name]
+            self._wanted[name].shared.is_on_trial = False
             if state := (name in self._agents and self._agents[name].ready) or self._gone.get(name):
                 self._report(state)
         for agent in self._agents.values():
@@ -231,6 +232,7 @@ class Agents:
         if self._nursery is None or self._refusal() or not name or name in self._kept:
             return False
         self._wanted[name] = self._current[pool.type] = self._generation(pool, self._nursery, sandbox)
+        self._wanted[name].shared.is_on_trial = True
         self._early[name] = None
         self._kept.add(name)
         self._nursery.start_soon(self._keep, name)

@@ -197,10 +197,8 @@ class LinesAgent:
             if self.run is not None:
                 await self._settle(self.run, failure)
             if failure:
-                context.count_failure()
                 pause = backoff.pause(proved=proved)
-                redacted = context.log.without_quotes(failure)
-                LOGGER.warning("agent %s: %s; restarting in %.1f s", context.name, redacted, pause)
+                context.record_restart(failure, pause)
                 context.report(AgentGone(agent=context.name, reason=failure))
             await in_thread(context.workspace.reset if self.run is None else context.workspace.repair)
             if failure:

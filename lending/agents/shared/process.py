@@ -117,10 +117,8 @@ class SharedProcess:
             if self._is_retired():
                 break
             pause = backoff.pause(proved=was_ready and (self._has_served or trio.current_time() - began > PROVED_S))
-            context.count_failure()
             context.log.note(failure)
-            redacted = context.log.without_quotes(failure)
-            LOGGER.warning("agent %s: %s; restarting in %.1f s", context.name, redacted, pause)
+            context.record_restart(failure, pause)
             if pause or not was_ready:
                 self.set_state(None, failure)
             await context.pause(pause)

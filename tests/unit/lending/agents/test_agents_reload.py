@@ -66,3 +66,17 @@ async def test_standbys_follow_their_pool(tmp_path: Path, monkeypatch: pytest.Mo
             driver.agents.change([replace(pool, environment=names)], Sandbox())
         assert (await driver.script("kill -9 $PPID")).lost
         assert await driver.printed("echo $COLOUR") == "green"
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("concurrency", [1, 2])
+async def test_a_process_counts_as_failing_only_once_its_pool_is_deployed(tmp_path, caplog, concurrency: int) -> None:
+    pool = replace(python("raise SystemExit(3)"), mode=Mode.LINES, concurrency=concurrency)
+    async with working(tmp_path) as driver:
+        await eventually(lambda: driver.agents.start_early(pool, Sandbox()))
+        assert "status 3" in (await driver.agents.wait_for_early(pool)).reason
+        assert driver.agents.count_failures(pool) == 0
+        assert "restarting" not in caplog.text
+        driver.agents.change([pool], Sandbox())
+        await eventually(lambda: driver.agents.count_failures(pool))
+        assert "restarting" in caplog.text
