@@ -301,7 +301,7 @@ class TaskList(ServiceOperation):
 @operation("task/rm")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskRemove(ServiceOperation):
-    """Remove the ended tasks that match all given filters, along with their results, keys and effects."""
+    """Remove the ended tasks that match all given filters, along with their subtasks, results, keys and effects."""
 
     tasks: Ids = ()
     """Only remove the tasks with these IDs."""

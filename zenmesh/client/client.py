@@ -383,7 +383,7 @@ class Client:
         return removed
 
     def remove_tasks(self, ids: Sequence[str]) -> int:
-        """Delete up to 1,000 finished tasks, with their results and idempotency keys. Return the number deleted."""
+        """Delete up to 1,000 finished tasks, with their subtasks, results and keys. Return the number deleted."""
         return int(self.call("task/rm", {"tasks": ids})["removed"]) if ids else 0
 
     def map(

@@ -461,7 +461,7 @@ def rm(
     as_json: JsonOption = False,
     is_shared: shared.SharedOption = False,
 ) -> None:
-    """Delete finished tasks locally and on their lenders. Their files are deleted too."""
+    """Delete finished tasks locally and on their lenders. Their subtasks and files are deleted too."""
     fields = without_none(state=shared.state_of(state), type=type_, fetched=fetched or None)
     if older_than is not None:
         fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -218,16 +219,11 @@ class Removals(Service):
         damaged: list[Search] = []
         try:
             while removal.searches and (room := MAX_DELETED - len(tasks)):
-                try:
-                    found = list(self._store.archived(removal.searches[0], room))
-                except CorruptLog:
-                    found, damaged = [], [*damaged, removal.searches[0]]
-                    removal.warnings.append(
-                        "the task archive is damaged, so some lenders could not be asked to delete their copies"
-                    )
+                found = list(islice(self._select(removal, removal.searches[0], room, damaged), room))
                 tasks += [task for task in found if task.ended]
                 if len(found) < room:
                     removal.searches.popleft()
+            tasks = list({task.id: task for task in tasks}.values())
             self._keep_costs(tasks, now)
             keep_resolved(self._store, tasks, now)
             requests = list(self._requests_for(removal, tasks, now)) if tasks or damaged else []
@@ -237,6 +233,24 @@ class Removals(Service):
         removal.roots += [root for task in tasks for root in (*task.sent_roots, *task.roots, task.made_from) if root]
         removal.lenders |= {one.lender: one.swarm for one in requests if one.lender and self._is_reported(one)}
         self._remove(removal, [*damaged, *(Search(prefix=task.id) for task in tasks)], requests, now, out)
+
+    def _select(self, removal: _Removal, search: Search, limit: int, damaged: list[Search]) -> Iterator[Task]:
+        """Yield the archived tasks that match, each after its subtasks. Add searches that fail to `damaged`.
+
+        In this order, an interrupted removal leaves no subtask that repeating the command would miss.
+        """
+        try:
+            found = list(self._store.archived(search, limit))
+        except CorruptLog:
+            found = []
+            damaged.append(search)
+            removal.warnings.append(
+                "the task archive is damaged, so some lenders could not be asked to delete their copies"
+            )
+        for task in found:
+            if not removal.only_here:  # the queen names each subtask
+                yield from self._select(removal, Search(parent=task.id), limit, damaged)
+            yield task
 
     def _keep_costs(self, tasks: list[Task], now: Instant) -> None:
         """Before `tasks` are removed, add their cost to the newest remaining turn of their conversation.

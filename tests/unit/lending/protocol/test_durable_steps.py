@@ -246,7 +246,25 @@ def test_a_failure_is_final_for_the_task_but_not_for_its_key(caller: Worker) -> 
     assert caller.answer(caller.call("start")).subtask not in ("", None, started)
 
 
-def test_a_retry_runs_a_failed_subtask_again_with_its_steps(caller: Worker) -> None:
+@pytest.mark.parametrize("page", [1, 2000])
+def test_removing_a_task_erases_its_subtasks_at_all_levels(caller: Worker, monkeypatch, page: int) -> None:
+    monkeypatch.setattr("lending.protocol.copies.removals.MAX_DELETED", page)
+    sim = caller.sim
+    caller.answer(caller.call("start"))
+    sim.world.run(SECOND)
+    caller.run = caller.agents.runs[-1]
+    caller.put("assess", DECOY)
+    request = SubtaskRequest("start", "hash", b'{"type": "other"}', DECOY)
+    assert not caller.answer(caller.send("call", subtask=request)).error
+    caller.cancel()
+    other = submit(sim, type="other", wait_s=60)
+    assert has_decoy(sim, "alpha")
+    assert ask(sim, "alpha", TaskRemove(type="indexer"))["removed"] == 3
+    assert ([row["id"] for row in subtasks(sim)], has_decoy(sim, "alpha")) == ([other["id"]], False)
+
+
+@pytest.mark.parametrize("with_caller", [False, True], ids=["subtask removed", "failed caller removed"])
+def test_a_retry_runs_a_failed_subtask_again_with_its_steps(caller: Worker, with_caller: bool) -> None:
     sim, agents = caller.sim, caller.agents
     agents.fails = lambda run: "a bad release"
     caller.put("plan", b"1")
@@ -263,9 +281,10 @@ def test_a_retry_runs_a_failed_subtask_again_with_its_steps(caller: Worker) -> N
     agents.takes = 1000 * SECOND
     refusal, retried = ask(sim, "alpha", TaskRetry(tasks=(subtask, caller.task["id"])))["tasks"]
     assert (caller.task["id"][:8] in refusal["reason"], retried["started"]) == (True, True)
-    ask(sim, "alpha", TaskRemove(tasks=(subtask,)))
+    removed = ask(sim, "alpha", TaskRemove(tasks=(caller.task["id"] if with_caller else subtask,)))["removed"]
     sim.world.run(SECOND)
-    assert [row["key"] for row in ask(sim, "alpha", TaskList(top_level=True))["tasks"]] == ["order"] * 2
+    remaining = [row["key"] for row in ask(sim, "alpha", TaskList(top_level=True))["tasks"]]
+    assert (removed, remaining) == ((2, ["order"]) if with_caller else (1, ["order"] * 2))
     caller.run = agents.runs[-1]
     assert caller.get("plan") == b"1"
     assert caller.answer(caller.call("start")).subtask not in ("", None, subtask)
