@@ -858,6 +858,8 @@ class RetriedTask(TypedDict):
     """The ID of the task that runs it again, even if an earlier request started that task; otherwise null."""
     reason: str | None
     """Why the task cannot be retried; otherwise null."""
+    has_input: bool
+    """Whether the task's input is still stored. A task without one can never be retried."""
 
 
 class Retried(TypedDict):
@@ -937,7 +939,7 @@ class Removed(TypedDict):
     """The result of deleting finished tasks."""
 
     removed: int
-    """The number of tasks that were removed."""
+    """The number of tasks that were removed, including subtasks."""
     bytes: int
     """The size of the removed tasks, in bytes."""
     lenders: NotRequired[list[LenderCopies]]

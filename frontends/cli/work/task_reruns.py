@@ -21,20 +21,27 @@ from zenmesh.client import finding
 from zenmesh.client.session import session_of, without_none
 
 if TYPE_CHECKING:
-    from zenmesh.results import Retried
+    from zenmesh.results import Retried, RetriedTask
 
 MAX_NAMED = 3  # task IDs in one message
 
 
 def input_(
-    task: shared.TaskArgument,
+    task: Annotated[str | None, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    key: Annotated[
+        str | None, typer.Option("--key", metavar="K", help="Select the newest task with this key, instead of an ID.")
+    ] = None,
+    is_shared: shared.SharedOption = False,
 ) -> None:
     """Print the full input that a task was submitted with."""
-    node = node_of(home, credentials)
-    id_ = node.task(task).id if task == "last" else task
+    node = node_of(home, credentials, shared=is_shared)
+    if (task is None) == (key is None):
+        raise UsageError("specify either a task ID or --key")
+    found = session_of(node).retry("task/find", {"key": key})["id"] if task is None else task
+    id_ = node.task(found).id if found == "last" else found  # `Client.task` would mark the result as fetched
     if as_json:
         print_json(node.call("task/input", {"task": id_}))
         return
@@ -68,8 +75,8 @@ def retry(
 ) -> int:
     """Run failed tasks again, without repeating their finished steps.
 
-    Each new task has the same key, input and options. Tasks that have already been run again are skipped. Exits with
-    6 if a task cannot be retried.
+    Each new task has the same key, input and options. Tasks that have already been run again are skipped. Filters
+    also skip tasks whose input is no longer stored. Exits with 6 if any other task cannot be retried.
     """
     fields = without_none(state=shared.state_of(state), type=type_, swarm=swarm)
     fields |= filters.fields_of(key, key_prefix, since, until)
@@ -84,21 +91,22 @@ def retry(
         elif not confirm(f"Retry {counted(count, 'task')}?"):
             raise UsageError("nothing was retried")
     result = finding.retry(session, ids, dry_run=dry_run)
+    refused = [row for row in result["tasks"] if row["reason"] and (tasks or row["has_input"])]
+    skipped = [row for row in result["tasks"] if row["reason"] and not (tasks or row["has_input"])]
     if as_json:
         print_json(result)
     else:
         _show_retried(result, dry_run, is_shared)
+        _show_reasons("skipped", skipped)
+        _show_reasons("cannot retry", refused)
         if not (ids or is_shared):
             suggest_shared(node, "retry")
-    return int(FailureKind.REJECTED) if any(row["reason"] for row in result["tasks"]) else 0
+    return int(FailureKind.REJECTED) if refused else 0
 
 
 def _show_retried(result: Retried, dry_run: bool, is_shared: bool) -> None:
-    refused = defaultdict[str, list[str]](list)
     for row in result["tasks"]:
-        if row["reason"]:
-            refused[row["reason"]].append(row["id"][:8])
-        elif row["retried_as"] and not row["started"]:
+        if row["retried_as"] and not row["started"]:
             say(f"task {row['id'][:8]} has already been retried as {row['retried_as'][:8]}")
     new = [row["retried_as"][:8] for row in result["tasks"] if row["started"] and row["retried_as"]]
     if not result["tasks"]:
@@ -109,6 +117,12 @@ def _show_retried(result: Retried, dry_run: bool, is_shared: bool) -> None:
         say(f"started task {new[0]}: run `zenmesh task wait {new[0]}` for the result")
     elif new:
         say(f"started {len(new)} tasks: run `zenmesh task list{' --shared' * is_shared}` to follow them")
-    for reason, ids in refused.items():
+
+
+def _show_reasons(outcome: str, rows: list[RetriedTask]) -> None:
+    by_reason = defaultdict[str | None, list[str]](list)
+    for row in rows:
+        by_reason[row["reason"]].append(row["id"][:8])
+    for reason, ids in by_reason.items():
         more = f" and {len(ids) - MAX_NAMED} more" if len(ids) > MAX_NAMED else ""
-        warn(f"cannot retry {', '.join(ids[:MAX_NAMED])}{more}: {reason}")
+        warn(f"{outcome} {', '.join(ids[:MAX_NAMED])}{more}: {reason}")

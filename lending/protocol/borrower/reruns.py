@@ -104,12 +104,16 @@ class Reruns(Service):
 
     def _with_input(self, task: Task, now: Instant) -> Task:
         """Return the task with its input loaded. Raises Refused if the input is no longer stored."""
-        if not task.has_input:
-            raise Refused(FailureKind.REJECTED, "the task's input was not kept, because it ended before zenmesh 0.9")
-        if task.input_files and not self._store.has_files(task, now):
-            why = f"the task's input has expired: a large input is kept for {KEEP_FILES_MS // DAY_MS} days"
+        if why := self._why_no_input(task, now):
             raise Refused(FailureKind.REJECTED, why)
         return self._answers.whole(task)
+
+    def _why_no_input(self, task: Task, now: Instant) -> str:
+        if not task.has_input:
+            return "the task's input was not kept, because it ended before zenmesh 0.9"
+        if task.input_files and not self._store.has_files(task, now):
+            return f"the task's input has expired: a large input is kept for {KEEP_FILES_MS // DAY_MS} days"
+        return ""
 
     def _retry(self, request_id: int, operation: TaskRetry, now: Instant, out: Outbox) -> None:
         found = {task.id: task for task in map(self._answers.find, operation.tasks)}
@@ -119,7 +123,10 @@ class Reruns(Service):
         self._answers.reply(request_id, result, now, out)
 
     def _retry_one(self, failed: Task, dry_run: bool, now: Instant, out: Outbox) -> results.RetriedTask:
-        row = results.RetriedTask(id=failed.id, key=failed.key, started=False, retried_as=None, reason=None)
+        has_input = not self._why_no_input(failed, now)
+        row = results.RetriedTask(
+            id=failed.id, key=failed.key, started=False, retried_as=None, reason=None, has_input=has_input
+        )
         try:
             if (rerun := rerun_of(self._store, failed)) is not None:
                 return {**row, "retried_as": rerun.id}

@@ -14,6 +14,7 @@ from lending.protocol.commands import TaskList, TaskRemove, TaskState, TaskStop
 from lending.storage.task_archive import _with_checksum
 from tests.support.backed import DECOY, SPARE, backed, has_decoy, take_over
 from tests.support.borrower import ask, pool, refused, restart, running, show, sim_of, submit, wait
+from tests.support.commands import serving_sim
 from wire.time import SECOND
 from zenmesh.codes import Code
 
@@ -151,7 +152,7 @@ def test_a_full_queue_leaves_the_remaining_tasks_unresolved(world, monkeypatch) 
     assert keys(sim, unresolved=True) == ["b"]
 
 
-def test_a_task_that_was_archived_without_its_input_is_listed_but_not_retried(world) -> None:
+def test_a_task_that_was_archived_without_its_input_is_listed_but_not_retried(world, tmp_path) -> None:
     sim, _ = world
     task = failed(sim, input=b"7")
     sim.world.run(SECOND)
@@ -163,6 +164,12 @@ def test_a_task_that_was_archived_without_its_input_is_listed_but_not_retried(wo
     assert (show(sim, task), keys(sim, key_prefix="ord")) == (task, ["order"])
     assert "before zenmesh 0.9" in refused(sim, "alpha", TaskGetInput(task=task["id"])).message
     assert "before zenmesh 0.9" in retry(sim, task)[0]["reason"]
+
+    failed(sim, "newer")
+    with serving_sim(sim, tmp_path, "alpha") as (alpha,):
+        everything, named = (alpha("task", "retry", which) for which in ("--all", task["id"]))
+    assert (everything.code, "started task" in everything.out, named.code) == (0, True, 6)
+    assert f"skipped {task['id'][:8]}: the task's input was not kept" in " ".join(everything.err.split())
 
 
 @pytest.mark.long
