@@ -39,7 +39,7 @@ from zenmesh.client.target import StrPath, home_named, is_home, open_transport
 from zenmesh.client.task import ENDED, Task, printable
 from zenmesh.client.transport import Transport
 from zenmesh.client.typed_values import check_result_type
-from zenmesh.codes import Coded
+from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.waiting import Deadline, blocking, undo_if_cancelled
 from zenmesh.errors import MessagesMissed, NoQuorum, Rejected, UsageError
@@ -249,6 +249,9 @@ class Client:
             continues = listing.turn_to_continue(self._session, continues, directory, key)
         elif continues.info["state"] not in ENDED:
             continues.refresh()
+        if continues.info.get("shared"):
+            why = f"task {continues.id[:8]} is shared, so it cannot be part of a conversation: submit a new task"
+            raise UsageError(Coded(Code.NOT_SHAREABLE, why))
         return continues.wait_for_checkpoint()
 
     def task(self, id: str | None = None, *, key: str | None = None, shared: bool | None = None) -> Task:

@@ -649,5 +649,5 @@ def _show_next_steps(done: Task, applied: object, branch: object, pull: Any) -> 
         )
     elif task.get("plan"):
         warn(f"no plan has been approved yet: {how_to_answer(task)}")
-    elif has_details:
+    elif has_details and not task.get("shared"):
         warn(f"to continue, run: zenmesh task submit --continue {short} --text …{' --pr' * bool(pull)}")

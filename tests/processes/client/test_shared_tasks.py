@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import zenmesh
+from frontends.cli.work.tasks import _show_next_steps
 from tests.support import processes
 from tests.support.documents import documents
 from zenmesh.testing import Federation
@@ -101,6 +102,16 @@ def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     assert cli(mesh, "c", "task", "wait", answered.id[:8], "--json").json["result"] == "ask"
     assert cancelled.wait(PATIENCE_S)["state"] == "CANCELLED"
     assert "conversation" in cli(mesh, "b", "task", "say", answered.id[:8], "more", check=False).error(2)
+
+
+def test_a_shared_task_cannot_be_continued_and_no_hint_suggests_it(mesh, capsys):
+    for shared in (False, True):
+        (task := mesh["a"].submit("work", 1, shared=shared)).wait(PATIENCE_S)
+        task.info["usage"] = {"input_tokens": 5, "output_tokens": 1}  # a task without any details prints no hint
+        _show_next_steps(task, None, None, None)
+        assert ("--continue" in capsys.readouterr().err) is not shared
+    refused = cli(mesh, "b", "task", "submit", "--continue", task.id[:8], "--text", "more", check=False)
+    assert "is shared, so it cannot be part of a conversation" in refused.error(2)
 
 
 def test_lend_names_the_variables_that_the_running_node_lacks(mesh, monkeypatch):
