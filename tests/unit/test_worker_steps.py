@@ -322,6 +322,17 @@ def test_a_real_worker_is_rejected_as_a_fake_agent_with_advice_that_works() -> N
     assert {tuple(run.result) for run in runs} == {(8, 1)}
 
 
+def test_an_async_worker_inside_a_fake_agent_is_rejected_with_an_alternative() -> None:
+    async def double(task: Task, number: int) -> int:
+        return 2 * number
+
+    async def worker(task: Task) -> object:
+        return await task.call("double", 4)
+
+    run = run_worker(worker, agents={"double": lambda value: run_worker(double, value).result}, allow=Exception)
+    assert "`federation` fixture" in str(run.error)
+
+
 def test_crashes_reach_steps_whose_names_contain_a_different_hash_in_each_run() -> None:
     ids = itertools.count()
 

@@ -505,6 +505,11 @@ def _call(submission: Submission, task: Task) -> object:
 
     if running_trio() or asyncio._get_running_loop():
         getattr(value, "close", lambda: None)()
+        if CURRENT_TASK.get() is not None:
+            raise UsageError(
+                "an async worker cannot run inside another one: pass a plain function in `agents`, or test both"
+                " workers with the `federation` fixture"
+            )
         raise UsageError("an event loop is already running: use run_worker_async or run_with_crashes_async")
     if agent._loop == "trio":
         import trio

@@ -19,8 +19,9 @@ def check_fakes(agents: Mapping[str, Fake]) -> None:
     for type_, fake in agents.items():
         if not _is_fake(fake):
             raise TypeError(
-                f"agents[{type_!r}] must be a synchronous function that takes only the input. To call the real"
-                " worker, pass `lambda value: run_worker(worker, value).result`"
+                f"agents[{type_!r}] must be a synchronous function that takes only the input. To call a real worker"
+                " that is synchronous, pass `lambda value: run_worker(worker, value).result`. To test async workers"
+                " together, use the `federation` fixture"
             )
 
 
