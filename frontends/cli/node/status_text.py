@@ -318,6 +318,8 @@ def _proposal(row: Result, status: Result) -> str:
     action = f"{row['action']} ({details})"
     if row["action"] == "set_weight" and not row["details"]["weight"]:
         action = f"to remove the vote of {names.get(row['details']['swarm'], 'a former member')}"
+    elif row["action"] == "zenmesh.lead-shared-tasks":
+        action = "to lead the shared tasks (the voters decide automatically)"
     if rules := row.get("adopts_rules"):
         action += f" (approving it adopts rules version {rules})"
     keep = "" if "decide" in status["quorum"]["can"] else " --keep"

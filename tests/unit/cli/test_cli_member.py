@@ -11,6 +11,7 @@ import pytest
 from consensus.tickets import parse_ticket
 from frontends.cli.node.nodes import show_status
 from frontends.cli.node.status_text import Activity
+from mesh.protocol.core.shared_leader import LEAD
 from mesh.storage.slow_syncs import slow_disk_warning
 from tests.support.commands import Machine, street
 from tests.support.outcomes import mentions
@@ -147,6 +148,13 @@ def test_status_is_brief_when_healthy(beta: Machine) -> None:
     assert [name for name, _ in lines] == ["swarm", "node", "members", "agents", "work"]
     assert dict(lines)["swarm"] == "beta (project demo), in the federation meadow"
     assert dict(lines)["members"] == "online: beta (you), alpha; decisions require both voters"
+
+
+def test_status_describes_a_failover_of_shared_tasks(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+    row = {"proposer": "beta", "subject": "CUSTOM", "action": LEAD, "details": {"after": 11}, "left_s": 27}
+    row |= {"proposal": "a" * 64, "own_vote": "none", "waits_for": ["alpha"]}
+    show_status({**alpha.json("status"), "proposals": [row]}, Activity([], [], [], []))
+    assert "beta proposes to lead the shared tasks (the voters decide automatically)" in capsys.readouterr().out
 
 
 def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
