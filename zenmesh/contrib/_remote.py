@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -74,6 +75,11 @@ class RemoteAgent:
 async def _fetch_schema(type: str, lender: str | None) -> Mapping[str, object]:
     if (describe_fake := FAKE_SCHEMAS.get()) is not None:
         return describe_fake(type)
+    if (socket := _current_task()._socket) and not os.path.exists(socket):  # noqa: ASYNC240
+        raise UsageError(
+            f"this task is not allowed to call other agents, such as {type!r}: submit it with --subtask-depth 1"
+            " (in Python: subtask_depth=1)"
+        )
     async with AsyncClient() as node:
         return await node.schema(type, to=lender)
 

@@ -16,11 +16,13 @@ from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
 from openai import AsyncOpenAI
 from pydantic_ai.models.openai import OpenAIChatModel
+from pydantic_ai.models.test import TestModel
 
 from tests.support.scripted_model import OUTPUT_TOKENS, Call, Say, ScriptedModel
 from tests.support.support_desk import call_in_parallel
 from zenmesh import TaskFailed
 from zenmesh.agent import UnknownOutcome
+from zenmesh.agent.current import FAKE_SCHEMAS
 from zenmesh.contrib import langgraph, openai_agents
 from zenmesh.contrib import pydantic_ai as pydantic_adapter
 from zenmesh.testing import run_with_crashes_async, run_worker_async
@@ -212,6 +214,29 @@ async def test_the_failure_of_a_remote_agent_ends_the_run(converse):
     error = (await run_worker_async(worker, agents={"divide": lambda number: 1 / number}, allow=Exception)).error
     failure = error if isinstance(error, TaskFailed) else error.__cause__
     assert failure.error_type == "ZeroDivisionError"
+
+
+async def test_a_remote_tool_names_the_option_that_the_task_lacks(tmp_path):
+    async def worker(task):
+        task._socket = str(tmp_path / "absent.sock")  # as on a node, for a task without subtask_depth
+        FAKE_SCHEMAS.set(None)
+        await pydantic_adapter.remote_tool("vendor")
+
+    run = await run_worker_async(worker, allow=Exception)
+    assert "such as 'vendor': submit it with --subtask-depth 1" in str(run.error)
+
+
+async def test_a_pydantic_ai_model_can_be_replaced_as_the_reference_describes(server):
+    durability = pydantic_adapter.ZenmeshDurability()
+    assistant = pydantic_ai.Agent("openai-chat:mock", name="test", defer_model_check=True, capabilities=[durability])
+
+    async def worker(task):
+        return (await assistant.run("hello")).output
+
+    fake = TestModel(custom_output_text="replaced")
+    pydantic_adapter.ZenmeshDurability.from_agent(assistant).register_model("fake", fake)
+    with assistant.override(model="fake"):
+        assert {run.result for run in await run_with_crashes_async(worker)} == {"replaced"}
 
 
 async def test_openai_agents_do_not_store_an_incomplete_stream():
