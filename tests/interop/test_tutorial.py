@@ -35,7 +35,7 @@ def activate_frameworks(programs: Path) -> dict[str, str]:
 
 def test_tutorial_works_as_written(tmp_path: Path) -> None:
     with Lan(len(MACHINES)) as lan, ExitStack() as cleanup:
-        text = TUTORIAL.text.replace("192.0.2.1", lan.ipv4(0)).replace(" --background", "")
+        text = TUTORIAL.text.replace("192.0.2.1", lan.ipv4(0))
         blocks = Document(TUTORIAL.name, text).blocks()
         typist = cleanup.enter_context(Typist(tmp_path, MACHINES, lan, activate_frameworks(tmp_path / "bin")))
         first = typist.machines["a"]

@@ -141,6 +141,7 @@ class Typist:
             for number, name in enumerate(machines)
         }
         self._nodes: list[Node] = []
+        self._detached: list[Machine] = []  # those that started a node with --background
         self._meant: dict[str, str] = {}  # the actual text for each word with `…`
         self._places: dict[str, str] = {}  # what stands in for a machine's name in a command
         for number, (name, machine) in enumerate(self.machines.items()):
@@ -154,6 +155,7 @@ class Typist:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         codes = [node.stop() for node in self._nodes]
+        codes += [machine.type("zenmesh down").returncode for machine in self._detached]
         assert error is not None or codes == [0] * len(codes), f"nodes ended with {codes}"
 
     def follow(self, command: Command) -> None:
@@ -165,7 +167,9 @@ class Typist:
         if text.startswith("export "):
             machine.export(text)
             return
-        if command.is_node:
+        if command.is_node and " --background" in text:
+            self._detached.append(machine)
+        elif command.is_node:
             node = machine.start(text, typed)
             self._nodes.append(node)
             self._patiently(lambda: node.serves() and self._shown(command, node.said), lambda: node.said, command)
@@ -181,7 +185,7 @@ class Typist:
         self._patiently(works, lambda: seen, command)
 
     def _patiently(self, holds: Callable[[], bool], seen: Callable[[], str], command: Command) -> None:
-        deadline = time.monotonic() + (_PATIENCE_S if self._nodes else 0.0)
+        deadline = time.monotonic() + (_PATIENCE_S if self._nodes or self._detached else 0.0)
         while not holds():
             logs = "\n".join(node.said for node in self._nodes)
             assert time.monotonic() < deadline, (
