@@ -34,6 +34,10 @@ def option(name: str) -> Any:
 
 
 TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")]
+OptionalTaskArgument = Annotated[str | None, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")]
+KeyOption = Annotated[
+    str | None, typer.Option("--key", metavar="K", help="Select the newest task with this key, instead of an ID.")
+]
 ExcludeOption = Annotated[list[str] | None, option("exclude")]
 IncludeOption = Annotated[list[str] | None, option("include")]
 HistoryOption = Annotated[bool, option("history")]

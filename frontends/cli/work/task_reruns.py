@@ -27,13 +27,11 @@ MAX_NAMED = 3  # task IDs in one message
 
 
 def input_(
-    task: Annotated[str | None, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")] = None,
+    task: shared.OptionalTaskArgument = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    key: Annotated[
-        str | None, typer.Option("--key", metavar="K", help="Select the newest task with this key, instead of an ID.")
-    ] = None,
+    key: shared.KeyOption = None,
     is_shared: shared.SharedOption = False,
 ) -> None:
     """Print the full input that a task was submitted with."""

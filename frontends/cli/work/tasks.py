@@ -287,13 +287,11 @@ def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
 
 
 def show(
-    task: Annotated[str | None, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")] = None,
+    task: shared.OptionalTaskArgument = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    key: Annotated[
-        str | None, typer.Option("--key", metavar="K", help="Show the newest task with this key, instead of an ID.")
-    ] = None,
+    key: shared.KeyOption = None,
     is_shared: shared.SharedOption = False,
 ) -> None:
     """Show a task's state, result, steps and subtasks."""
@@ -375,15 +373,17 @@ def check(
 
 
 def logs(
-    task: shared.TaskArgument,
+    task: shared.OptionalTaskArgument = None,
     follow_: Annotated[bool, typer.Option("--follow", "-f", help="Print new lines until the task ends.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     events: Annotated[bool, typer.Option("--events", help="Print each event as a line of JSON.")] = False,
+    key: shared.KeyOption = None,
+    is_shared: shared.SharedOption = False,
 ) -> None:
     """Print the agent's messages and actions."""
-    found = node_of(home, credentials).task(task)
+    found = node_of(home, credentials, shared=is_shared).task(task, key=key)
     coming = found.typed_events(follow=follow_) if has_live_output(found) else iter(())
     if events:
         for event in coming:

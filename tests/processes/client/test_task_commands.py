@@ -95,8 +95,9 @@ def test_failures_are_found_and_retried(cli: Machine, alpha: Home, tmp_path: Pat
     assert f"task input {first[:8]}" in cli("task", "show", "--key", "job/1").out
     assert (piped(alpha, "input", first), cli.json("task", "input", first)["json"]) == (script.encode(), False)
     assert cli.json("task", "input", "--key", "job/1")["id"] == first
+    assert "fix: No such file" in cli.json("task", "logs", "--key", "job/1")["log"]
     for wrong in (), (first, "--key", "job/1"), ("--key", "job"):
-        assert cli("task", "input", *wrong).code == 2
+        assert cli("task", "input", *wrong).code == cli("task", "logs", *wrong).code == 2
     for wrong in (), (first, "--all"), ("--since", "yesterday"), ("--state", "done"), ("--key-prefix", ""):
         assert cli("task", "retry", *wrong).code == 2
 
