@@ -169,6 +169,7 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
     for damage in recovered.damage:
         LOGGER.error("found damaged data on disk: %s; requesting a copy from other members", damage)
     daemon = Daemon(home, config, store, recovered, reporting, between)
+    del recovered  # the daemon frees the journal's records and the snapshots once it has loaded them
     try:
         trio.run(daemon.main, clock=AwakeClock())
     except BaseExceptionGroup as group:
