@@ -262,7 +262,7 @@ def _directory(root: bytes | None, kept: list[bytes]) -> str | None:
     return root.hex() if root is not None and root in kept else None
 
 
-def _word_rows(task: Task, heard_now: set[str]) -> list[Words]:
+def _word_rows(task: Task, heard_now: frozenset[str]) -> list[Words]:
     said = heard_now.union(task.heard)
     return [{"id": one.id, "text": one.text, "said": one.id in said} for one in task.remarks if one.reply is None]
 

@@ -28,6 +28,7 @@ LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also 
 MAX_STREAMS = 64
 MAX_ASKED = 64  # questions of one task that are remembered
 NOTICE = "notice"  # the kind of a line that this node wrote
+_NONE_HEARD = frozenset[str]()  # one for all tasks, since an empty set takes 216 bytes
 # Matches the "not found" errors of bash and dash. Exit status 127 is unreliable, because a pipeline hides it.
 _NOT_FOUND = re.compile(r": (?:([\w.+-]{1,40}): command|\d{1,9}: ([\w.+-]{1,40}):) not found$", re.MULTILINE)
 
@@ -51,7 +52,7 @@ class Live:
     question: task_events.Question | task_events.Plan | None = None  # the open question or plan
     question_seq: int = 0
     in_plan_mode: bool | None = None  # inferred from the last plan or plan approval
-    heard: set[str] = field(default_factory=set)  # the IDs of the steering messages that have reached the agent
+    heard: frozenset[str] = _NONE_HEARD  # the IDs of the steering messages that have reached the agent
     attached_until: int = 0  # when the client stops counting as attached, as the lender was told
     _lines: OrderedDict[int, Line] = field(default_factory=OrderedDict)  # by seq
     _newest: dict[str, int] = field(default_factory=dict)  # by subject: the seq of its line
@@ -129,7 +130,7 @@ class Live:
             case task_events.Said(id=id_) if id_ in self.heard:
                 return False
             case task_events.Said(id=id_) if len(self.heard) < MAX_REMARKS:
-                self.heard.add(id_)
+                self.heard |= {id_}
             case task_events.Question() | task_events.Plan() as asked if not asked.id.startswith(DURABLE):
                 self.question, self.question_seq = asked, line.seq
                 self.in_plan_mode = line.kind == "plan" or self.in_plan_mode

@@ -16,6 +16,7 @@ import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from typing import TypeVar
 
 from msgspec import DecodeError, Struct, msgpack
@@ -98,6 +99,23 @@ class Archived(Struct, frozen=True, array_like=True):
     effects: tuple[tuple[str, str], ...]
 
 
+@lru_cache(maxsize=1024)
+def _first_equal(value: object) -> object:
+    return value
+
+
+def _share_values(task: Task) -> None:
+    """Make a decoded task use the same objects as other tasks for equal values, as it did before the restart.
+
+    Decoding creates a copy of each value, which adds 1 kB to every open task.
+    """
+    for name in ("id", "key", "type", "run", "lender", "at", "agent", "usage"):
+        setattr(task, name, _first_equal(getattr(task, name)))
+    for attempt in task.attempts:
+        for name in ("run", "lender", "swarm", "agent", "usage", "cause", "cause_code"):
+            setattr(attempt, name, _first_equal(getattr(attempt, name)))
+
+
 class TaskStore(Service):
     """Stores this node's tasks. On a backup, it also stores copies of the queen's ended tasks.
 
@@ -144,6 +162,7 @@ class TaskStore(Service):
         match kind:
             case RecordKind.TASK:
                 task = cbor.decode_as(body, Task, len(body))
+                _share_values(task)
                 self._tasks[task.id] = task
             case RecordKind.EFFECT:
                 effect = cbor.decode_as(body, Effect)

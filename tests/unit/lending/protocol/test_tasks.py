@@ -307,6 +307,18 @@ def test_a_lender_can_have_no_agent_limit_until_a_policy_sets_one() -> None:
     assert {wait(sim, task)["state"] for task in tasks} == {"DONE"}
 
 
+def test_open_tasks_share_equal_values_after_the_borrower_restarts() -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    agents.takes = 60 * SECOND
+    ids = [submit(sim)["id"] for _ in range(2)]
+    sim.world.run(3 * SECOND)
+    sim.restart("alpha", after=SECOND)
+    sim.world.run(2 * SECOND)
+    first, second = map(sim.node("alpha").services.find(TaskStore).active, ids)
+    assert first.type is second.type
+    assert first.lender is first.attempts[0].lender
+
+
 def test_restarted_task_reports_the_reason() -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.dies, agents.fails = True, lambda run: "it broke" if len(agents.runs) == 1 else ""
