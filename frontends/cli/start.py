@@ -26,6 +26,8 @@ def start(module: str, *arguments: str) -> int:
     signal.signal(signal.SIGINT, plain)
     gc.disable()  # importing creates little garbage
     prefer_own_packages()  # services and scripts installed by earlier releases start here, bypassing the launcher
+    if module == "node_process":
+        import_module("mesh.runtime.docstrings").omit_docstrings()
     run = import_module(f"frontends.cli.{module}").main
     if module == "main":  # not the node, which has its own settings
         gc.freeze()
