@@ -51,7 +51,10 @@ STUBBED: Mapping[str, str] = {
     "libp2p.discovery": "libp2p's own mDNS, UPnP and bootstrap discovery; also imports zeroconf and miniupnpc",
     "libp2p.kad_dht": "the distributed hash table; also imports Bitswap and IPNS",
     "libp2p.peer.persistent": "persistent peer stores",
+    "libp2p.rcmgr.prometheus_exporter": "metrics of the resource manager",
     "libp2p.relay": "circuit relays of libp2p",
+    "libp2p.security.insecure": "unencrypted connections",
+    "libp2p.security.pnet": "private networks",
     "libp2p.security.tls": "TLS",
     "libp2p.stream_muxer.mplex": "the multiplexer mplex",
     "libp2p.transport.quic": "QUIC; brings X.509",
@@ -67,9 +70,12 @@ STUBBED: Mapping[str, str] = {
 INERT = frozenset({"dns.asyncresolver.Resolver", "dns.resolver.Resolver", "importlib.metadata.version"})
 
 DEFERRED: Mapping[str, str] = {
+    "bz2": "an archive format of shutil",
     "calendar": "timestamps of protobuf",
+    "google.protobuf.internal.python_message": "the implementation of protobuf for platforms without its C extension",
     "google.protobuf.text_format": "messages as text",
     "idna": "trio's support for non-ASCII host names",
+    "lzma": "an archive format of shutil",
     "pickle": "an exception class used by protobuf's containers",
     "ssl": "TLS, in trio and libp2p",
     "statistics": "computing the median score of gossip peers; also imports fractions",

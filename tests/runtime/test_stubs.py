@@ -127,7 +127,7 @@ def test_a_node_loads_a_deferred_module_only_when_it_is_used() -> None:
 import_libp2p_lean()
 import bootstrap.daemon.daemon, mesh.runtime.network, trio
 from libp2p.crypto.pb.crypto_pb2 import PublicKey
-loaded = sorted(set({list(DEFERRED)}) & set(sys.modules))
+loaded = sorted(set({[*DEFERRED, "zipfile"]}) & set(sys.modules))
 import ssl
 tls = trio.SSLStream(None, ssl.create_default_context(), server_hostname="example.org")
 print(json.dumps([loaded, tls.server_hostname, str(PublicKey(data=b"x")).strip()]))

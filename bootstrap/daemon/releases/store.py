@@ -15,7 +15,6 @@ import os
 import shutil
 import sys
 import tempfile
-import zipfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
@@ -165,7 +164,7 @@ class ReleaseStore:
                 files.remove(release.directory)
                 self._keep(draft, release.directory)
             return release
-        except (OSError, zipfile.BadZipFile) as error:
+        except OSError as error:
             raise UsageError(f"failed to copy the code of {function}: {error}") from None
         finally:
             if draft is not None:
@@ -258,8 +257,13 @@ def _copy(contents: Contents, top: Path, live: Sequence[str]) -> Iterator[bytes]
 
 
 def _copy_archive(source: Path, copy: Path) -> None:
-    with zipfile.ZipFile(source) as original, zipfile.ZipFile(copy, "w") as filtered:
-        for member in original.infolist():
-            content = original.read(member)
-            if "/." not in f"/{member.filename}" and not is_secret(PurePosixPath(member.filename).name, content):
-                filtered.writestr(member, content)
+    import zipfile  # lazy import: few workers are archives, and it takes 0.5 MB with its compression libraries
+
+    try:
+        with zipfile.ZipFile(source) as original, zipfile.ZipFile(copy, "w") as filtered:
+            for member in original.infolist():
+                content = original.read(member)
+                if "/." not in f"/{member.filename}" and not is_secret(PurePosixPath(member.filename).name, content):
+                    filtered.writestr(member, content)
+    except zipfile.BadZipFile as error:
+        raise OSError(str(error)) from None
