@@ -27,7 +27,7 @@ def omit_docstrings() -> None:
         code = load(self, fullname)
         return code and _without_docstrings(code)
 
-    SourceFileLoader.get_code = get_code  # type: ignore[method-assign]
+    SourceFileLoader.get_code = get_code  # type: ignore[assignment, method-assign]
 
 
 def _without_docstrings(code: CodeType) -> CodeType:
