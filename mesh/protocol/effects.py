@@ -75,6 +75,7 @@ class RecordKind(IntEnum):
     SHARED_LOG = 100
     FLEET_NAMESPACE = 110
     FLEET_RESTORED = 111
+    FLEET_RECEIPTS = 112
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.archive_io import ArchiveWritten, Retention, Search
@@ -60,6 +61,28 @@ class RemoveConversation(ServiceOperation):
         return float(MAX_WAIT_S)
 
 
+class RemovalProgress(Struct, frozen=True, array_like=True):
+    """What a removal has still to find, and the number and size of the tasks that it has found."""
+
+    searches: tuple[Search, ...]
+    removed: int
+    size: int
+
+
+class RemovalAdvanced(Struct, frozen=True):
+    """A removal of shared tasks has reached `progress`. Any leader will remove the tasks that it has found."""
+
+    request_id: int
+    progress: RemovalProgress
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResumeRemoval(ServiceOperation):
+    """Finish a `task/rm` whose reply was lost. This is internal, and is not exposed by the control API."""
+
+    progress: RemovalProgress
+
+
 @dataclass(slots=True, eq=False)
 class _Removal:
     """Tracks a removal command while its tasks are processed in pages, until the reply is sent."""
@@ -93,7 +116,11 @@ class Removals(Service):
         requests.on_confirmed = self._on_confirmed
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {TaskRemove: refusable(self._remove_tasks), RemoveConversation: refusable(self._remove_conversation)}
+        return {
+            TaskRemove: refusable(self._remove_tasks),
+            RemoveConversation: refusable(self._remove_conversation),
+            ResumeRemoval: self._resume,
+        }
 
     def begin(self, now: Instant, out: Outbox) -> None:
         if here := [request for request in self._requests.open() if request.lender == HERE]:
@@ -156,6 +183,10 @@ class Removals(Service):
         named = [replace(search, prefix=id_) for id_ in dict.fromkeys(map(self._removable, asked.tasks))]
         self._start(_Removal(request_id, deque(named or [search])), now, out)
 
+    def _resume(self, request_id: int, asked: ResumeRemoval, now: Instant, out: Outbox) -> None:
+        so_far = asked.progress
+        self._start(_Removal(request_id, deque(so_far.searches), removed=so_far.removed, size=so_far.size), now, out)
+
     def _removable(self, beginning: str) -> str:
         try:
             return _ended(self._answers.find(beginning)).id
@@ -193,6 +224,7 @@ class Removals(Service):
     ) -> None:
         def done(written: ArchiveWritten, then: Instant, late: Outbox) -> None:
             removal.removed, removal.size = removal.removed + written.removed, removal.size + written.removed_bytes
+            self._report_progress(removal, late, failed=page if written.error else ())
             if written.error:
                 for request in requests:
                     self._requests.close(request, late)
@@ -207,6 +239,13 @@ class Removals(Service):
         for request in requests:
             self._requests.add(request, out)
         self._store.remove(tuple(page), done, now, out)
+
+    def _report_progress(
+        self, removal: _Removal, out: Outbox, pending: int = 0, failed: Sequence[Search] = ()
+    ) -> None:
+        if self._store.is_shared and removal.request_id is not None:
+            progress = RemovalProgress((*failed, *removal.searches), removal.removed + pending, removal.size)
+            out.notify(RemovalAdvanced(removal.request_id, progress))
 
     def _fail(self, removal: _Removal, error: str, now: Instant, out: Outbox) -> None:
         what = f"only {removal.removed} tasks were" if removal.removed else "nothing was"
@@ -232,6 +271,7 @@ class Removals(Service):
             return
         removal.roots += [root for task in tasks for root in (*task.sent_roots, *task.roots, task.made_from) if root]
         removal.lenders |= {one.lender: one.swarm for one in requests if one.lender and self._is_reported(one)}
+        self._report_progress(removal, out, pending=len(tasks))
         self._remove(removal, [*damaged, *(Search(prefix=task.id) for task in tasks)], requests, now, out)
 
     def _select(self, removal: _Removal, search: Search, limit: int, damaged: list[Search]) -> Iterator[Task]:

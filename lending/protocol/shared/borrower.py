@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from lending.protocol.archive_io import TaskArchive, WriteArchive
+from lending.protocol.borrower.answers import refusable
 from lending.protocol.borrower.metrics import Measurement, TaskMetrics
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
@@ -25,6 +26,7 @@ from lending.protocol.commands import TaskSubmit, TaskSubmitMany
 from lending.protocol.lender.lending import Lending
 from lending.protocol.messages import MAX_VALUE, TaskResult
 from lending.protocol.services import borrower_services, find_service
+from lending.protocol.shared.calls.receipts import Receipts
 from lending.protocol.shared.directories import FleetFiles
 from lending.protocol.shared.entries import Record
 from lending.protocol.shared.messages import FleetEnvelope, unwrap
@@ -88,8 +90,9 @@ class FleetBorrower:
         self.direct = FleetDirect(context, direct, term)
         ledger, refusals = Ledger(context), dict.fromkeys(memory, _refuse_memory)
         borrower = borrower_services(context, self.direct, lending, files, ledger, refusals, archive)
-        self.services = Services((ledger, *borrower))
         self.store = find_service(TaskStore, borrower)
+        self._receipts = Receipts(context, self.store, self._execute)
+        self.services = Services((ledger, *borrower, self._receipts))
         self.tasks = find_service(Tasks, borrower)
         self.tasks.metrics, metrics.held = metrics, []
         self._batch = Batch()
@@ -204,7 +207,11 @@ class FleetBorrower:
     def notify(self, notice: Struct, now: Instant, out: Outbox) -> None:
         out.notify(notice)
 
-    def execute(self, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
+    def execute(self, call: bytes, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
+        """Execute a forwarded call. `call` is the same in each of its repetitions."""
+        refusable(partial(self._receipts.execute, call))(request_id, operation, now, out)
+
+    def _execute(self, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
         if (handle := self.services.commands.get(type(operation))) is None:
             message = "this operation is not available for shared tasks"
             out.reply(request_id, Failure(kind=FailureKind.USAGE, message=message))
@@ -242,7 +249,7 @@ class FleetBorrower:
             out.notify(CallExecuted(call=call, failure=failure))
             return
         self._calls[request_id := next(self._call_ids)] = call
-        self.execute(request_id, ForTask(run=call.run, operation=operation), now, out)
+        self._execute(request_id, ForTask(run=call.run, operation=operation), now, out)
 
 
 def _saved_roots(task: Task) -> list[bytes]:

@@ -101,14 +101,15 @@ class FleetHost(Service):
 
     # API calls
 
-    def execute(self, operation: Operation, reply: OnOutcome, now: Instant, out: Outbox) -> int:
+    def execute(self, identity: bytes, operation: Operation, reply: OnOutcome, now: Instant, out: Outbox) -> int:
         """Execute an operation on the shared tasks, and return the call's ID. Requires `is_serving`.
 
-        `reply` is called later: when a majority has the state that the outcome depends on, or when the term ends.
+        Calls with the same `identity` have one effect. `reply` is called later: when a majority has the state that
+        the outcome depends on, or when the term ends.
         """
         assert self._term is not None, "only the serving leader executes operations on shared tasks"
         self._replies[call := next(self._call_ids)] = reply
-        self._term.run(partial(self._term.borrower.execute, call, operation), now, out)
+        self._term.run(partial(self._term.borrower.execute, identity, call, operation), now, out)
         return call
 
     def withdraw(self, call: int, now: Instant, out: Outbox) -> None:

@@ -1,7 +1,7 @@
 """Forwards this node's operations on shared tasks to the leader, and repeats them until a leader answers.
 
 A call is sent again when the leader changes, when the link to it returns, when it cannot serve yet, and when no reply
-arrives. That is safe because operations on tasks are idempotent, once every submitted task has a key.
+arrives. That is safe because every leader recognizes a repetition (`receipts`).
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from typing import Any
 
 import msgspec
 
-from lending.protocol.commands import TaskAnswer, TaskSubmit, TaskSubmitMany
-from lending.protocol.shared.calls.messages import SharedCall, SharedReply
+from lending.protocol.commands import TaskSubmit, TaskSubmitMany
+from lending.protocol.shared.calls.messages import STABLE_BYTES, SharedCall, SharedReply
+from lending.protocol.shared.calls.receipts import REPEAT_WITHIN
 from lending.protocol.shared.restrictions import refusal
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
 from mesh.protocol.core.context import Context
@@ -48,8 +49,8 @@ class _Call:
     shared: Shared
     id: bytes
     due: Instant  # when the operation's own wait ends
+    expires: Instant  # after this, the leader may have forgotten the call
     leader: PeerId | None = None  # set while that node is executing the call
-    is_sent: bool = False
     received: bytearray = field(default_factory=bytearray)
     pause: int = FIRST_PAUSE
     problem: str = ""  # the last leader's reason for not serving the call
@@ -93,14 +94,11 @@ class Forwarding(Service):
         else:
             operation = _with_keys(shared.operation, lambda: default_key(self._context.rng.bytes(RANDOM_BYTES)))
             due = now + seconds(getattr(operation, "wait_s", 0))
-            call = _Call(
-                request_id=request_id, shared=replace(shared, operation=operation), id=self._new_id(), due=due
-            )
+            expires = now + seconds(operation.patience_s()) + REPEAT_WITHIN
+            shared, id_ = replace(shared, operation=operation), self._context.rng.bytes(16)
+            call = _Call(request_id=request_id, shared=shared, id=id_, due=due, expires=expires)
             self._calls[call.id] = self._by_request[request_id] = call
             self._send(call, now, out)
-
-    def _new_id(self) -> bytes:
-        return self._context.rng.bytes(16)
 
     def _send_all(self, now: Instant) -> None:
         for call in self._calls.values():
@@ -111,12 +109,13 @@ class Forwarding(Service):
 
     def _send(self, call: _Call, now: Instant, out: Outbox) -> None:
         operation = call.shared.operation
-        if call.is_sent and isinstance(operation, TaskAnswer) and operation.id is None:
-            self._fail(call, "the answer may have been accepted. Repeat it with the question's ID", now, out)
+        if now >= call.expires:
+            self._fail(call, call.problem or self._log.waiting_reason(now), now, out)
             return
         if call.received:  # the rest of that result is lost, and a new result must not be mixed with it
             del self._calls[call.id]
-            call.id, call.received = self._new_id(), bytearray()
+            call.id = call.id[:STABLE_BYTES] + self._context.rng.bytes(16 - STABLE_BYTES)
+            call.received = bytearray()
             self._calls[call.id] = call
         if hasattr(operation, "wait_s"):
             waiting: Any = operation
@@ -124,7 +123,6 @@ class Forwarding(Service):
         leader = self._log.leader()
         call.leader = leader.peer if leader is not None else None
         if self._tell(call, now, out, *encode(operation)):
-            call.is_sent = True
             self._plan(call, now + seconds(operation.patience_s()) + RESEND, self._on_silence)
             return
         if leader is not None:  # in a large fleet, a machine is not connected to every voter
@@ -202,9 +200,9 @@ class Forwarding(Service):
 
 
 def _with_keys(operation: Operation, new_key: Callable[[], str]) -> Operation:
-    """Give each task of a submission a key, so that repeating the submission creates no second task.
+    """Give each task of a submission a key, by which a repetition finds it.
 
-    A generated key can only recur in a repetition, so its task is not rerun even if it has failed in the meantime.
+    A generated key recurs only when a client retries, so its task is not rerun even if it has failed in the meantime.
     """
     if isinstance(operation, TaskSubmit) and (operation.key is None or is_default_key(operation.key)):
         return replace(operation, key=operation.key or new_key(), rerun=False)

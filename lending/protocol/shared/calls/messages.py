@@ -12,6 +12,7 @@ from wire.types import KIB
 
 MAX_BODY = 2000 * KIB  # a request has up to 1 MiB, and grows when it is given keys
 PART = 256 * KIB
+STABLE_BYTES = 12  # of a call's ID, which identify it in every repetition
 
 CallId = Annotated[bytes, Meta(min_length=16, max_length=16)]
 
@@ -23,7 +24,7 @@ class SharedCall(Struct, frozen=True, array_like=True):
     """
 
     proof: Bytes32
-    id: CallId  # the same in a retransmission
+    id: CallId  # the last 4 bytes change when the caller discards an incomplete result
     operation: Annotated[str, Meta(max_length=64)] = ""  # its path in the API
     body: Annotated[bytes, Meta(max_length=MAX_BODY)] = b""  # its fields, as JSON
     offset: Natural = 0  # the number of bytes of the result that the sender has received

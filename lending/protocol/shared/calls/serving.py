@@ -11,7 +11,8 @@ from functools import partial
 
 import msgspec
 
-from lending.protocol.shared.calls.messages import PART, SharedCall, SharedReply
+from lending.protocol.commands import TaskRemove
+from lending.protocol.shared.calls.messages import PART, STABLE_BYTES, SharedCall, SharedReply
 from lending.protocol.shared.host import FleetHost
 from lending.protocol.shared.restrictions import refusal
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Operation, Outcome
@@ -22,7 +23,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.parsing import BadRequest, Shared, parse
 from mesh.protocol.peers.links import Link
 from mesh.protocol.shared_log.service import SharedLog
-from wire.ids import PeerId
+from wire.ids import PeerId, sha256
 from wire.time import Instant, seconds
 from wire.types import MIB, MessageType
 from zenmesh.codes import Code, Coded, code_in, plain
@@ -44,6 +45,7 @@ class CallServer(Service):
         self._log = log
         self._host = host
         self._executing: dict[_Key, int] = {}  # the host's number for each call
+        self._removals: set[_Key] = set()  # these cannot be withdrawn, so a repetition waits for them
         self._results: dict[_Key, bytes] = {}
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -51,7 +53,8 @@ class CallServer(Service):
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         for key in [key for key in (*self._executing, *self._results) if key[0] == link.peer]:
-            self._forget(key, now, out)
+            if key not in self._removals:
+                self._forget(key, now, out)
 
     def _on_call(self, peer: PeerId, call: SharedCall, now: Instant, out: Outbox) -> None:
         key, me, secret = (peer, call.id), self._context.me, self._log.secret
@@ -69,7 +72,10 @@ class CallServer(Service):
         elif isinstance(operation := self._admit(call), Failure):
             self._fail(key, operation, now, out)
         else:
-            self._executing[key] = self._host.execute(operation, partial(self._on_outcome, key), now, out)
+            if isinstance(operation, TaskRemove):
+                self._removals.add(key)
+            identity = sha256(peer.encode(), call.id[:STABLE_BYTES], call.operation.encode())[:16]
+            self._executing[key] = self._host.execute(identity, operation, partial(self._on_outcome, key), now, out)
 
     def _admit(self, call: SharedCall) -> Operation | Failure:
         if len(self._executing) >= MAX_CALLS or sum(map(len, self._results.values())) >= MAX_UNSENT:
@@ -90,6 +96,7 @@ class CallServer(Service):
 
     def _on_outcome(self, key: _Key, outcome: Outcome, now: Instant, out: Outbox) -> None:
         del self._executing[key]
+        self._removals.discard(key)
         if isinstance(outcome, Failure):
             self._fail(key, outcome, now, out)
         else:
@@ -117,6 +124,7 @@ class CallServer(Service):
 
     def _forget(self, key: _Key, now: Instant, out: Outbox) -> None:
         self._results.pop(key, None)
+        self._removals.discard(key)
         self._context.timers.cancel(("shared result", key))
         if (number := self._executing.pop(key, None)) is not None:
             self._host.withdraw(number, now, out)

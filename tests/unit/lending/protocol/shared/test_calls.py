@@ -5,12 +5,28 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
+import msgspec
 import pytest
 
+from chaos.scenarios.actions import Ask
+from chaos.simulator.customers import row_in
 from consensus.secret import Secret
-from lending.protocol.commands import TaskAnswer, TaskItem, TaskList, TaskShow, TaskSubmit, TaskSubmitMany, TaskWait
+from lending.protocol.borrower.reruns import TaskRetry
+from lending.protocol.commands import (
+    CancelBatch,
+    TaskAnswer,
+    TaskItem,
+    TaskList,
+    TaskRemove,
+    TaskShow,
+    TaskStop,
+    TaskSubmit,
+    TaskSubmitMany,
+    TaskWait,
+)
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
-from mesh.protocol.commands import Failure, FailureKind
+from lending.protocol.shared.calls.receipts import CHANGES
+from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind
 from mesh.protocol.events import Command, Notice, RequestWithdrawn
 from mesh.protocol.members.fleet.notices import SecretChanged
 from mesh.protocol.parsing import Shared
@@ -21,6 +37,7 @@ from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh.codes import code_in
+from zenmesh.common.shared_tasks import is_shareable
 
 SUBMIT = TaskSubmit(type="indexer")
 NOT_FOUND = Failure(kind=FailureKind.USAGE, message="not here")
@@ -55,19 +72,95 @@ def drop_replies(sim, which=lambda number: True):
     sim.world.tamper = tamper
 
 
-@pytest.mark.parametrize("submission", [SUBMIT, TaskSubmitMany(type="indexer", items=(TaskItem(),))])
-def test_a_submission_without_a_key_is_one_task_across_a_failover_even_if_it_has_failed(submission):
-    sim, agents, (leader, caller, _) = fleet()
-    agents.fails = lambda run: "no paper"
+def repeated(made, operation, meanwhile=lambda: None):
+    """Return the outcome of a call that the leader executes, but whose reply is lost with the leader."""
+    sim = made.sim
     drop_replies(sim)
-    request = start(sim, caller, submission)
+    request = start(sim, made.other, operation)
     sim.world.run(2 * SECOND)
-    assert (len(agents.runs), request in sim[caller].replies) == (1, False)
-    sim.world.crash(sim[leader])
     sim.world.tamper = None
-    assert not isinstance(outcome_of(sim, caller, request), Failure)
-    (task,) = ask(sim, caller, Shared(TaskList()))["tasks"]
-    assert (task["state"], task["shared"], len(agents.runs)) == ("FAILED", True, 1)
+    meanwhile()
+    assert request not in sim[made.other].replies
+    sim.world.crash(sim[made.leader])
+    outcome = outcome_of(sim, made.other, request)
+    return outcome if isinstance(outcome, Failure) else row_in(outcome)
+
+
+@pytest.mark.parametrize(
+    "submission", [SUBMIT, replace(SUBMIT, key="k"), TaskSubmitMany(type="indexer", items=(TaskItem(key="k"),))]
+)
+def test_a_repeated_submission_is_one_task_even_if_it_has_failed(submission):
+    made = shared_fleet()
+    made.agents.fails = lambda run: "no paper"
+    assert not isinstance(repeated(made, submission), Failure)
+    (task,) = made.ask(TaskList())["tasks"]
+    assert (task["state"], task["shared"], len(made.agents.runs)) == ("FAILED", True, 1)
+    if submission is not SUBMIT:
+        assert made.submit(key="k")["id"] != task["id"], "a new call reruns it"
+
+
+def test_a_repeated_submission_does_not_restore_a_removed_task():
+    made = shared_fleet()
+    failure = repeated(made, SUBMIT, lambda: made.ask(TaskRemove(all=True), made.one))
+    assert (code_in(failure.message), made.ask(TaskList())["tasks"]) == ("unknown_task", [])
+
+
+def test_a_repeated_cancellation_succeeds():
+    made = shared_fleet()
+    made.agents.takes = 100 * SECOND
+    task = made.start()
+    assert repeated(made, TaskStop(task=task["id"]))["state"] == "CANCELLED"
+    assert "already ended" in made.refused(TaskStop(task=task["id"])).message
+
+
+def test_a_repeated_batch_cancellation_returns_its_count():
+    made = shared_fleet()
+    made.agents.takes = 100 * SECOND
+    made.ask(TaskSubmitMany(type="indexer", items=(TaskItem(), TaskItem()), batch="b"))
+    assert repeated(made, CancelBatch(batch="b")) == {"batch": "b", "cancelled": 2}
+
+
+def test_a_repeated_retry_reports_that_it_started_the_task():
+    made = shared_fleet()
+    made.agents.fails = lambda run: "no paper"
+    failed = made.wait(made.submit(key="k"))
+    assert (repeated(made, TaskRetry(tasks=(failed["id"],)))["started"], len(made.agents.runs)) == (1, 2)
+
+
+def test_a_repeated_answer_needs_no_question_id():
+    made = shared_fleet()
+    task = made.start(input=msgspec.json.encode(Ask(at_ms=0, host="alpha")), swarm=made.one)
+    made.sim.world.run(SECOND)
+    assert repeated(made, TaskAnswer(task=task["id"], value=b"7"))["id"] == task["id"]
+    assert made.wait(task)["state"] == "DONE"
+
+
+def test_a_repeated_removal_keeps_the_tasks_that_have_ended_since():
+    made, later = shared_fleet(), []
+    made.wait(made.submit())
+    result = repeated(made, TaskRemove(all=True), lambda: later.append(made.ask(replace(SUBMIT, wait_s=2), made.one)))
+    assert (result["removed"], result["bytes"] > 0, later[0]["state"]) == (1, True, "DONE")
+    assert [row["id"] for row in made.ask(TaskList())["tasks"]] == [later[0]["id"]]
+
+
+@pytest.mark.parametrize("entries", [1, 2, 3, 5])
+def test_a_removal_that_a_failover_interrupts_reports_its_task(entries):
+    made = shared_fleet()
+    sim, task = made.sim, made.wait(made.submit(swarm=made.one))
+    sim.world.run(SECOND)
+    log = made.host(made.leader)._log
+    request, goal = start(sim, made.other, TaskRemove(tasks=(task["id"],))), log.commit + entries
+    sim.world.run_until(lambda: log.commit >= goal)
+    sim.world.crash(sim[made.leader])
+    assert request not in sim[made.other].replies
+    assert (row_in(outcome_of(sim, made.other, request))["removed"], made.ask(TaskList())["tasks"]) == (1, [])
+
+
+def test_every_operation_that_changes_a_task_gets_a_receipt():
+    reads = "find input tree wait-many list output events show wait stream logs"
+    refused = "say standby check review"
+    others = {name for name, kind in SERVICE_OPERATIONS.items() if is_shareable(name) and kind not in CHANGES}
+    assert others == {"question/list", *(f"task/{name}" for name in f"{reads} {refused}".split())}
 
 
 def test_a_wait_continues_at_the_next_leader():
@@ -89,13 +182,6 @@ def test_a_large_result_arrives_exactly_although_a_part_is_lost():
     sim.world.run(2 * SECOND)
     drop_replies(sim, lambda number: number == 2)
     assert bytes(outcome_of(sim, caller, start(sim, caller, TaskShow(task=task["id"]))).result["result"]) == value
-
-
-def test_an_answer_that_names_no_question_is_not_repeated():
-    sim, _, (_, caller, _) = fleet()
-    drop_replies(sim)
-    failure = outcome_of(sim, caller, start(sim, caller, TaskAnswer(task="0", text="yes")))
-    assert "question's ID" in failure.message
 
 
 def test_the_leader_forgets_a_withdrawn_wait():
