@@ -101,7 +101,7 @@ class ArchiveCopies(Service):
         incoming.is_storing = True
         self._context.timers.cancel("archive copy")
         copied = CopiedPage(number=page.page, data=page.data, is_last=is_last)
-        self._replica.store_page(page.position, copied, stored, out)
+        self._replica.store_page(page.position, copied, stored, now, out)
 
     def _finish(self, now: Instant, out: Outbox) -> None:
         incoming, self._incoming = self._incoming, None

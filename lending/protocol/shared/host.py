@@ -166,7 +166,7 @@ class FleetHost(Service):
     def lead(self, term: int, now: Instant, out: Outbox) -> None:
         self._starting = term
         self.committed(now, out)
-        self.replica.advance(self._log.commit, lambda written, then, late: self._serve(term, then, late), out)
+        self.replica.advance(self._log.commit, lambda written, then, late: self._serve(term, then, late), now, out)
 
     def step_down(self, now: Instant, out: Outbox) -> None:
         term, self._term, self._starting = self._term, None, None

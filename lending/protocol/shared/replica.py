@@ -30,12 +30,13 @@ from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.service import SharedLog
 from wire.errors import StoreError
-from wire.time import Instant
+from wire.time import SECOND, Instant, seconds
 from zenmesh.codes import Code, Coded
 
 Written = Callable[[ArchiveWritten, Instant, Outbox], None]
 
 MAX_FAILURES = 3  # consecutive failed updates, after which the fault no longer counts as brief
+FIRST_TIMEOUT = seconds(10)  # for one update
 
 _WRITE = msgpack.Decoder(WriteArchive)
 
@@ -61,6 +62,7 @@ class ArchiveReplica(Service):
         self._current: _Update | None = None
         self._error = ""
         self._failures = 0
+        self._timeout = FIRST_TIMEOUT
         self._has_erased = False  # the log may still contain removed tasks
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
@@ -93,28 +95,28 @@ class ArchiveReplica(Service):
                 late.notify(CompactionDue())
 
         if change.kind == ChangeKind.ARCHIVE and change.last > self.position:
-            self._enqueue(change.last, _WRITE.decode(change.data), applied, out)
+            self._enqueue(change.last, _WRITE.decode(change.data), applied, now, out)
         elif change.kind == ChangeKind.ARCHIVE:  # a borrower waits for this only if its log was damaged, and retries
             applied(ArchiveWritten(error="it is ahead of the shared log, which has lost entries"), now, out)
         elif change.kind == ChangeKind.SNAPSHOT:
-            self.advance(change.first - 1, trim, out)
+            self.advance(change.first - 1, trim, now, out)
 
-    def advance(self, position: int, done: Written, out: Outbox) -> None:
+    def advance(self, position: int, done: Written, now: Instant, out: Outbox) -> None:
         """Call `done` once the archive is durable up to `position`. Call `apply` for all earlier changes first."""
-        self._enqueue(position, None, done, out)
+        self._enqueue(position, None, done, now, out)
 
-    def store_page(self, position: int, page: CopiedPage, done: Written, out: Outbox) -> None:
+    def store_page(self, position: int, page: CopiedPage, done: Written, now: Instant, out: Outbox) -> None:
         """Store a page of another voter's archive. `done` is also called on failure."""
         order = UpdateSharedArchive(federation=self._context.federation, position=position, page=page)
         self._pages.append(_Update(order, done))
-        self._start_next(out)
+        self._start_next(now, out)
 
-    def _enqueue(self, position: int, write: WriteArchive | None, done: Written, out: Outbox) -> None:
+    def _enqueue(self, position: int, write: WriteArchive | None, done: Written, now: Instant, out: Outbox) -> None:
         order = UpdateSharedArchive(federation=self._context.federation, position=position, write=write)
         self._writes.append(_Update(order, done))
-        self._start_next(out)
+        self._start_next(now, out)
 
-    def _start_next(self, out: Outbox) -> None:
+    def _start_next(self, now: Instant, out: Outbox) -> None:
         if self._current is not None:
             return
         while self._writes and self._writes[0].order.write and self._writes[0].order.position <= self.position:
@@ -126,18 +128,28 @@ class ArchiveReplica(Service):
         else:
             return
         out.add(Instruct(order=self._current.order))
+        self._context.timers.set("shared archive timeout", now + self._timeout, self._on_timeout)
+
+    def _on_timeout(self, now: Instant, out: Outbox) -> None:
+        """Count the update as failing until it returns.
+
+        The timeout doubles, because a large update on slow disks would otherwise depose one leader after another.
+        """
+        self._error = f"the disk has not responded for {self._timeout // SECOND} s"
+        self._failures, self._timeout = MAX_FAILURES, 2 * self._timeout
 
     def _on_updated(self, updated: SharedArchiveUpdated, now: Instant, out: Outbox) -> None:
         update, self._current, self._error = self._current, None, updated.written.error
         assert update is not None, "an update must be in progress when its result arrives"
         order = update.order
+        self._context.timers.cancel("shared archive timeout")
         self._failures = self._failures + 1 if self._error else 0
         if self._error and order.page is None:
             self._writes.appendleft(update)
-            self._context.timers.set("shared archive", now + RETRY_AFTER, lambda then, late: self._start_next(late))
+            self._context.timers.set("shared archive", now + RETRY_AFTER, self._start_next)
         else:
             if not self._error and (order.page is None or order.page.is_last):
                 self.position = max(self.position, order.position)
             self._has_erased |= order.write is not None and order.write.erase
             update.done(updated.written, now, out)
-        self._start_next(out)
+        self._start_next(now, out)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from lending.protocol.archive_io import ArchiveWritten
 from lending.protocol.commands import TaskRemove, TaskSubmit
 from lending.protocol.shared.archive_io import SharedArchiveUpdated
@@ -34,6 +36,42 @@ def test_a_leader_resigns_when_its_writes_keep_failing() -> None:
     fleet.serving(fleet.one, fleet.other)
     assert (fleet.submit(key="k")["id"], len(fleet.agents.runs)) == (task["id"], 1)
     assert fleet.ask(TaskRemove(tasks=(task["id"],)))["removed"] == 1
+
+
+def slow_writes(fleet: SharedFleet, names: tuple[str, ...], delay: int, only_erasures: bool = False) -> None:
+    """Delay the responses to archive writes."""
+    for name in names:
+        node = fleet.sim.node(name)
+        (handle,) = node.services.notices[SharedArchiveUpdated]
+
+        def delayed(updated, now, out, handle=handle, node=node):
+            write = handle.__self__._current.order.write
+            if only_erasures and not (write and write.erase):
+                handle(updated, now, out)
+            else:
+                node.context.timers.set("slow disk", now + delay, lambda then, late: handle(updated, then, late))
+
+        node.services.notices[SharedArchiveUpdated] = [delayed]
+
+
+def test_a_leader_resigns_when_a_write_hangs() -> None:
+    fleet = shared_fleet()
+    slow_writes(fleet, (fleet.leader,), 3600 * SECOND)
+    task = fleet.wait(fleet.submit(swarm=fleet.other))
+    assert fleet.ask(TaskRemove(tasks=(task["id"],)))["removed"] == 1
+    assert not fleet.host(fleet.leader).is_serving
+    assert any("has not responded for 10 s" in one for one in ask(fleet.sim, fleet.leader, GetStatus())["warnings"])
+
+
+@pytest.mark.long
+def test_a_write_that_is_slow_on_every_voter_does_not_keep_deposing_leaders() -> None:
+    fleet = shared_fleet()
+    slow_writes(fleet, NAMES, 15 * SECOND, only_erasures=True)
+    task = fleet.wait(fleet.submit())
+    assert fleet.ask(TaskRemove(tasks=(task["id"],)))["removed"] == 1
+    before = ask(fleet.sim, fleet.other, GetStatus())["shared_tasks"]
+    fleet.sim.world.run(40 * SECOND)
+    assert (ask(fleet.sim, fleet.other, GetStatus())["shared_tasks"], before["serving"]) == (before, True)
 
 
 def test_a_leader_keeps_its_term_after_a_brief_write_failure() -> None:
