@@ -10,7 +10,7 @@ Presenting the token proves that a node was actually given the run.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Annotated
@@ -31,6 +31,7 @@ from wire.time import Instant
 from wire.types import ContentType
 
 MAX_SWARMS = 64  # the most swarms that one task can specify
+ENDORSEMENT_BYTES = 16
 
 _TOKEN_DOMAIN = b"zenmesh/run-token\0"
 
@@ -112,18 +113,28 @@ def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | N
 
     An invalid permit does not count as a protocol violation by its sender, because lenders merely forward permits.
     """
+    endorsed = context.fleet_endorsements if borrower == FLEET_PEER else frozenset()
     try:
-        return read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify)
+        return read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify, endorsed)
     except RemoteError:
         return None
 
 
-def read_permit(sealed: bytes, federation: bytes, signers: Sequence[bytes], verify: Verify) -> Permit:
-    """Verify and decode a permit. Raises RemoteError unless one of `signers` signed it."""
+def read_permit(
+    sealed: bytes, federation: bytes, signers: Sequence[bytes], verify: Verify, endorsed: Container[bytes] = ()
+) -> Permit:
+    """Verify and decode a permit. Raises RemoteError unless one of `signers` signed it, or it is `endorsed`."""
     envelope = cose.open_as(sealed, ContentType.PERMIT, federation, limit=MAX_PERMIT, verify=verify)
-    if envelope.kid not in signers:
-        raise BadSignature("the permit is not signed by the borrower")
-    return cbor.decode_as(envelope.payload, Permit)
+    if envelope.kid in signers or endorsed:
+        permit = cbor.decode_as(envelope.payload, Permit)
+        if envelope.kid in signers or endorsement(envelope.kid, permit.run) in endorsed:
+            return permit
+    raise BadSignature("the permit is not signed by the borrower")
+
+
+def endorsement(key: bytes, run: str) -> bytes:
+    """Return the value by which a fleet's leader states that `key` may have signed the permit of `run`."""
+    return sha256(key, run.encode())[:ENDORSEMENT_BYTES]
 
 
 def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:

@@ -76,6 +76,7 @@ class RecordKind(IntEnum):
     FLEET_NAMESPACE = 110
     FLEET_RESTORED = 111
     FLEET_RECEIPTS = 112
+    FLEET_SIGNERS = 113
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -29,6 +29,7 @@ from lending.protocol.services import borrower_services, find_service
 from lending.protocol.shared.calls.receipts import Receipts
 from lending.protocol.shared.directories import FleetFiles
 from lending.protocol.shared.entries import Record
+from lending.protocol.shared.former_leaders import FormerLeaders
 from lending.protocol.shared.messages import FleetEnvelope, unwrap
 from lending.protocol.shared.restrictions import refusal
 from lending.protocol.shared.to_lenders import FleetDirect, Message
@@ -92,7 +93,8 @@ class FleetBorrower:
         borrower = borrower_services(context, self.direct, lending, files, ledger, refusals, archive)
         self.store = find_service(TaskStore, borrower)
         self._receipts = Receipts(context, self.store, self._execute)
-        self.services = Services((ledger, *borrower, self._receipts))
+        self.former_leaders = FormerLeaders(context, self.store)
+        self.services = Services((ledger, *borrower, self._receipts, self.former_leaders))
         self.tasks = find_service(Tasks, borrower)
         self.tasks.metrics, metrics.held = metrics, []
         self._batch = Batch()

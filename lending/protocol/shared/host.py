@@ -252,7 +252,7 @@ class FleetHost(Service):
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         if self._term is not None:
-            self._term.run(self._term.borrower.chain_grew, now, out)
+            self._term.chain_grew(now, out)
 
     def status(self, now: Instant) -> Mapping[str, object]:
         leader = self._log.leader()

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 
 from lending.protocol.lender.lending import Lending
+from lending.protocol.permits import ENDORSEMENT_BYTES
 from lending.protocol.shared.messages import FROM_FLEET, FleetEnvelope, FleetHosting, unwrap, wrap
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
@@ -140,6 +141,8 @@ class FleetLending(Service):
             out.persist(RecordKind.FLEET_NAMESPACE, cbor.encode_struct(known))
         if is_new_term:  # the new leader does not know them, so it would never release them
             self._lending.end_idle_leases(FLEET_PEER, now, out)
+        starts = range(0, len(hosting.endorsed), ENDORSEMENT_BYTES)
+        self._context.fleet_endorsements = frozenset(hosting.endorsed[at : at + ENDORSEMENT_BYTES] for at in starts)
         was_connected = self._context.fleet_host is not None
         self._context.fleet_host, self._direct.term = peer, hosting.term
         self._lending.serve_fleet(hosting.namespace, now, out)

@@ -22,6 +22,7 @@ from wire.ids import PeerId
 from wire.types import KIB, REGISTRY, MessageType
 
 PAGE_BYTES = 512 * KIB
+MAX_ENDORSED = 128 * KIB
 
 # The messages that a lender accepts in FROM_FLEET.
 FROM_FLEET = frozenset(
@@ -40,6 +41,7 @@ class FleetHosting(Struct, frozen=True, array_like=True):
     term: Natural
     serving: bool
     namespace: Bytes16  # of the idempotency keys of shared tasks
+    endorsed: Annotated[bytes, Meta(max_length=MAX_ENDORSED)] = b""  # concatenated results of `permits.endorsement`
 
 
 class FleetEnvelope(Struct, frozen=True, array_like=True):

@@ -160,6 +160,11 @@ class Term:
         self.borrower.direct.lenders.discard(link.peer)
         self.run(partial(self._announce, FIRST_PAUSE), now, out)
 
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        self.run(self.borrower.chain_grew, now, out)
+        if self.borrower.former_leaders.endorsements() != self._hosting.endorsed:
+            self.run(partial(self._announce, FIRST_PAUSE), now, out)
+
     def receive(self, peer: PeerId, envelope: FleetEnvelope, now: Instant, out: Outbox) -> None:
         if envelope.term != self.number:
             return
@@ -173,7 +178,12 @@ class Term:
 
     def _announce(self, pause: Instant, now: Instant, out: Outbox) -> None:
         direct = self.borrower.direct
-        peers = [peer for peer in self._lenders() if pause == ANNOUNCE_EVERY or peer not in direct.lenders]
+        before, self._hosting = (
+            self._hosting,
+            replace(self._hosting, endorsed=self.borrower.former_leaders.endorsements()),
+        )
+        to_all = pause == ANNOUNCE_EVERY or self._hosting != before
+        peers = [peer for peer in self._lenders() if to_all or peer not in direct.lenders]
         direct.unsent += [(peer, MessageType.FLEET_HOST, self._hosting) for peer in peers]
         again = partial(self._announce, min(2 * pause, ANNOUNCE_EVERY))
         self.borrower.context.timers.set("announce", now + pause, again)
