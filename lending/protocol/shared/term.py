@@ -177,12 +177,9 @@ class Term:
         return [peer for peer in peers if self._direct.knows(peer, Feature.SHARED_TASKS)]
 
     def _announce(self, pause: Instant, now: Instant, out: Outbox) -> None:
-        direct = self.borrower.direct
-        before, self._hosting = (
-            self._hosting,
-            replace(self._hosting, endorsed=self.borrower.former_leaders.endorsements()),
-        )
-        to_all = pause == ANNOUNCE_EVERY or self._hosting != before
+        direct, endorsed = self.borrower.direct, self.borrower.former_leaders.endorsements()
+        to_all = pause == ANNOUNCE_EVERY or endorsed != self._hosting.endorsed
+        self._hosting = replace(self._hosting, endorsed=endorsed)
         peers = [peer for peer in self._lenders() if to_all or peer not in direct.lenders]
         direct.unsent += [(peer, MessageType.FLEET_HOST, self._hosting) for peer in peers]
         again = partial(self._announce, min(2 * pause, ANNOUNCE_EVERY))

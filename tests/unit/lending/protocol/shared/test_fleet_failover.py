@@ -19,10 +19,12 @@ from lending.protocol.agent_io import (
 )
 from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskStop, TaskStream, TaskSubmit, TaskWait
 from lending.protocol.lender.lending import Lending
-from lending.protocol.messages import TaskCancel
+from lending.protocol.messages import TaskCancel, TaskOrder
+from lending.protocol.permits import open_permit, with_permit
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
 from lending.protocol.streams import Written
-from mesh.protocol.commands import FailureKind, GetStatus
+from mesh.protocol.commands import FailureKind, GetStatus, Leave
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import Command
 from mesh.protocol.parsing import Shared
@@ -212,6 +214,31 @@ def test_a_run_migrates_with_the_permit_of_a_former_leader(fleet: SharedFleet) -
     done = fleet.wait(task)
     assert (done["state"], done["attempt"], done["swarm"] != source) == ("DONE", 1, True)
     assert agents.runs[0].order.idempotency_key == agents.runs[1].order.idempotency_key
+
+
+@pytest.mark.long
+def test_a_leader_that_has_lost_its_vote_can_authorize_only_its_open_runs(fleet: SharedFleet) -> None:
+    sim, agents, tap = fleet.sim, fleet.agents, lenders.Tap(fleet.sim)
+    agents.takes = 60 * SECOND
+    task = fleet.start(swarms=(fleet.one, fleet.other))
+    source, former = agents.runs[0].host, sim.node(fleet.leader).context
+    (sent,) = (one for one in tap.to(source, MessageType.FROM_FLEET, FleetEnvelope) if one.type == MessageType.TASK)
+    order = cbor.decode_as(sent.payload, TaskOrder)
+    forged = with_permit(former, msgspec.structs.replace(order, run="other.1"), "indexer", (), None, sim.world.now)
+
+    def accepts(permit: bytes) -> bool:
+        return open_permit(sim.node(source).context, permit, FLEET_PEER) is not None
+
+    assert accepts(forged.permit)
+    ask(sim, fleet.leader, Leave())
+    fleet.serving(fleet.one, fleet.other)
+    sim.restart(fleet.other if source == fleet.one else fleet.one)  # the only other voter, so another term begins
+    sim.world.run(10 * SECOND)
+    assert (accepts(order.permit), accepts(forged.permit)) == (True, False)
+    assert ask(sim, source, MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
+    done = fleet.wait(task)
+    assert (done["state"], done["attempt"], done["swarm"] != source) == ("DONE", 1, True)
+    sim.world.run_until(lambda: not accepts(order.permit))
 
 
 @pytest.mark.long
