@@ -151,6 +151,10 @@ class Borrowing(Service):
     def offers(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
         return self._offers.matching(want)
 
+    def may_be_offered_soon(self, type_: str, now: Instant) -> bool:
+        """Return True if nobody has offered this agent type, but the first offers are still arriving."""
+        return not (self._offers.are_complete(now) or any(offer.type == type_ for _, offer in self._offers))
+
     def why_waiting(self, want: Requirements) -> str:
         """Explain why no agent is available, including any problem with a local agent."""
         own = self._own_problem(want.type) if self._context.me.peer in self._offers.candidates(want) else ""

@@ -17,6 +17,7 @@ from msgspec import Struct
 from lending.protocol.archive_io import TaskArchive, WriteArchive
 from lending.protocol.borrower.answers import refusable
 from lending.protocol.borrower.metrics import Measurement, TaskMetrics
+from lending.protocol.borrower.offers import OFFERS_WITHIN
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import Tasks
@@ -42,6 +43,7 @@ from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_PEER, FLEET_SWAR
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.timers import Call, Timers
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Reply, Trace
+from mesh.protocol.events import RequestWithdrawn
 from mesh.protocol.node.node import MAX_TIMERS
 from mesh.protocol.node.registry import Services
 from mesh.protocol.outbox import Outbox
@@ -49,9 +51,10 @@ from mesh.protocol.parsing import BadRequest, parse
 from mesh.protocol.peers.links import Link
 from wire.errors import RemoteError
 from wire.ids import PeerId
-from wire.time import Instant
+from wire.time import Instant, seconds
 from zenmesh.codes import plain
 
+LOOK_FOR_OFFERS = seconds(0.02)
 TOO_LARGE = f"a shared task's result is limited to {MAX_VALUE:,} bytes: store it elsewhere and return a reference"
 
 
@@ -211,7 +214,21 @@ class FleetBorrower:
 
     def execute(self, call: bytes, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
         """Execute a forwarded call. `call` is the same in each of its repetitions."""
-        refusable(partial(self._receipts.execute, call))(request_id, operation, now, out)
+        if self._awaits_offers(operation, now):
+            again = partial(self.execute, call, request_id, operation)
+            self.context.timers.set(("await offers", request_id), now + LOOK_FOR_OFFERS, again)
+        else:
+            refusable(partial(self._receipts.execute, call))(request_id, operation, now, out)
+
+    def _awaits_offers(self, operation: Operation, now: Instant) -> bool:
+        """Whether it is too early in the term to tell if anyone lends the type that a submission needs."""
+        if not isinstance(operation, TaskSubmit | TaskSubmitMany) or now >= self.context.started + OFFERS_WITHIN:
+            return False
+        return self.tasks.borrowing.may_be_offered_soon(operation.type or "", now)
+
+    def withdraw(self, request_id: int, now: Instant, out: Outbox) -> None:
+        self.context.timers.cancel(("await offers", request_id))
+        out.notify(RequestWithdrawn(request_id))
 
     def _execute(self, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
         if (handle := self.services.commands.get(type(operation))) is None:

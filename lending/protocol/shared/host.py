@@ -34,7 +34,6 @@ from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.events import RequestWithdrawn
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.shared_log.interface import Fetched
@@ -113,8 +112,8 @@ class FleetHost(Service):
         return call
 
     def withdraw(self, call: int, now: Instant, out: Outbox) -> None:
-        if self._replies.pop(call, None) is not None:
-            self._forward(RequestWithdrawn(call), now, out)
+        if self._replies.pop(call, None) is not None and self._term is not None:
+            self._term.run(partial(self._term.borrower.withdraw, call), now, out)
 
     def _answer(self, call: int, outcome: Outcome, now: Instant, out: Outbox) -> None:
         if isinstance(outcome, Failure) and outcome.kind is FailureKind.STORAGE:

@@ -24,6 +24,7 @@ from lending.protocol.commands import (
     TaskSubmitMany,
     TaskWait,
 )
+from lending.protocol.config import NodeConfig
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.calls.receipts import CHANGES
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind
@@ -32,7 +33,9 @@ from mesh.protocol.members.fleet.notices import SecretChanged
 from mesh.protocol.parsing import Shared
 from tests.support.borrower import pool, refused, sim_of
 from tests.support.lenders import Tap, ask, forge
-from tests.support.shared_fleet import SECRET, shared_fleet
+from tests.support.shared_fleet import NAMES, SECRET, shared_fleet
+from tests.support.simulated_agents import SimulatedAgents
+from tests.support.small_swarms import SimFederation
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import MessageType
@@ -244,6 +247,14 @@ def test_an_unsupported_option_is_refused(fields, what):
     sim, _, (_, caller, _) = fleet()
     message = refused(sim, caller, Shared(replace(SUBMIT, **fields))).message
     assert (code_in(message), what in message, "without --shared" in message) == ("not_shareable", True, True)
+
+
+def test_the_first_submission_of_a_type_that_nobody_lends_is_refused():
+    sim = SimFederation(*NAMES, config=NodeConfig(secret=SECRET))
+    SimulatedAgents(sim, {"beta": (pool(),)})
+    sim.form()
+    assert code_in(refused(sim, "alpha", Shared(TaskSubmit(type="typo"))).message) == "unknown_agent_type"
+    assert ask(sim, "alpha", Shared(TaskList()))["tasks"] == []
 
 
 def test_an_unknown_id_gets_the_error_of_the_local_node():
