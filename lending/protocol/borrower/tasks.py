@@ -177,8 +177,9 @@ class Tasks(Service):
             elif task.on is not None:
                 self._cut_off[task.id] = task
                 self._enqueue(task, now, self._context.config.profile.contact_window)
-            else:
-                self._enqueue(task, now, min((task.not_before_ms - wall_ms) * MILLISECOND, LONGEST_RETRY_AFTER))
+            else:  # if the clock has been set back, the delay starts again instead of growing
+                since_ms = max(wall_ms, task.attempts[-1].ended_ms if task.attempts else 0)
+                self._enqueue(task, now, min((task.not_before_ms - since_ms) * MILLISECOND, LONGEST_RETRY_AFTER))
             self._plan_deadline(task, now)
         self._plan_look(now)
 

@@ -221,23 +221,25 @@ class DurableQuestions(Service):
         else:
             self._close(question, _ANSWERED, stored[: 4 * SUMMARY].decode(errors="ignore"), now, out, reply)
 
-    def _plan_expiry(self, question: AskedQuestion, now: Instant) -> None:
+    def _plan_expiry(self, question: AskedQuestion, now: Instant, latest: Instant | None = None) -> None:
+        """Set the timeout's timer. `latest` ends the question even if the wall clock has been set back."""
         if question.expires_ms:
+            latest = latest or now + (question.expires_ms - question.asked_ms) * MILLISECOND
             left = (question.expires_ms - self._context.wall_ms(now)) * MILLISECOND
-            at = now + max(1, min(left, CHECK_CLOCK))
-            self._context.timers.set(("expire question", question.id), at, partial(self._expire, question))
+            at = now + max(1, min(left, latest - now, CHECK_CLOCK))
+            self._context.timers.set(("expire question", question.id), at, partial(self._expire, question, latest))
 
     def _is_due(self, question: AskedQuestion, now: Instant) -> bool:
         return 0 < question.expires_ms <= self._context.wall_ms(now)
 
-    def _expire(self, question: AskedQuestion, now: Instant, out: Outbox) -> None:
-        if not self._is_due(question, now):
-            self._plan_expiry(question, now)
+    def _expire(self, question: AskedQuestion, latest: Instant, now: Instant, out: Outbox) -> None:
+        if now < latest and not self._is_due(question, now):
+            self._plan_expiry(question, now, latest)
             return
         try:
             self._conclude(question, self._settle(question, None, now, out), now, out)
         except StoreError:
-            again = partial(self._expire, question)
+            again = partial(self._expire, question, latest)
             self._context.timers.set(("expire question", question.id), now + RETRY_AFTER, again)
         except Refused:
             return  # the task has failed, which closes the question

@@ -130,6 +130,18 @@ def test_a_timeout_is_counted_across_a_restart_and_is_final(world) -> None:
     assert "timed out" in refused(sim, "alpha", answer(task, b"7")).message
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_setting_the_clock_back_does_not_extend_a_timeout(world, restarts) -> None:
+    sim, _ = world
+    sim["alpha"].clock_skew_ms = 7_200_000
+    task = suspended(sim, timeout_s=10)
+    sim["alpha"].clock_skew_ms = 0
+    if restarts:
+        restart(sim)
+    assert show(sim, task)["question"] is not None
+    sim.world.run_until(lambda: show(sim, task)["question"] is None, 11 * SECOND)
+
+
 def test_a_new_task_with_the_same_key_repeats_a_question_only_if_it_timed_out(world) -> None:
     sim, agents = world
     task = suspended(sim, timeout_s=10, key="refund")

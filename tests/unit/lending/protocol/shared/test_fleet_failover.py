@@ -272,6 +272,15 @@ def test_a_restored_voter_that_has_followed_a_leader_runs_the_open_tasks(fleet: 
     assert fleet.wait(task)["state"] == "DONE"
 
 
+def test_a_leader_with_a_fast_clock_does_not_delay_a_retry_at_its_successor(fleet: SharedFleet) -> None:
+    fleet.sim[fleet.leader].clock_skew_ms = 7_200_000
+    fleet.agents.fails = lambda run: "no paper" if len(fleet.agents.runs) == 1 else ""
+    task = fleet.start(swarm=fleet.one, retries=1)
+    fleet.sim.world.run_until(lambda: fleet.show(task)["not_before_ms"])
+    fleet.kill_leader()
+    assert fleet.ask(TaskWait(task=task["id"], wait_s=20))["state"] == "DONE"
+
+
 def test_a_lender_frees_the_agent_that_a_former_leader_had_only_leased(fleet: SharedFleet) -> None:
     sim = fleet.sim
     task = fleet.submit(swarm=fleet.one)
