@@ -27,8 +27,6 @@ def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
     actions: list[AnyAction] = []
     for _ in range(faults_s // _FAULT_EVERY_S):
         actions += _faults(rng, hosts, _FOUNDING_MS + rng.randbelow(max(1, length - _FOUNDING_MS)))
-    if rollout:  # a machine whose disk fails during its installation needs an operator
-        actions = [action for action in actions if not isinstance(action, Disk)]
     return Scenario(
         name=NAME,
         seed=seed,
@@ -67,8 +65,8 @@ def _faults(rng: Rng, hosts: list[str], at_ms: int) -> list[AnyAction]:
                 Link(at_ms=at_ms, sources=(host,), targets=(OTHERS,), for_ms=for_ms, delay_ms=rng.randbelow(400)),
                 Crash(at_ms=later, host=host, for_ms=for_ms, leaves=leaves),
             ]
-        case 8:  # a fast clock also extends the timeouts of questions, which must end within `SETTLE_S`
-            return [Clock(at_ms=at_ms, host=host, skew_ms=rng.choice((-15_000, 120_000, 300_000)), for_ms=for_ms)]
+        case 8:
+            return [Clock(at_ms=at_ms, host=host, skew_ms=rng.choice((-15_000, 120_000, 7_200_000)), for_ms=for_ms)]
         case _:
             if rng.randbelow(2):
                 return [Crash(at_ms=at_ms, host=one, for_ms=for_ms, leaves=Left.POWER_CUT) for one in hosts]

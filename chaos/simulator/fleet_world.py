@@ -204,11 +204,11 @@ class FleetWorld(World):
         self.customers = Customers(self) if scenario.shared_per_minute else None
 
     def install(self, host: Host) -> None:
-        """Create the keys and the store of a host whose disk is empty."""
+        """Create the keys and the store of a host whose disk is empty. Like `Home.create`, it is all or nothing."""
+        Store.create(STATE, host.disk)
         host.home = self._keys(host.name, host.boots)
         host.peer, host.robbed = host.home.peer, False
         self._peers[host.peer] = host
-        Store.create(STATE, host.disk)
 
     def founds(self, host: Host) -> bool:
         """Return True if `host` may found the federation, meaning that it is started with the `--expect` option."""
