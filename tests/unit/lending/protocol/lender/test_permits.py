@@ -164,7 +164,7 @@ def test_third_party_cannot_affect_a_lease_or_a_run() -> None:
 def test_every_message_about_work_has_a_rule_for_its_sender() -> None:
     sim, _ = lenders()
     work = [one for one in sim.node("alpha").services if type(one).__module__.startswith("lending.")]
-    work = [one for one in work if ".shared." not in type(one).__module__]  # they check the secret or the leader
+    work = [one for one in work if ".shared." not in type(one).__module__]  # see test_shared_senders.py
     unguarded = Transfers | Copier | Receiver | Reporting | FederationStatus
     assert {kind for one in work if not isinstance(one, unguarded) for kind in one.messages()} == set(SENDERS)
 
