@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.cases import in_soak
 from tests.support.coding import repository
-from tests.support.installing import ROOT, copy_source, manual_sources, run
+from tests.support.installing import PLACEHOLDERS, ROOT, copy_source, manual_sources, run
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 
@@ -42,6 +42,8 @@ def test_documented_pip_command_installs_a_zenmesh_that_runs_the_demo(tmp_path: 
     python = tmp_path / "bin/python"
     pip = (sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--no-compile")
     run(*pip, *packages, *versions, CC="false")
+    shims = tmp_path.glob("lib/python*/site-packages/*+zenmesh.shim.dist-info")
+    assert {path.name.partition("-")[0] for path in shims} == PLACEHOLDERS
     run(python, "-I", "-c", IMPORTS)
     shown = run(tmp_path / "bin/zenmesh", "demo", PYTHONDONTWRITEBYTECODE="")
     assert "its check passed" in shown
