@@ -58,7 +58,6 @@ def assert_in_order(told: str, *parts: str) -> None:
         assert found, f"{part!r} does not follow:\n{told}"
 
 
-@pytest.mark.smoke
 @pytest.mark.sandbox
 def test_demo_shows_a_move_a_question_a_lender_crash_and_a_branch(surroundings: dict[str, str]) -> None:
     told = zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out
