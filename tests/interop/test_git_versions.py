@@ -8,9 +8,13 @@ import pytest
 
 from tests.code.sources import ROOT
 from tests.support import npm
+from tests.support.needs import SOAK
 
 TESTS = ["tests/unit/files/test_git_command.py", "tests/unit/files/test_commit_shapes.py"]
-TESTS += "-m", "not soak", "-k", "test_git_command or graph or signed or merge_is_concluded"
+TESTS += "-m", "not soak"
+ALL = "test_git_command or graph or signed or merge_is_concluded"
+# The newest git adds hooks that are defined in the config. The other tests already run with two older versions.
+OF_THE_NEWEST = "run_no_program or hooks_in or (graph and merge)"
 
 
 @pytest.mark.parametrize("name", ["oldest-git", "newest-git"])
@@ -21,5 +25,6 @@ def test_git_tests_pass_with_other_git_versions(name, tmp_path):
     (tmp_path / "git").symlink_to(program)
     environment = os.environ | {"PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}"}
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 't'}", *TESTS]
+    command += "-k", ALL if SOAK or name == "oldest-git" else OF_THE_NEWEST
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
