@@ -295,6 +295,7 @@ def test_an_editor_opens_a_pull_request(nodes, server, project):
     assert pull["html_url"] in screen.text()
 
 
+@pytest.mark.soak  # test_what_is_published.py also rewinds before it opens a pull request
 def test_commit_after_a_rewind_contains_the_remaining_work(cli, nodes, server, project):
     repo, path = project("rewound")
     with zenmesh.connect(nodes[1].directory) as node:
@@ -346,7 +347,7 @@ def clone_with(tmp_path, **urls):
 @pytest.mark.parametrize(
     ("urls", "expected"),
     [
-        ({"origin": "git@github.com:team/shop.git"}, {"repo": "team/shop"}),
+        pytest.param({"origin": "git@github.com:team/shop.git"}, {"repo": "team/shop"}, marks=pytest.mark.soak),
         (
             {"origin": "https://github.com/bob/shop", "upstream": "https://github.com/team/shop"},
             {"repo": "team/shop", "head_repo": "bob/shop-1"},
