@@ -48,6 +48,7 @@ def test_a_borrower_fills_its_process_before_it_takes_another() -> None:
     assert [process_of(run, 4) for run in agents.runs] == [0, 1, 0, 1, 0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [1, 2])
 def test_busy_borrowers_take_turns(count: int) -> None:
     sim, agents = shared(count, concurrency=4)
