@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import sys
 import time
 from contextlib import redirect_stdout, suppress
@@ -202,7 +203,9 @@ def _brief(task: Result) -> str | None:
     Depending on the task's state, the note is the reason why it is queued, its latest progress message, or its error.
     If none of these is available, the note shows the task's review state or its input.
     """
-    said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
+    # A short note has room only for the cause of a failed call.
+    error = re.sub(r"(TaskFailed: )?the call to '(.+?)' \(task \w+\) failed", r"\2", task["error"] or "")
+    said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": error}.get(task["state"])
     said = "waiting for your answer" if task.get("question") else said or review_text(task) or _input(task)
     if task.get("retried_as"):
         said = f"retried as {task['retried_as'][:8]} ({task['retried_state'].lower()}){f': {said}' if said else ''}"

@@ -64,6 +64,14 @@ def test_filters_select_the_same_tasks_in_memory_and_in_the_archive(world, monke
     assert refused(sim, "alpha", TaskFind(key="t")).message.code == Code.UNKNOWN_TASK
 
 
+def test_a_list_shows_the_cause_of_a_failed_call(world, tmp_path) -> None:
+    sim, agents = world
+    agents.fails = lambda run: "TaskFailed: the call to 'billing' (task 12e55c66) failed: KeyError: 'USD'"
+    failed(sim)
+    with serving_sim(sim, tmp_path, "alpha") as (alpha,):
+        assert "billing: KeyError: 'USD'" in alpha("task", "list").out
+
+
 def test_the_input_is_kept_until_the_task_is_removed(world) -> None:
     sim, _ = world
     data = bytes(range(256)) * 100 + DECOY
