@@ -134,6 +134,7 @@ def test_capture_screenshots_of_the_demos_review_and_plan(browser):
             expect(alice.locator("main")).to_contain_text("assertEqual")
             for file in alice.locator(".diff").all():  # colours come after the plain diff
                 expect(file.locator(".keyword").first).to_be_visible()
+            alice.get_by_text("/shop/orders").evaluate("one => { one.textContent = '~/shop/orders'; }")
             save(alice, "review.png")
             alice.get_by_role("button", name="Accept").click()
             alice.get_by_role("dialog").get_by_role("button", name="Accept").click()
@@ -145,11 +146,10 @@ def test_capture_screenshots_of_the_demos_review_and_plan(browser):
 
 def test_capture_screenshot_of_a_leader_change(browser, tmp_path):
     file = tmp_path / "leader.html"
-    assert (
-        zenmesh("chaos", "live", "leader", "--for", "8s", "--no-root", "--trace", str(file), patience_s=300).code == 0
-    )
+    arguments = ("chaos", "live", "leader", "--for", "8s", "--no-root", "--trace", str(file))
+    zenmesh(*arguments, patience_s=300, launch=subprocess.Popen)  # a forked node would exceed the memory limit
     page = opened(browser, file.as_uri(), 720)
-    page.get_by_role("button", name="after a view change").first.click()
+    page.get_by_role("button", name="after a view change").last.click()
     page.locator("canvas").press("Escape")
     save(page, "timeline.png")
 

@@ -95,7 +95,7 @@ class Story(ExitStack):
             use("projects"),
             lambda request: use("ask", project=found(r"alice/\w+", request.results[-1]), question=QUESTION)(request),
             use("request_change", project="alice/api", request=REQUEST),
-            Say("The API has no currency. I go on when Alice has decided."),
+            Say("The API has no currency. I will continue when Alice has decided."),
         )
         self.chat = self.enter_context(Terminal(self.bob, self.shop, *CHAT, PROMPT, columns=104, lines=100))
         self.chat.shows("Allow the agent to request this change")
