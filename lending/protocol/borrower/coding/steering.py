@@ -173,7 +173,10 @@ class Steering(Service):
             what = (
                 "has no open question or plan" if operation.id is None else "no longer has that question or plan open"
             )
-            message = f"task {short} {what}: use `zenmesh task say {short} TEXT` to send its agent a message"
+            message = (
+                f"task {short} {what}: use `zenmesh task wait {short}` to wait for a question or its result,"
+                f" or `zenmesh task say {short} TEXT` to send a message to a coding agent"
+            )
             raise Refused(FailureKind.REJECTED, message)
         return self._take(last, Remark(id_, words), not operation.approve, now, out)
 

@@ -70,10 +70,7 @@ class Form:
             if not self._is_object or text.lstrip().startswith("{"):
                 return self.checked(self._parse(text, self._resolved(self._root)))
             if len(self._parts) > 1:
-                raise InvalidAnswer(
-                    f"this question has the fields {', '.join(self._parts)}: answer each with --field NAME=ANSWER,"
-                    " or give a JSON object"
-                )
+                raise self._fields_required()
             answers = {only: [text]}
         if unknown := sorted(answers.keys() - self._parts.keys()):
             raise InvalidAnswer(f"there is no field {unknown[0]!r}; available fields: {', '.join(self._parts)}")
@@ -83,6 +80,18 @@ class Form:
             if name in self._required or any(one.strip() for one in typed)
         }
         return self.checked(values if self._is_object else values.get(ANSWER))
+
+    def read_approval(self, approved: bool) -> object:
+        """Return the answer that `--approve` or `--reject` stands for. Raises InvalidAnswer."""
+        if self._is_object:
+            raise self._fields_required()
+        return self.checked(approved)
+
+    def _fields_required(self) -> InvalidAnswer:
+        return InvalidAnswer(
+            f"this question has the fields {', '.join(self._parts)}: answer each with --field NAME=ANSWER,"
+            " or give a JSON object"
+        )
 
     def _resolved(self, part: object) -> Schema:
         return resolved(part, self._root)

@@ -305,8 +305,10 @@ def _value_of(question: AskedQuestion, operation: TaskAnswer) -> bytes:
     form = Form(question.schema)
     answers = {name: (one,) if isinstance(one, str) else one for name, one in (operation.answers or {}).items()}
     try:
-        if operation.value or operation.approve is not None:
-            value = form.checked(decode_json(operation.value) if operation.value else operation.approve)
+        if operation.value:
+            value = form.checked(decode_json(operation.value))
+        elif operation.approve is not None:
+            value = form.read_approval(operation.approve)
         else:
             value = form.read(answers, operation.text)
     except (InvalidAnswer, ValueError) as error:

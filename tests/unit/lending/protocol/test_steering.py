@@ -285,6 +285,7 @@ def test_a_question_outlives_a_restart_of_the_borrower() -> None:
         ({"answers": {"size": "large"}}, "available fields: colour"),
         ({"answers": {"colour": ("red", "blue")}}, "accepts only one answer"),
         ({"id": "other", "text": "red"}, "no longer has that question"),
+        ({"id": "other", "text": "red"}, "use `zenmesh task wait "),
     ],
 )
 def test_a_wrong_answer_leaves_the_question_open(fields: Row, why: str) -> None:

@@ -96,6 +96,12 @@ def test_a_model_is_shown_as_a_form_and_read_by_field() -> None:
         form.read({}, "yes")
 
 
+def test_approval_answers_a_boolean_question_and_names_the_fields_of_a_form() -> None:
+    assert form_of(bool).read_approval(False) is False
+    with pytest.raises(InvalidAnswer, match=r"the fields approve, amount, reasons, note: .* --field"):
+        form_of(Decision).read_approval(True)
+
+
 @pytest.mark.parametrize(
     ("answers", "problem"),
     [
