@@ -315,6 +315,8 @@ class TaskRemove(ServiceOperation):
     """Only remove tasks whose result has been fetched."""
     all: bool = False
     """Remove all ended tasks. Required if no filter is given."""
+    key: Key | None = None
+    """Only remove tasks with this key."""
 
     def patience_s(self) -> float:
         return float(MAX_WAIT_S)

@@ -460,13 +460,14 @@ def rm(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     is_shared: shared.SharedOption = False,
+    key: filters.KeyFilter = None,
 ) -> None:
     """Delete finished tasks locally and on their lenders. Their subtasks and files are deleted too."""
-    fields = without_none(state=shared.state_of(state), type=type_, fetched=fetched or None)
+    fields = without_none(state=shared.state_of(state), type=type_, key=key, fetched=fetched or None)
     if older_than is not None:
         fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))
     if not (tasks or fields or all_):
-        raise UsageError("specify which tasks to delete: IDs, --state, --type, --older-than, --fetched or --all")
+        raise UsageError("specify the tasks to delete: IDs, --key, --state, --type, --older-than, --fetched or --all")
     node = node_of(home, credentials, shared=is_shared)
     if tasks:
         fields["tasks"] = [_id_of(node, task) for task in tasks]
@@ -496,6 +497,7 @@ def _unapplied(node: Client, fields: Result) -> list[str]:
         and (work := row["last_work"])
         and fields.get("state") in (None, work["state"])
         and fields.get("type") in (None, work["type"])
+        and fields.get("key") in (None, work.get("key"))
         and (work["ended_ms"] or 0) <= ended_by_ms
     ]
 

@@ -177,6 +177,7 @@ class Removals(Service):
         search = Search(
             state=asked.state,
             type=asked.type,
+            key=asked.key,
             ended_by_ms=None if age_s is None else self._context.wall_ms(now) - age_s * 1000,
             retention=Retention.FETCHED if asked.fetched else None,
         )

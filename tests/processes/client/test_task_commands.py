@@ -111,6 +111,10 @@ def test_failures_are_found_and_retried(cli: Machine, alpha: Home, tmp_path: Pat
     refused = cli("task", "retry", rerun)
     assert (refused.code, "it has succeeded" in refused.err) == (6, True)
 
+    assert cli("task", "rm", "--key", "").code == 2
+    assert [cli.json("task", "rm", "--key", key)["removed"] for key in ("job", "job/1")] == [0, 2]
+    assert {row["key"] for row in cli.json("task", "list", "--key-prefix", "job/")["tasks"]} == {"job/2"}
+
 
 async def test_a_large_input_is_read_back_and_retried_from_python(alpha: Home, tmp_path: Path) -> None:
     script = f"cat {tmp_path}/fix # {'x' * 2_000_000}"
