@@ -6,10 +6,12 @@ signal handler. Once loading is complete, the command handles Ctrl-C itself.
 
 from __future__ import annotations
 
+import atexit
 import gc
 import os
 import signal
 import sys
+from contextlib import suppress
 from importlib import import_module
 
 from zenmesh_launcher import prefer_own_packages
@@ -44,7 +46,22 @@ def start(module: str, *arguments: str) -> int:
 
 
 def main() -> int:
-    return start("main")
+    codes: list[int] = []
+    atexit.register(_skip_teardown, codes)  # registered first, so it runs last
+    codes.append(start("main"))
+    return codes[0]
+
+
+def _skip_teardown(codes: list[int]) -> None:
+    """Exit now if daemon threads are still running.
+
+    Python before 3.11.6 crashes if one of them starts another thread while the interpreter is being finalized.
+    """
+    if codes and (threading := sys.modules.get("threading")) and threading.active_count() > 1:
+        for stream in filter(None, (sys.stdout, sys.stderr)):
+            with suppress(OSError, ValueError):
+                stream.flush()
+        os._exit(codes[0])
 
 
 if __name__ == "__main__":

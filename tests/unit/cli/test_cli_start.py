@@ -50,6 +50,30 @@ def test_ctrl_c_while_modules_load_shows_no_traceback(words: tuple[str, ...], tm
     assert (process.returncode, said) == (-signal.SIGINT, b"")
 
 
+THREAD_AT_EXIT = """
+import atexit, os, sys, threading, types
+
+class Teardown:
+    def __del__(self, write=os.write):
+        write(1, b"teardown")
+
+def main():
+    atexit.register(print, "cleaned up")
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
+    print("result")
+    return 6
+
+sys.teardown = Teardown()
+sys.modules["frontends.cli.main"] = types.SimpleNamespace(main=main)
+import frontends.cli.__main__
+"""
+
+
+def test_a_command_does_not_finalize_the_interpreter_under_a_running_thread() -> None:
+    ran = subprocess.run([sys.executable, "-c", THREAD_AT_EXIT], capture_output=True, text=True)
+    assert (ran.returncode, ran.stdout, ran.stderr) == (6, "result\ncleaned up\n", "")
+
+
 def beside(project: Path, names: tuple[str, ...], *command: str | Path) -> str:
     """Run a command in a project that has modules of these names and is on $PYTHONPATH. Return the output."""
     for name in names:
