@@ -69,7 +69,7 @@ class RemovalProgress(Struct, frozen=True, array_like=True):
     size: int
 
 
-class RemovalAdvanced(Struct, frozen=True):
+class RemovalAdvanced(Struct, frozen=True, array_like=True):
     """A removal of shared tasks has reached `progress`. Any leader will remove the tasks that it has found."""
 
     request_id: int

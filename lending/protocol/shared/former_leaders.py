@@ -42,7 +42,7 @@ class FormerLeaders(Service):
 
     def begin(self, now: Instant, out: Outbox) -> None:
         runs = self._open_runs()
-        signed = {*self._signed, *((self._previous, run) for run in runs)}
+        signed = {*self._signed, *((self._previous, run) for run in sorted(runs))}
         self._signed = sorted((key, run) for key, run in signed if key and run in runs)
         self._context.fleet_endorsements = frozenset(endorsement(key, run) for key, run in self._signed)
 
