@@ -467,7 +467,9 @@ def rm(
     if older_than is not None:
         fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))
     if not (tasks or fields or all_):
-        raise UsageError("specify the tasks to delete: IDs, --key, --state, --type, --older-than, --fetched or --all")
+        raise UsageError(
+            "specify which tasks to delete: IDs, --key, --state, --type, --older-than, --fetched or --all"
+        )
     node = node_of(home, credentials, shared=is_shared)
     if tasks:
         fields["tasks"] = [_id_of(node, task) for task in tasks]
