@@ -280,6 +280,7 @@ def test_the_declared_concurrency_is_guessed_without_an_import(tmp_path: Path, v
     assert guess_concurrency(pool_of(tmp_path / "missing", tmp_path)) == guess
 
 
+@pytest.mark.sandbox
 def test_a_closed_worker_reads_live_data_inside_its_package(project: Path, store: ReleaseStore) -> None:
     check = """
 import pathlib
