@@ -196,7 +196,8 @@ async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_pat
     program.write_text("echo one")
     async with on_workers(Pool(type="test", command=("sh", str(program)), readable=(str(program),))) as driver:
         assert await driver.printed("") == "one"
-        driver.agents.change(driver.agents.pools, driver.agents.sandbox)
+        # `change` would run this check in the background, where it could see the edit below.
+        await driver.agents._agents["test-1"].retire_if_outdated()
         assert await driver.printed("") == "one"
         program.write_text("echo two")
         driver.agents.change(driver.agents.pools, driver.agents.sandbox)
