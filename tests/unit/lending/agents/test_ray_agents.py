@@ -191,13 +191,13 @@ async def test_an_agent_that_waits_for_a_worker_is_not_failing(on_workers):
     assert {report.code for report in reports} == {"agent_starting"}
 
 
+@pytest.mark.sandbox  # every reload restarts a worker that has no sandbox
 async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_path):
     (program := tmp_path / "agents" / "say.sh").parent.mkdir()
     program.write_text("echo one")
     async with on_workers(Pool(type="test", command=("sh", str(program)), readable=(str(program),))) as driver:
         assert await driver.printed("") == "one"
-        # `change` would run this check in the background, where it could see the edit below.
-        await driver.agents._agents["test-1"].retire_if_outdated()
+        driver.agents.change(driver.agents.pools, driver.agents.sandbox)
         assert await driver.printed("") == "one"
         program.write_text("echo two")
         driver.agents.change(driver.agents.pools, driver.agents.sandbox)
