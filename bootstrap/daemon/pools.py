@@ -361,7 +361,9 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
             raise ConfigError(f"agents[{pool.type}].environment", name, rule)
         script = None if pool.runs_code else script_of(pool.command)
         command = tuple(_located(word, home, needed=context == script) for context, word in enumerate(pool.command))
+        command = (_without_dots(command[0]), *command[1:])
         shown = [_readable(path, pool, home) for path in pool.readable]
+        shown += [_without_dots(path) for path in shown]  # arguments may still use the path as it was written
         tools = tuple(_readable(path, pool, home, "tools") for path in pool.tools)
         search = function_of(command)[1]  # the release replaces these entries, but not the data in `agents/`
         named = [word for word in command if word not in search or home.agents in Path(word).parents]
@@ -389,6 +391,15 @@ def _located(word: str, home: Home, *, needed: bool) -> str:
         return os.path.expanduser(word)
     inside = home.agents / word
     return str(inside) if word and not os.path.isabs(word) and (needed or os.path.isfile(inside)) else word
+
+
+def _without_dots(path: str) -> str:
+    """Resolve an absolute path up to its last `..`, so that it can be compared with a sandbox's mounts.
+
+    The rest is not resolved, because a virtual environment's Python must be started through its symlink.
+    """
+    head, dots, tail = path.rpartition("/../")
+    return os.path.join(os.path.realpath(head + dots), tail.lstrip("/")) if dots and os.path.isabs(path) else path
 
 
 def _readable(path: str, pool: Pool, home: Home, field: str = "readable") -> str:

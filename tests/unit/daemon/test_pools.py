@@ -44,6 +44,15 @@ def test_programs_are_found_in_the_home(home: Home, monkeypatch: pytest.MonkeyPa
     assert several.readable == ("/home-of-ada/tools", f"{agents}/crew")
 
 
+def test_parent_references_are_resolved_but_the_programs_symlink_is_kept(home: Home, tmp_path: Path) -> None:
+    (tmp_path / "venv/bin").mkdir(parents=True)
+    (tmp_path / "venv/bin/python").symlink_to("/bin/true")
+    (tmp_path / "shortcut").symlink_to("venv/bin")
+    pool = pool_of(home, command=[f"{tmp_path}/shortcut/../bin/python"], readable=[f"{tmp_path}/shortcut/../bin"])
+    assert pool.command == (f"{tmp_path}/venv/bin/python",)
+    assert f"{tmp_path}/venv/bin" in pool.readable
+
+
 def test_a_script_that_is_missing_is_not_taken_from_the_borrower(home: Home) -> None:
     """A missing script is looked for in the home, because the working directory holds the borrower's files."""
     agents = str(home.agents)
