@@ -208,6 +208,7 @@ def lend(
     If the code of TYPE has changed, its workers restart after their current task. Other types are not redeployed.
     """
     from frontends.cli.lending.lend_change import change_pool, remove_pool
+    from frontends.cli.lending.reloading import notice_if_slow
     from lending.protocol.agent_io import Lack
 
     fields = {
@@ -271,15 +272,16 @@ def lend(
         removed = remove_pool(home_of(home), type_)
         print_result(removed, as_json, _show_removed)
     else:
-        pool, lent = change_pool(
-            home_of(home),
-            type_,
-            given,
-            with_trial=bool(try_),
-            add=add or (),
-            remove=remove or (),
-            more=Lack(tuple(add_host or ()), tuple(add_tool or ())),
-        )
+        with notice_if_slow():
+            pool, lent = change_pool(
+                home_of(home),
+                type_,
+                given,
+                with_trial=bool(try_),
+                add=add or (),
+                remove=remove or (),
+                more=Lack(tuple(add_host or ()), tuple(add_tool or ())),
+            )
         problem = _try_hard_work(home_of(home), pool, lent) if try_ else ""
         if not (problem and as_json):
             print_result(lent, as_json, lambda result: _show_pool(pool, result))
@@ -296,9 +298,11 @@ def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
     its startup test, nothing changes. The `notify` setting is also reloaded. Changing any other setting requires a
     restart.
     """
-    from frontends.cli.lending.reloading import reload_pools
+    from frontends.cli.lending.reloading import notice_if_slow, reload_pools
 
-    print_result(reload_pools(home), as_json, _show_reloaded)
+    with notice_if_slow():
+        reloaded = reload_pools(home)
+    print_result(reloaded, as_json, _show_reloaded)
 
 
 def _install(home: str | None, preset: str | None) -> None:
