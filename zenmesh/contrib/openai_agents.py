@@ -1,7 +1,7 @@
 """Makes the model and tool calls of the OpenAI Agents SDK steps of the current task.
 
 ```python
-assistant = Agent(name="assistant", model=DurableModel("gpt-5"), tools=[durable_tool(find_order)])
+assistant = Agent(name="assistant", model=DurableModel("gpt-5.5"), tools=[durable_tool(find_order)])
 ```
 """
 

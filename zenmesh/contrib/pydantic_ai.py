@@ -1,7 +1,7 @@
 """Makes a pydantic-ai agent durable: each model request and tool call becomes a step of the current task.
 
 ```python
-assistant = Agent("openai:gpt-5", name="assistant", capabilities=[ZenmeshDurability()])
+assistant = Agent("openai:gpt-5.5", name="assistant", capabilities=[ZenmeshDurability()])
 ```
 
 This module implements pydantic-ai's interface for durable engines, `pydantic_ai.durable_exec`.
