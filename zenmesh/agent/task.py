@@ -224,7 +224,9 @@ class Task:
         happened: Callable[[], bool | Awaitable[bool]] | None = None,
         timeout: float | None = None,  # noqa: ASYNC109  the node enforces it, also if this process hangs
     ) -> bool:
-        """Like `once`, but without blocking the event loop. `action` and `happened` may return awaitables.
+        """Like `once`, but waits without blocking the event loop. `action` and `happened` may return awaitables.
+
+        Both are called on the event loop. To run a blocking function in a thread, use `step_async` with `once=True`.
 
         If the task is cancelled or moves while `action` is running, the cancellation is delayed until `action`
         returns.
