@@ -16,6 +16,7 @@ from tests.support.backed import DECOY, SPARE, backed, has_decoy, take_over
 from tests.support.borrower import ask, pool, refused, restart, running, show, sim_of, submit, wait
 from tests.support.commands import serving_sim
 from wire.time import SECOND
+from zenmesh.agent import calls
 from zenmesh.codes import Code
 
 
@@ -66,7 +67,9 @@ def test_filters_select_the_same_tasks_in_memory_and_in_the_archive(world, monke
 
 def test_a_list_shows_the_cause_of_a_failed_call(world, tmp_path) -> None:
     sim, agents = world
-    agents.fails = lambda run: "TaskFailed: the call to 'billing' (task 12e55c66) failed: KeyError: 'USD'"
+    cause = {"error": "KeyError: 'USD'", "error_type": "KeyError", "error_code": "", "exit_status": None}
+    raised = calls._failure("billing", {"task": "12e55c66", "cancelled": False, **cause})  # the list parses its text
+    agents.fails = lambda run: f"TaskFailed: {raised}"
     failed(sim)
     with serving_sim(sim, tmp_path, "alpha") as (alpha,):
         assert "billing: KeyError: 'USD'" in alpha("task", "list").out
