@@ -6,12 +6,12 @@ import asyncio
 import itertools
 import threading
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field, make_dataclass
 from datetime import date
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import anyio
 import pydantic
@@ -141,9 +141,9 @@ def test_an_action_does_not_start_if_its_result_type_cannot_be_stored() -> None:
         step = partial(Task.step, name="open", function=lambda: {"token": "t"}, once=True, result_type=kind)
         return run_worker(lambda task: type(step(task)).__name__, allow=TypeError)
 
-    for kind, field in (Account, "key.token"), (Hidden, "pin"):
+    for kind, name in (Account, "key.token"), (Hidden, "pin"):
         run = run_for(kind)
-        assert (run.actions, field in str(run.error)) == ([], True)
+        assert (run.actions, name in str(run.error)) == ([], True)
     assert run_for(Revealed).result == "Revealed"
 
 
@@ -401,3 +401,36 @@ def test_the_extra_fields_of_a_model_are_part_of_its_hash() -> None:
         pass
 
     assert hash_arguments((Open(amount=1),)) != hash_arguments((Open(amount=2),))
+
+
+def release(kind: str, **added: tuple[type, object]) -> type:
+    """Return one release's version of a class, whose new fields have these types and defaults."""
+    if kind == "model":
+        return pydantic.create_model("Refund", usd=(int, ...), **added)
+    fields = [
+        (name, type_, field(default_factory=list) if value == [] else value) for name, (type_, value) in added.items()
+    ]
+    return make_dataclass("Refund", [("usd", int), *fields])
+
+
+@pytest.mark.parametrize("kind", ["model", "dataclass"])
+@pytest.mark.parametrize("method", ["step", "call"])
+@pytest.mark.parametrize(("default", "resumes"), [(None, True), ([], True), (False, True), ("usd", False)])
+def test_a_release_that_adds_a_field_repeats_no_payment(kind, method, default, resumes) -> None:
+    releases, paid = iter([release(kind), release(kind, added=(Any, default))]), []
+
+    def worker(task: Task) -> object:
+        refund = next(releases)(usd=480)
+        task.step("pay", paid.append, refund) if method == "step" else task.call_sync("pay", refund)
+        return task.ask("Close the ticket?")
+
+    run = run_worker(worker, agents={"pay": lambda refund: paid.append(refund)}, answers=["yes"], allow=Failed)
+    assert (len(paid), run.result, "new release" in str(run.error)) == (1, "yes" if resumes else None, not resumes)
+
+
+@pytest.mark.parametrize("kind", ["model", "dataclass"])
+@pytest.mark.parametrize("with_defaults", [True, False])
+def test_the_hash_covers_tags_and_values_that_are_not_defaults(kind, with_defaults) -> None:
+    values = [release(kind, limit=(Any, None))(usd=1, limit=limit) for limit in (None, 0, False, "", [], 1)]
+    values += [release(kind, side=(Literal[side], side))(usd=1) for side in ("buy", "sell")]
+    assert len({hash_arguments((value,), with_defaults=with_defaults) for value in values}) == len(values)

@@ -55,9 +55,11 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     if size_of(value := to_json(call.input)) > MAX_RESULT:
         raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_RESULT >> 20} MiB for a call")
     arguments = hash_arguments((call.type, call.input), with_paths=True)
+    # If a new release adds a default value to the input, the call must find its stored outcome, and not run again.
+    scope = hash_arguments((call.type, call.input), with_paths=True, with_defaults=False)
     # Identical calls are interchangeable, so it does not matter which of them gets which number.
     # A stored step skips the calls inside it, so each step numbers its own.
-    scope = hash_arguments((arguments, *steps)) if (steps := ENCLOSING_STEPS.get()) else arguments
+    scope = hash_arguments((scope, *steps)) if (steps := ENCLOSING_STEPS.get()) else scope
     names = (f"{call.type[:64]}:{scope[:16]}:{number}" for number in itertools.count(1))
     with task._steps.claim(call.name or names) as name, task._suspension.working(name):
         details = {"value": value, "options": call.options | current_headers()}

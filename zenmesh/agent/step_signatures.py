@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import os
+import re
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
@@ -17,6 +18,8 @@ from zenmesh.agent.introspection import find_definition, read_signature
 INFER: Any = ...  # the default `result_type`
 _PLAIN = (inspect.Signature.empty, None, type(None), bool, int, float, str, list, dict)  # need no conversion
 _MAX_DEPTH = 50
+_EMPTY = ("null", "false", "0", "0.0", '""', "[]", "{}")
+_TAG = re.compile(r"Literal\[[^,]*\]$")  # the type of a field that identifies a member of a union
 
 
 def result_type_of(function: Callable[..., object], given: Any) -> Any:
@@ -60,16 +63,20 @@ def _local_names(function: Any) -> dict[str, object]:
     return names
 
 
-def hash_arguments(args: tuple[object, ...], *, with_paths: bool = False) -> str:
-    """Return a hash of the data in a step's arguments that is the same in every process, or "" if there are none."""
+def hash_arguments(args: tuple[object, ...], *, with_paths: bool = False, with_defaults: bool = True) -> str:
+    """Return a hash of the data in a step's arguments that is the same in every process, or "" if there are none.
+
+    A task can outlive a release that adds a field to a model or a dataclass, so a field is left out while it has an
+    empty default value, such as None. If `with_defaults` is false, fields with other default values are left out too.
+    """
     if not args:
         return ""
     import hashlib
 
-    return hashlib.sha256(_canonical(args, (), with_paths).encode()).hexdigest()[:32]
+    return hashlib.sha256(_canonical(args, (), with_paths, with_defaults).encode()).hexdigest()[:32]
 
 
-def _canonical(value: Any, enclosing: tuple[int, ...], with_paths: bool) -> str:
+def _canonical(value: Any, enclosing: tuple[int, ...], with_paths: bool, with_defaults: bool) -> str:
     """Describe a value, independently of the order of its sets and dictionaries.
 
     Objects without a JSON form, such as API clients, are left out. By default, so are paths: those of a task's
@@ -83,18 +90,32 @@ def _canonical(value: Any, enclosing: tuple[int, ...], with_paths: bool) -> str:
         return repr(os.fspath(value)) if with_paths else "?"
     if id(value) in enclosing or len(enclosing) > _MAX_DEPTH:
         return "?"
-    describe = partial(_canonical, enclosing=(*enclosing, id(value)), with_paths=with_paths)
+    enclosing = (*enclosing, id(value))
+    describe = partial(_canonical, enclosing=enclosing, with_paths=with_paths, with_defaults=with_defaults)
     if isinstance(value, (list, tuple)):
         return f"[{','.join(map(describe, value))}]"
     if isinstance(value, (set, frozenset)):
         return f"[{','.join(sorted(map(describe, value)))}]"
     if isinstance(value, dict):
         return "{" + ",".join(sorted(f"{describe(key)}:{describe(item)}" for key, item in value.items())) + "}"
-    for attribute in ("__dataclass_fields__", "__pydantic_fields__", "model_fields", "__struct_fields__"):
+    for attribute in ("__pydantic_fields__", "__dataclass_fields__", "model_fields", "__struct_fields__"):
         if isinstance(fields := getattr(type(value), attribute, None), (Mapping, tuple)):
-            extra = getattr(value, "__pydantic_extra__", None) or {}
-            return describe({**extra, **{name: getattr(value, name, None) for name in fields}})
+            items = {name: getattr(value, name, None) for name in fields}
+            for name, field in fields.items() if isinstance(fields, Mapping) else ():
+                if _is_omitted(items[name], field, describe, with_defaults):
+                    del items[name]
+            return describe({**(getattr(value, "__pydantic_extra__", None) or {}), **items})
     try:
         return json.dumps(values.to_json(value), sort_keys=True)
     except (TypeError, ValueError):
         return "?"
+
+
+def _is_omitted(item: object, field: Any, describe: Callable[[object], str], with_defaults: bool) -> bool:
+    """Return True if `item`, in a field of a model or a dataclass, is a default value that the hash leaves out."""
+    factory = getattr(field, "default_factory", None)
+    default = factory() if factory in (list, dict, set) else getattr(field, "default", ...)
+    if type(item) is not type(default) or _TAG.search(str(getattr(field, "annotation", getattr(field, "type", "")))):
+        return False
+    text = describe(default)
+    return (text in _EMPTY or not with_defaults) and describe(item) == text

@@ -319,7 +319,8 @@ def check_same(name: str, stored: Answer, kind: str, arguments: str) -> None:
     if (stored.get("kind", "step"), stored.get("arguments", "")) != (kind, arguments):
         raise Failed(
             f"an earlier attempt stored the step {name!r} with different arguments. A step's arguments must be the"
-            " same in every attempt: compute times and random values in a step of their own"
+            " same in every attempt: compute times and random values in a step of their own. If a new release has"
+            " changed their fields or default values, restore those and retry the task"
         )
 
 
