@@ -17,7 +17,7 @@ import anyio
 import pydantic
 import pytest
 
-from zenmesh import StreamRestart, TaskFailed
+from zenmesh import StreamRestart, TaskFailed, UsageError
 from zenmesh.agent import Failed, Task, UnknownOutcome, agent
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.testing import Crash, run_with_crashes, run_worker
@@ -434,3 +434,21 @@ def test_the_hash_covers_tags_and_values_that_are_not_defaults(kind, with_defaul
     values = [release(kind, limit=(Any, None))(usd=1, limit=limit) for limit in (None, 0, False, "", [], 1)]
     values += [release(kind, side=(Literal[side], side))(usd=1) for side in ("buy", "sell")]
     assert len({hash_arguments((value,), with_defaults=with_defaults) for value in values}) == len(values)
+
+
+def test_a_secret_is_not_sent_as_asterisks() -> None:
+    class Login(pydantic.BaseModel):
+        token: pydantic.SecretStr
+
+    class Revealed(Login):
+        reveal = pydantic.field_serializer("token", when_used="json")(lambda self, token: token.get_secret_value())
+
+    def echo(value: object) -> object:
+        return value
+
+    with pytest.raises(UsageError, match=r"logins\.0\.token: a secret would be sent as asterisks"):
+        run_worker(lambda task: task.input, {"logins": [Login(token="hunter2")]})
+    with pytest.raises(ValueError, match="token: a secret"):
+        run_worker(lambda task: task.call_sync("echo", Login(token="hunter2")), agents={"echo": echo})
+    run = run_worker(lambda task: task.input, [Revealed(token="hunter2"), "**********"])
+    assert run.result == [{"token": "hunter2"}, "**********"]

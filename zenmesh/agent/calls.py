@@ -52,7 +52,7 @@ class Call(NamedTuple):
 async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     """Return the result of a call's subtask, or raise its failure."""
     check_annotation(call.result_type)
-    if size_of(value := to_json(call.input)) > MAX_RESULT:
+    if size_of(value := to_json(call.input, allow_masks=False)) > MAX_RESULT:
         raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_RESULT >> 20} MiB for a call")
     arguments = hash_arguments((call.type, call.input), with_paths=True)
     # If a new release adds a default value to the input, the call must find its stored outcome, and not run again.

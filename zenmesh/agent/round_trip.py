@@ -6,7 +6,7 @@ pydantic configures serialization and validation separately, and does not promis
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal
 from enum import Enum
 from typing import Any
@@ -14,6 +14,7 @@ from typing import Any
 _SCALARS = (str, int, float, bytes, Decimal, Enum)
 _SEQUENCES = (list, tuple, deque)
 _MAX_DEPTH = 5  # of the nested models that are checked in advance; a model may contain itself
+_MASK = "*" * 10  # how pydantic serializes a secret
 _SECRET = "a secret would be stored as asterisks: obtain it outside the step, or return it as a plain string"
 
 
@@ -63,6 +64,22 @@ def find_change(before: Any, after: Any, *, exact: bool, path: tuple[object, ...
         return f"{'.'.join(map(str, path))}: {problem}" if path else problem
     changes = (find_change(old, new, exact=exact, path=(*path, key)) for key, old, new in _pairs(before, after))
     return next(filter(None, changes), "")
+
+
+def find_masked_secret(data: object, original: object, path: tuple[object, ...] = ()) -> str:
+    """Describe a secret that is only asterisks in JSON `data`, or return "". `original` is its Python form."""
+    if _is_secret(original) and data == _MASK:
+        problem = "a secret would be sent as asterisks: send it as a plain string, or exclude the field"
+        return f"{'.'.join(map(str, path))}: {problem}" if path else problem
+    parts: Iterable[tuple[object, object, object]] = ()
+    if isinstance(data, dict) and isinstance(original, dict) and len(data) == len(original):
+        items = list(original.values())
+        parts = ((key, item, items[index]) for index, (key, item) in enumerate(data.items()))
+    elif (
+        isinstance(data, list) and isinstance(original, (*_SEQUENCES, set, frozenset)) and len(data) == len(original)
+    ):
+        parts = ((index, data[index], item) for index, item in enumerate(original))
+    return next(filter(None, (find_masked_secret(new, old, (*path, key)) for key, new, old in parts)), "")
 
 
 def find_certain_change(annotation: Any, path: tuple[str, ...] = ()) -> str:

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any
 
-from zenmesh.agent.round_trip import find_change, use_validation_names
+from zenmesh.agent.round_trip import find_change, find_masked_secret, use_validation_names
 
 __all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "to_json"]
 
@@ -23,11 +23,12 @@ class InvalidValue(ValueError):
     """A value does not match its type. The message names the invalid fields, but does not quote their values."""
 
 
-def to_json(value: object, annotation: Any = Any, *, exact: bool = True) -> Any:
+def to_json(value: object, annotation: Any = Any, *, exact: bool = True, allow_masks: bool = True) -> Any:
     """Return a copy of `value` that consists only of JSON data. With an `annotation`, validate the value first.
 
     With an `annotation`, the data must also convert back to the same value. If `exact` is false, only the classes of
-    its models and dataclasses must be the same, so that a serializer can mask or round a field.
+    its models and dataclasses must be the same, so that a serializer can mask or round a field. If
+    `allow_masks` is false, as for a task's input, a secret that would be replaced with asterisks is an error.
 
     Raises:
         InvalidValue: The value does not match `annotation`, or would not convert back.
@@ -40,7 +41,7 @@ def to_json(value: object, annotation: Any = Any, *, exact: bool = True) -> Any:
         except TypeError:
             if isinstance(value, Iterator) or not _has_pydantic():  # pydantic would consume a generator or a file
                 raise
-    return _copy(_converter(annotation).dump(value, exact))
+    return _copy(_converter(annotation).dump(value, exact, allow_masks))
 
 
 def from_json(data: object, annotation: Any = Any) -> Any:
@@ -149,7 +150,7 @@ class _Pydantic:
         with self._naming_fields():
             return self._adapter.validate_json(text)
 
-    def dump(self, value: object, exact: bool) -> Any:
+    def dump(self, value: object, exact: bool, allow_masks: bool) -> Any:
         with self._naming_fields():
             value = self._adapter.validate_python(value)
         try:
@@ -158,8 +159,12 @@ class _Pydantic:
             reason = " ".join(str(error).split())
             raise (TypeError if self._is_any else InvalidValue)(f"not JSON serializable: {reason}") from None
         use_validation_names(data, value)
+        original = None
         with suppress(TypeError, ValueError):  # a set of models has no form as Python data
-            _sort_sets(data, self._adapter.dump_python(value, by_alias=True, round_trip=True, warnings=False))
+            original = self._adapter.dump_python(value, by_alias=True, round_trip=True, warnings=False)
+            _sort_sets(data, original)
+        if not allow_masks and (problem := find_masked_secret(data, original)):
+            raise InvalidValue(problem)
         if not self._is_any:
             self._check_round_trip(value, json.dumps(data, allow_nan=False), exact)
         return data
@@ -215,7 +220,7 @@ class _Msgspec:
         except self._msgspec.DecodeError as error:
             raise InvalidValue(str(error)) from None
 
-    def dump(self, value: object, exact: bool) -> Any:
+    def dump(self, value: object, exact: bool, allow_masks: bool) -> Any:
         return self._msgspec.to_builtins(self.load(json.dumps(self._msgspec.to_builtins(value))))
 
     def schema(self, mark_decimals: bool = True) -> dict[str, Any]:  # msgspec always marks them

@@ -31,6 +31,6 @@ def json_answer(value: object) -> object:
     from zenmesh.agent.values import to_json
 
     try:
-        return to_json(value)
+        return to_json(value, allow_masks=False)
     except (TypeError, ValueError) as error:
         raise UsageError(f"cannot encode the answer as JSON: {error}") from None

@@ -14,7 +14,7 @@ _MAX_PROBLEMS = 1000  # characters; the names of the invalid fields come from an
 def dump_input(value: object) -> object:
     """Return a task's input as JSON data. Raises UsageError."""
     try:
-        return to_json(value)
+        return to_json(value, allow_masks=False)
     except (TypeError, ValueError, RecursionError) as error:
         raise UsageError(f"cannot encode the value as JSON: {error}") from None
 
