@@ -199,6 +199,9 @@ class Inference:
                 self.waits.heard()
                 await write(meter.feed(part))
             await write(meter.finish())
+            # SDKs return a partial answer as if it were complete. For a coding agent, `Progress` fails the turn.
+            if meter.is_incomplete and not self._access.takes_turns:
+                raise httpx.ReadError("the stream ended before its last event")
         except trio.Cancelled:  # the agent had the last event, and did not wait for the end of the stream
             if meter.error or meter.ending.reason:
                 note(result())

@@ -62,6 +62,7 @@ class Meter:
         self._prompt_bytes = prompt_bytes
         self._hide_usage = hide_usage
         self._unread = bytearray()
+        self._is_done = False  # the stream contained OpenAI's `[DONE]` event
         self._counts: dict[str, int] = {}
         self._text_bytes = 0
         self._uncounted_bytes = 0  # bytes of text received since the last token count
@@ -89,6 +90,11 @@ class Meter:
             return self._read_event(rest)
         self._read(rest)
         return b""
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the response is a stream that has reported neither its end nor an error."""
+        return self.streamed and not (self._is_done or self.ending.reason or self.error)
 
     @property
     def has_counts(self) -> bool:
@@ -135,7 +141,9 @@ class Meter:
         return min(MAX_TOKENS, max(sum(self._counts.get(name, 0) for name in names) for names in spellings))
 
     def _read_event(self, event: bytes) -> bytes:
-        value = self._read(b"\n".join(line[5:] for line in event.splitlines() if line.startswith(b"data:")))
+        data = b"\n".join(line[5:] for line in event.splitlines() if line.startswith(b"data:"))
+        self._is_done |= data.strip() == b"[DONE]"
+        value = self._read(data)
         only_usage = isinstance(value, dict) and value.get("usage") and not value.get("choices")
         return b"" if self._hide_usage and only_usage else event
 

@@ -180,7 +180,7 @@ def test_interrupted_stream_counts_towards_usage(open_run, model, cut_by):
         if cut_by == "server":
             raise ConnectionError
         yield from [{"type": "ping"}] * 3
-        yield {"type": "message_delta", "usage": {"output_tokens": 9000}}
+        yield {"type": "message_delta", "delta": {"stop_reason": "end_turn"}, "usage": {"output_tokens": 9000}}
 
     model.queue.append(stream_of(events()))
     run = open_run("anthropic")
@@ -236,6 +236,18 @@ def test_error_inside_a_stream_is_a_lender_side_error(open_run, model, event):
     run = open_run()
     run.http.post(CHAT, json=STREAM)
     assert run.close() is not None
+
+
+@pytest.mark.parametrize("last", [{"choices": [{"delta": {}}]}, {"choices": [{"finish_reason": "length"}]}, "[DONE]"])
+def test_a_stream_without_its_last_event_is_aborted(open_run, model, last):
+    model.queue.append(stream_of([{"choices": [{"delta": {"content": "A refund is"}}]}, last]))
+    run = open_run()
+    if "delta" in str(last):
+        with pytest.raises(httpx.RemoteProtocolError):
+            run.http.post(CHAT, json=STREAM)
+        assert "aborted" in run.close().reason
+    else:
+        assert (run.http.post(CHAT, json=STREAM).is_success, run.close()) == (True, None)
 
 
 @pytest.mark.parametrize(("failures", "recovers"), [(MAX_FAILURES - 1, True), (MAX_FAILURES, False)])
