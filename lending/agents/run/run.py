@@ -442,9 +442,15 @@ class Run:
             if failure.of_task:
                 needs_no_model = self.is_command or self._project.commands.trial
                 self._unanswered = "" if needs_no_model and failure == NOT_ASKED else failure.reason
-            else:
+            elif failure.limit or not self._has_handled_errors():
                 self._on_upstream_error(failure)
         self.live.flush()
+
+    def _has_handled_errors(self) -> bool:
+        """Return True if a `lines` agent has returned a result or is waiting, for example after using a fallback."""
+        if self.outcome is None or self._context.pool.mode is not Mode.LINES:
+            return False
+        return self.outcome.value is not None or self.outcome.suspended is not None
 
     async def finish(self, *, in_place: bool = False) -> None:
         """End the run, and report its outcome to the node along with its files and saved state.

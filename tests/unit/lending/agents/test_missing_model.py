@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from lending.protocol.agent_io import Mode
 from tests.support.agents import bubblewrap, shell, working
 from tests.support.scripted_model import Raw, ScriptedModel
 
@@ -39,3 +40,12 @@ async def test_a_projects_settings_may_have_chosen_the_model(tmp_path):
         async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
             ends = [await driver.script(script) for script in (ASK, f"mkdir .codex; {ASK}")]
     assert [one.never_passes for one in ends] == [True, False]
+
+
+async def test_a_lines_agent_may_handle_an_error_unless_the_key_is_rejected(tmp_path):
+    with ScriptedModel() as model:
+        pool = shell(Mode.LINES, closed=True, model_api="openai", model_url=model.url)
+        model.queue.extend([MISSING, Raw(503), Raw(401), Raw(401)])
+        async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
+            ends = [await driver.script(f"{ASK} echo fallback") for _ in range(3)]
+    assert [(one.value, one.trouble) for one in ends] == [(b'"fallback"', False)] * 2 + [(None, True)]
