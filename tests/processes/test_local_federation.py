@@ -149,6 +149,7 @@ def test_cli_exposes_only_code_to_a_closed_function(mesh: zenmesh.LocalFederatio
     output = run_cli("lend", "visible", "workers:visible", "--home", mesh.directory / "shop")
     (project / "clean/.env").write_text("KEY=added after the package was checked")
     assert f"type visible can read the Python modules and packages in {project}" in output
+    assert f"agents cannot read {project / '.env'}" in output
     visible = mesh["shop"].submit("visible").result(60)
     assert visible == ["__init__.py", "__init__.py", "prompt.txt", "release.py", "workers.py"]
     mesh["shop"].stop_lending("visible")
@@ -205,6 +206,8 @@ def test_a_notebook_function_and_a_remote_node_are_refused(monkeypatch: pytest.M
     assert (
         "defined in a notebook" in subprocess.run([sys.executable, "-c", cell], capture_output=True, text=True).stderr
     )
+    (script := tmp_path / "app.v2.py").write_text(cell)
+    assert "has no other dots" in subprocess.run([sys.executable, script], capture_output=True, text=True).stderr
     monkeypatch.setenv("ZENMESH_SOCKET", str(tmp_path / "task.sock"))
     with pytest.raises(zenmesh.UsageError, match="connected to a local node"):
         zenmesh.connect().lend("work", "workers:version")

@@ -63,6 +63,11 @@ def command_of(worker: Worker) -> Sequence[str]:
                 f' save it in a file such as workers.py, and lend "workers:{name}"'
             )
         module = spec.name if (spec := namespace.get("__spec__")) else Path(file).stem
+        if not spec and (Path(file).suffix != ".py" or "." in module):
+            raise UsageError(
+                f"a worker process cannot import the script {Path(file).name}: give it a name that ends in .py and"
+                f" has no other dots, or define {name} in another module"
+            )
     # `agent(...)(function)` may be bound to a different name than the function.
     names = [key for key, value in namespace.items() if value is worker]
     if not names:

@@ -195,7 +195,7 @@ def change_pool(
     if function_of(pool.command)[0] and (release := ReleaseStore(home).current().get(type_)):
         pool = replace(pool, concurrency=release.applied_to(pool).concurrency)
     if wants_closed(pool) and "command" in given and not trusted:
-        warnings[:0] = _release_warnings(home, type_)
+        warnings[:0] = _release_warnings(home, pool)
     lost = losing(old, pool, members)
     warnings += [
         *access_warnings(type_, lost, pool, members),
@@ -306,11 +306,16 @@ def _trial(home: Home, config: Config, pool: Pool) -> str:
     return str(tried)
 
 
-def _release_warnings(home: Home, type_: str) -> Iterator[str]:
-    if release := ReleaseStore(home).current().get(type_):
-        parents = dict.fromkeys(map(os.path.dirname, release.manifest.entries))
-        if directories := ", ".join(path for path in parents if path not in release.manifest.installed):
-            yield f"agents of type {type_} can read the Python modules and packages in {directories}"
+def _release_warnings(home: Home, pool: Pool) -> Iterator[str]:
+    if not (release := ReleaseStore(home).current().get(pool.type)):
+        return
+    parents = dict.fromkeys(map(os.path.dirname, release.manifest.entries))
+    if directories := [path for path in parents if path not in release.manifest.installed]:
+        yield f"agents of type {pool.type} can read the Python modules and packages in {', '.join(directories)}"
+    for file in () if pool.environment else (Path(path, ".env") for path in directories):
+        # `load_dotenv` silently ignores a missing file.
+        if os.path.isfile(file) and not any(map(file.is_relative_to, pool.readable)):
+            yield f"agents cannot read {file}: pass the variables that they need with --env"
 
 
 def _sandbox_warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
