@@ -12,6 +12,7 @@ from decimal import Decimal
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal
+from uuid import UUID, uuid4
 
 import anyio
 import pydantic
@@ -434,6 +435,17 @@ def test_the_hash_covers_tags_and_values_that_are_not_defaults(kind, with_defaul
     values = [release(kind, limit=(Any, None))(usd=1, limit=limit) for limit in (None, 0, False, "", [], 1)]
     values += [release(kind, side=(Literal[side], side))(usd=1) for side in ("buy", "sell")]
     assert len({hash_arguments((value,), with_defaults=with_defaults) for value in values}) == len(values)
+
+
+def test_a_generated_id_does_not_repeat_a_call() -> None:
+    refund, paid = release("model", id=(UUID, pydantic.Field(default_factory=uuid4))), []
+
+    def worker(task: Task) -> object:
+        return task.call_sync("pay", refund(usd=480)), task.ask("Close the ticket?")
+
+    run = run_worker(worker, agents={"pay": lambda refund: paid.append(refund)}, answers=["yes"], allow=Failed)
+    assert (len(paid), "random values" in str(run.error)) == (1, True)
+    assert len({hash_arguments((refund(usd=1, id=uuid4()),), with_defaults=False) for _ in range(2)}) == 2
 
 
 def test_a_secret_is_not_sent_as_asterisks() -> None:

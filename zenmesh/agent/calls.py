@@ -55,7 +55,7 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     if size_of(value := to_json(call.input, allow_masks=False)) > MAX_RESULT:
         raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_RESULT >> 20} MiB for a call")
     arguments = hash_arguments((call.type, call.input), with_paths=True)
-    # If a new release adds a default value to the input, the call must find its stored outcome, and not run again.
+    # A default value can be random, or come from a new release. The call must then fail instead of running again.
     scope = hash_arguments((call.type, call.input), with_paths=True, with_defaults=False)
     # Identical calls are interchangeable, so it does not matter which of them gets which number.
     # A stored step skips the calls inside it, so each step numbers its own.

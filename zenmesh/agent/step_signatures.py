@@ -6,7 +6,7 @@ import inspect
 import json
 import os
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping
 from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
@@ -67,7 +67,8 @@ def hash_arguments(args: tuple[object, ...], *, with_paths: bool = False, with_d
     """Return a hash of the data in a step's arguments that is the same in every process, or "" if there are none.
 
     A task can outlive a release that adds a field to a model or a dataclass, so a field is left out while it has an
-    empty default value, such as None. If `with_defaults` is false, fields with other default values are left out too.
+    empty default value, such as None. If `with_defaults` is false, fields with other default values are left out too,
+    including generated ones.
     """
     if not args:
         return ""
@@ -102,7 +103,8 @@ def _canonical(value: Any, enclosing: tuple[int, ...], with_paths: bool, with_de
         if isinstance(fields := getattr(type(value), attribute, None), (Mapping, tuple)):
             items = {name: getattr(value, name, None) for name in fields}
             for name, field in fields.items() if isinstance(fields, Mapping) else ():
-                if _is_omitted(items[name], field, describe, with_defaults):
+                is_generated = not with_defaults and _is_generated(value, name, field)
+                if is_generated or _is_omitted(items[name], field, describe, with_defaults):
                     del items[name]
             return describe({**(getattr(value, "__pydantic_extra__", None) or {}), **items})
     try:
@@ -119,3 +121,10 @@ def _is_omitted(item: object, field: Any, describe: Callable[[object], str], wit
         return False
     text = describe(default)
     return (text in _EMPTY or not with_defaults) and describe(item) == text
+
+
+def _is_generated(model: object, name: str, field: object) -> bool:
+    """Return True if a model's default factory has produced an immutable value, such as a UUID or a timestamp."""
+    is_unset = name not in getattr(model, "__pydantic_fields_set__", (name,))
+    item = getattr(model, name, None)
+    return is_unset and getattr(field, "default_factory", None) is not None and isinstance(item, Hashable)
