@@ -22,6 +22,7 @@ import anyio
 import httpx
 import jsonschema
 import jwt
+import psutil
 import pytest
 
 import lending.protocol.application  # noqa: F401  registers the operations of lending
@@ -189,6 +190,36 @@ def test_regranting_a_name_does_not_revalidate_its_old_credential_file(server: S
         server.grant("again")
         with pytest.raises(Rejected, match="revoked"):
             node.call("status")
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_timeout_applies_while_the_server_is_silent(server: Server, monkeypatch, is_async: bool) -> None:
+    file = server.grant(f"silent-{int(is_async)}")
+    listeners = (one for one in psutil.net_connections("tcp4") if one.status == psutil.CONN_LISTEN)
+    (process,) = (psutil.Process(one.pid) for one in listeners if one.laddr == ("127.0.0.1", server.site.port))
+
+    def stop_responding() -> None:
+        monkeypatch.setattr("zenmesh.client.remote._LATE_S", 0.1)
+        process.suspend()
+
+    def wait() -> None:
+        with zenmesh.connect(server.site.api, credentials=file) as node:
+            node.status()
+            stop_responding()
+            node.decision("0a", timeout=0)
+
+    async def wait_async() -> None:
+        async with zenmesh.AsyncClient(server.site.api, credentials=file) as node:
+            await node.status()
+            stop_responding()
+            await node.decision("0a", timeout=0)
+
+    with ThreadPoolExecutor() as pool:
+        try:
+            waiting = pool.submit(anyio.run, wait_async) if is_async else pool.submit(wait)
+            assert isinstance(waiting.exception(60), zenmesh.WaitTimeout)
+        finally:
+            process.resume()
 
 
 def test_restoring_an_archive_does_not_restore_grants(tmp_path: Path) -> None:

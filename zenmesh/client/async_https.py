@@ -33,10 +33,9 @@ T = TypeVar("T")
 class AsyncHttps(httpx.BaseTransport):
     """Sends requests to one server, and keeps idle connections open."""
 
-    def __init__(self, context: ssl.SSLContext, connect_s: float, timeout_s: float) -> None:
+    def __init__(self, context: ssl.SSLContext, connect_s: float) -> None:
         self._context = context
         self._connect_s = connect_s
-        self._timeout_s = timeout_s
         self._slots = Slots(CONNECTIONS, lend_when_suspended=True)
         self._lookups = Slots(2, lend_when_suspended=True)  # each needs a thread
         self._idle: list[tuple[ssl.SSLSocket, Deadline]] = []
@@ -102,6 +101,7 @@ class AsyncHttps(httpx.BaseTransport):
 
     def _exchange(self, sock: ssl.SSLSocket, request: httpx.Request) -> httpx.Response:
         http, keep = h11.Connection(h11.CLIENT), False
+        timeouts = request.extensions["timeout"]
         try:
             begin_sending()
             head = h11.Request(method=request.method, target=request.url.raw_path, headers=request.headers.raw)
@@ -109,8 +109,8 @@ class AsyncHttps(httpx.BaseTransport):
             unsent = memoryview(b"".join(http.send(event) or b"" for event in events))
             with suppress(ConnectionError, ssl.SSLEOFError):  # refused early; the response says why
                 while unsent:
-                    unsent = unsent[_use_tls(sock, partial(sock.send, unsent), self._timeout_s, writes=True) :]
-            response = self._read_response(sock, http)
+                    unsent = unsent[_use_tls(sock, partial(sock.send, unsent), timeouts["write"], writes=True) :]
+            response = self._read_response(sock, http, timeouts["read"])
             keep = not unsent and http.their_state is h11.DONE and len(self._idle) < _MAX_IDLE
             return response
         finally:
@@ -119,11 +119,11 @@ class AsyncHttps(httpx.BaseTransport):
             else:
                 sock.close()
 
-    def _read_response(self, sock: ssl.SSLSocket, http: h11.Connection) -> httpx.Response:
+    def _read_response(self, sock: ssl.SSLSocket, http: h11.Connection, timeout_s: float) -> httpx.Response:
         status, body = 0, bytearray()
         while not isinstance(event := http.next_event(), h11.EndOfMessage):
             if event is h11.NEED_DATA:
-                if not (data := _use_tls(sock, partial(sock.recv, 1 << 16), self._timeout_s)) and not status:
+                if not (data := _use_tls(sock, partial(sock.recv, 1 << 16), timeout_s)) and not status:
                     raise OSError("the server closed the connection without responding")
                 http.receive_data(data)
             elif isinstance(event, h11.Response):

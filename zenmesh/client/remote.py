@@ -11,12 +11,13 @@ import httpx
 
 from zenmesh.client.async_https import AsyncHttps
 from zenmesh.client.slots import Slots
-from zenmesh.common.waiting import current_call
+from zenmesh.common.waiting import Deadline, caller_deadline, current_call
 from zenmesh.errors import NotRunning, Rejected, UsageError, ZenmeshError
 
 _RENEW_AFTER = 0.8  # fraction of a token's lifetime
 _CONNECT_S = 10.0
 _TIMEOUT_S = 150.0  # longer than a long poll and the node's timeout
+_LATE_S = 10.0  # how long the server may remain silent after the caller's own timeout has expired
 
 
 class RemoteTransport:
@@ -28,11 +29,11 @@ class RemoteTransport:
         """Load the credentials without connecting. Raises UsageError if the URL or the file is invalid."""
         self._url = _checked(url)
         self._credentials = credentials.expanduser()
-        context, timeout = _tls_context(self._credentials), httpx.Timeout(_TIMEOUT_S, connect=_CONNECT_S, pool=None)
-        self._http = httpx.Client(base_url=self._url, verify=context, timeout=timeout, trust_env=False)
+        context = _tls_context(self._credentials)
+        self._http = httpx.Client(base_url=self._url, verify=context, trust_env=False)
         self._async_http = httpx.Client(
             base_url=self._url,
-            transport=AsyncHttps(context, _CONNECT_S, _TIMEOUT_S),
+            transport=AsyncHttps(context, _CONNECT_S),
             headers={"Accept-Encoding": "identity"},
             trust_env=False,
         )
@@ -68,9 +69,11 @@ class RemoteTransport:
 
     def _send(self, method: str, target: str, body: bytes = b"", token: str = "") -> httpx.Response:
         headers = {"Authorization": f"Bearer {token}"} if token else {}
+        seconds = min(_TIMEOUT_S, caller_deadline.get(Deadline()).left_s + _LATE_S)
+        timeout = httpx.Timeout(seconds, connect=_CONNECT_S, pool=None)
         try:
             http = self._async_http if current_call() else self._http
-            return http.request(method, target, content=body, headers=headers)
+            return http.request(method, target, content=body, headers=headers, timeout=timeout)
         except httpx.TransportError as error:
             raise self._explained(error) from error
 

@@ -131,7 +131,8 @@ class Task:
         After the last value, the iterator raises `TaskFailed` or `TaskCancelled` unless the task succeeded. It raises
         `WaitTimeout` after `timeout` seconds.
         """
-        return Stream(self._session, self.id, after or "", self._deadline(timeout), self.result)
+        deadline = self._deadline(timeout)
+        return Stream(self._session, self.id, after or "", deadline, lambda: self._result(deadline, Any))
 
     def typed_events(
         self,
@@ -270,12 +271,11 @@ class Task:
 
         Returns None once the task has finished. Raises `WaitTimeout` after `timeout` seconds.
         """
-        answers = self._session.poll(
-            "task/wait", lambda: {"task": self.id, "seen": self.info["revision"]}, self._deadline(timeout)
-        )
-        self.refresh()
+        deadline = self._deadline(timeout)
+        answers = self._session.poll("task/wait", lambda: {"task": self.id, "seen": self.info["revision"]}, deadline)
+        self._update(self._session.retry("task/show", {"task": self.id}, deadline), deadline)
         while self.info["state"] not in ENDED and not self.info.get("question"):
-            self._update(next(answers))
+            self._update(next(answers), deadline)
         return self.info.get("question")
 
     def _steer(self, operation: str, fields: dict[str, object]) -> Task:

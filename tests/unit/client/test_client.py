@@ -29,7 +29,7 @@ from tests.support.fakecontrol import FakeControl, serving, serving_in_thread
 from tests.support.outcomes import raises
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.batch import AHEAD, GROUP
-from zenmesh.client.session import Session
+from zenmesh.client.session import Session, session_of
 from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.common.waiting import caller_deadline
 from zenmesh.errors import code_of
@@ -269,6 +269,20 @@ def test_a_timeout_covers_the_requests_after_a_task_has_finished(method: str) ->
         return Failure(kind=FailureKind.BUSY, message="busy")
 
     task = zenmesh.Client(Scripted(answer), reconnect_s=float("inf")).task("0a")
+    with pytest.raises(zenmesh.WaitTimeout):
+        list(getattr(task, method)(timeout=0))
+
+
+@pytest.mark.parametrize("method", ["wait_for_question", "stream"])
+def test_a_timeout_covers_the_requests_for_a_tasks_state(method: str) -> None:
+    def answer(name: str, _: dict[str, Any]) -> Any:
+        if name == "task/stream":
+            return {"items": [], "ended": True, "state": "FAILED"}
+        assert not caller_deadline.get().left_s, f"{name} would wait for an offline node"
+        return Failure(kind=FailureKind.BUSY, message="busy")
+
+    running = {"id": "0a", "state": "RUNNING", "revision": 1}
+    task = zenmesh.Task(session_of(zenmesh.Client(Scripted(answer), reconnect_s=float("inf"))), running)
     with pytest.raises(zenmesh.WaitTimeout):
         list(getattr(task, method)(timeout=0))
 
