@@ -858,8 +858,6 @@ class RetriedTask(TypedDict):
     """The ID of the task that runs it again, even if an earlier request started that task; otherwise null."""
     reason: str | None
     """Why the task cannot be retried; otherwise null."""
-    has_input: bool
-    """Whether the task's input is still stored. A task without one can never be retried."""
 
 
 class Retried(TypedDict):

@@ -73,8 +73,8 @@ def retry(
 ) -> int:
     """Run failed tasks again, without repeating their finished steps.
 
-    Each new task has the same key, input and options. Tasks that have already been run again are skipped. Filters
-    also skip tasks whose input is no longer stored. Exits with 6 if any other task cannot be retried.
+    Each new task has the same key, input and options. Tasks that have already been run again are skipped. Exits with
+    6 if a task cannot be retried.
     """
     fields = without_none(state=shared.state_of(state), type=type_, swarm=swarm)
     fields |= filters.fields_of(key, key_prefix, since, until)
@@ -89,14 +89,12 @@ def retry(
         elif not confirm(f"Retry {counted(count, 'task')}?"):
             raise UsageError("nothing was retried")
     result = finding.retry(session, ids, dry_run=dry_run)
-    refused = [row for row in result["tasks"] if row["reason"] and (tasks or row["has_input"])]
-    skipped = [row for row in result["tasks"] if row["reason"] and not (tasks or row["has_input"])]
+    refused = [row for row in result["tasks"] if row["reason"]]
     if as_json:
         print_json(result)
     else:
         _show_retried(result, dry_run, is_shared)
-        _show_reasons("skipped", skipped)
-        _show_reasons("cannot retry", refused)
+        _show_refused(refused)
         if not (ids or is_shared):
             suggest_shared(node, "retry")
     return int(FailureKind.REJECTED) if refused else 0
@@ -117,10 +115,10 @@ def _show_retried(result: Retried, dry_run: bool, is_shared: bool) -> None:
         say(f"started {len(new)} tasks: run `zenmesh task list{' --shared' * is_shared}` to follow them")
 
 
-def _show_reasons(outcome: str, rows: list[RetriedTask]) -> None:
+def _show_refused(rows: list[RetriedTask]) -> None:
     by_reason = defaultdict[str | None, list[str]](list)
     for row in rows:
         by_reason[row["reason"]].append(row["id"][:8])
     for reason, ids in by_reason.items():
         more = f" and {len(ids) - MAX_NAMED} more" if len(ids) > MAX_NAMED else ""
-        warn(f"{outcome} {', '.join(ids[:MAX_NAMED])}{more}: {reason}")
+        warn(f"cannot retry {', '.join(ids[:MAX_NAMED])}{more}: {reason}")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from lending.protocol.archive_io import Search
-from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.store import DAY_MS, KEEP_FILES_MS, TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.commands import TaskState
 from wire.time import Instant
@@ -23,7 +23,16 @@ def rerun_of(store: TaskStore, task: Task) -> Task | None:
     return None if newest is None or newest.id == task.id else newest
 
 
-def why_not_retryable(store: TaskStore, task: Task) -> str:
+def why_no_input(store: TaskStore, task: Task, now: Instant) -> str:
+    """Return why a task's input is no longer stored, or "" if it is. Raises StoreError."""
+    if not task.has_input:
+        return "the task's input was not kept, because it ended before zenmesh 0.9"
+    if task.input_files and not store.has_files(task, now):
+        return f"the task's input has expired: a large input is kept for {KEEP_FILES_MS // DAY_MS} days"
+    return ""
+
+
+def why_not_retryable(store: TaskStore, task: Task, now: Instant) -> str:
     """Return why `task/retry` does not apply to a task, or "" if it does. Raises StoreError."""
     short = task.id[:8]
     if task.state not in UNSUCCESSFUL:
@@ -41,7 +50,7 @@ def why_not_retryable(store: TaskStore, task: Task) -> str:
         return "it depends on other tasks: submit it again with --after"
     if task.dismissed:
         return "it was dismissed, or has already been run again by a task that was removed: submit it again"
-    return ""
+    return why_no_input(store, task, now)
 
 
 def _stands_alone(store: TaskStore, turn: Task) -> bool:
@@ -51,9 +60,9 @@ def _stands_alone(store: TaskStore, turn: Task) -> bool:
     return len(store.search(Search(conversation=turn.conversation), 2)) < 2
 
 
-def is_unresolved(store: TaskStore, task: Task) -> bool:
+def is_unresolved(store: TaskStore, task: Task, now: Instant) -> bool:
     """Return True if a task is waiting for someone to retry it. Raises StoreError."""
-    return not why_not_retryable(store, task) and rerun_of(store, task) is None
+    return not why_not_retryable(store, task, now) and rerun_of(store, task) is None
 
 
 def keep_resolved(store: TaskStore, removed: Sequence[Task], now: Instant) -> None:
@@ -61,6 +70,8 @@ def keep_resolved(store: TaskStore, removed: Sequence[Task], now: Instant) -> No
     ids = {task.id for task in removed}
     for task in removed:
         for earlier in store.search(Search(key=task.key, before=task.number), 1) if task.reuses_key else ():
-            if earlier.id not in ids and not why_not_retryable(store, earlier) and (whole := store.whole(earlier)):
+            if earlier.id in ids or why_not_retryable(store, earlier, now):
+                continue
+            if whole := store.whole(earlier):
                 whole.dismissed = True
                 store.save(whole, now)

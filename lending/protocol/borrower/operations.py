@@ -132,7 +132,9 @@ class TaskOperations(Service):
             top_level=operation.top_level or operation.unresolved or None,
             last_of_key=operation.unresolved or None,
         )
-        tests: list[Callable[[Task], bool]] = [partial(is_unresolved, self._store)] if operation.unresolved else []
+        tests: list[Callable[[Task], bool]] = []
+        if operation.unresolved:
+            tests.append(partial(is_unresolved, self._store, now=now))
         if operation.swarm is not None:
             search = self._at_swarm(operation.swarm, search, tests)
         found = self._search(search, tests, operation.limit + 1)

@@ -16,8 +16,8 @@ from msgspec import Meta
 
 from lending.protocol.borrower.answers import Answers, Refused, refusable
 from lending.protocol.borrower.derivation import derive_rerun
-from lending.protocol.borrower.failures import rerun_of, why_not_retryable
-from lending.protocol.borrower.store import DAY_MS, KEEP_FILES_MS, TaskStore
+from lending.protocol.borrower.failures import rerun_of, why_no_input, why_not_retryable
+from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.submission import Submission
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import LEASE_ENDED, Tasks
@@ -93,7 +93,10 @@ class Reruns(Service):
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _input(self, request_id: int, operation: TaskGetInput, now: Instant, out: Outbox) -> None:
-        task = self._with_input(self._answers.find(operation.task), now)
+        task = self._answers.find(operation.task)
+        if why := why_no_input(self._store, task, now):
+            raise Refused(FailureKind.REJECTED, why)
+        task = self._answers.whole(task)
         result: results.TaskInput = {
             "id": task.id,
             "input": None if task.input_files else b64encode(task.input).decode(),
@@ -101,19 +104,6 @@ class Reruns(Service):
             "json": not task.raw,
         }
         self._answers.reply(request_id, result, now, out)
-
-    def _with_input(self, task: Task, now: Instant) -> Task:
-        """Return the task with its input loaded. Raises Refused if the input is no longer stored."""
-        if why := self._why_no_input(task, now):
-            raise Refused(FailureKind.REJECTED, why)
-        return self._answers.whole(task)
-
-    def _why_no_input(self, task: Task, now: Instant) -> str:
-        if not task.has_input:
-            return "the task's input was not kept, because it ended before zenmesh 0.9"
-        if task.input_files and not self._store.has_files(task, now):
-            return f"the task's input has expired: a large input is kept for {KEEP_FILES_MS // DAY_MS} days"
-        return ""
 
     def _retry(self, request_id: int, operation: TaskRetry, now: Instant, out: Outbox) -> None:
         found = {task.id: task for task in map(self._answers.find, operation.tasks)}
@@ -123,10 +113,7 @@ class Reruns(Service):
         self._answers.reply(request_id, result, now, out)
 
     def _retry_one(self, failed: Task, dry_run: bool, now: Instant, out: Outbox) -> results.RetriedTask:
-        has_input = not self._why_no_input(failed, now)
-        row = results.RetriedTask(
-            id=failed.id, key=failed.key, started=False, retried_as=None, reason=None, has_input=has_input
-        )
+        row = results.RetriedTask(id=failed.id, key=failed.key, started=False, retried_as=None, reason=None)
         try:
             if (rerun := rerun_of(self._store, failed)) is not None:
                 return {**row, "retried_as": rerun.id}
@@ -141,7 +128,7 @@ class Reruns(Service):
 
     def _rerun(self, failed: Task, now: Instant) -> Task:
         """Build the task that reruns `failed`, without queueing it. Raises Refused and StoreError."""
-        if why := why_not_retryable(self._store, failed):
+        if why := why_not_retryable(self._store, failed, now):
             raise Refused(FailureKind.REJECTED, why)
         if failed.copied and self._context.backup() is not None:  # the queen would not learn of the retry
             raise Refused(FailureKind.REJECTED, "this node is a backup: retry the task on the queen's node")
@@ -155,7 +142,7 @@ class Reruns(Service):
             number=0,
             key=failed.key,
             type=failed.type,
-            input=self._with_input(failed, now).input,
+            input=self._answers.whole(failed).input,
             submitted_ms=self._context.wall_ms(now),
             raw=failed.raw,
             input_files=failed.input_files,

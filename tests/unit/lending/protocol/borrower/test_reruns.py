@@ -163,7 +163,7 @@ def test_a_full_queue_leaves_the_remaining_tasks_unresolved(world, monkeypatch) 
     assert keys(sim, unresolved=True) == ["b"]
 
 
-def test_a_task_that_was_archived_without_its_input_is_listed_but_not_retried(world, tmp_path) -> None:
+def test_a_task_that_was_archived_without_its_input_is_listed_but_needs_no_attention(world, tmp_path) -> None:
     sim, _ = world
     task = failed(sim, input=b"7")
     sim.world.run(SECOND)
@@ -177,10 +177,11 @@ def test_a_task_that_was_archived_without_its_input_is_listed_but_not_retried(wo
     assert "before zenmesh 0.9" in retry(sim, task)[0]["reason"]
 
     failed(sim, "newer")
+    assert keys(sim, unresolved=True) == ["newer"]
     with serving_sim(sim, tmp_path, "alpha") as (alpha,):
         everything, named = (alpha("task", "retry", which) for which in ("--all", task["id"]))
     assert (everything.code, "started task" in everything.out, named.code) == (0, True, 6)
-    assert f"skipped {task['id'][:8]}: the task's input was not kept" in " ".join(everything.err.split())
+    assert f"cannot retry {task['id'][:8]}: the task's input was not kept" in " ".join(named.err.split())
 
 
 @pytest.mark.long
