@@ -3,7 +3,8 @@
     agents/.private/releases/current.json    the ID of each agent type's current release
     agents/.private/releases/ID/             one release; see `zenmesh/common/release_imports.py`
 
-A release's ID is a hash of its contents. Deploying unchanged code therefore restarts no worker.
+A release's ID is a hash of its files, including their paths and modification times. Deploying unchanged code
+therefore restarts no worker.
 """
 
 from __future__ import annotations
