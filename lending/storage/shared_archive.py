@@ -1,7 +1,10 @@
 """A voter's archive of finished shared tasks. Its interface is `lending.protocol.shared.archive_io`.
 
-It is a task archive with two more tables: its position in the shared log, and the pages of an incomplete copy. The
-file is created by the first update, so a node that never votes on shared tasks has none.
+It is a task archive with three more tables: its position in the shared log, the pages of an incomplete copy, and the
+erasures that are due. The file is created by the first update, so a node that never votes on shared tasks has none.
+
+SQLite cannot purge the rows that an open export can still read. Tasks that are removed during an export are therefore
+erased by the first update after it.
 
 A copy is a stream of length-prefixed MessagePack arrays `[table, columns, rows]`.
 """
@@ -15,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from msgspec import DecodeError, msgpack
+from msgspec.structs import replace
 
 from lending.protocol.archive_io import ArchiveWritten
 from lending.protocol.shared.archive_io import CopiedPage, SharedArchiveUpdated, UpdateSharedArchive
@@ -26,8 +30,9 @@ ROWS_AT_ONCE = 16  # a row can have several megabytes
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS position (federation BLOB NOT NULL, entry INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS pages (number INTEGER PRIMARY KEY, data BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS erasures (entry INTEGER NOT NULL);
 """
-_LOCAL = "position", "pages", "totals"  # not copied; triggers maintain the totals
+_LOCAL = "position", "pages", "erasures", "totals"  # not copied; triggers maintain the totals
 _ROWS = msgpack.Decoder(tuple[str, list[str], list[list[Any]]])
 
 
@@ -42,6 +47,7 @@ class Export:
         self.position = _position(database, federation)
         self._parts = _dump(database)
         self._buffer = bytearray()
+        self.is_open = True
 
     def read(self, size: int) -> bytes:
         with self._errors():
@@ -53,10 +59,13 @@ class Export:
 
     def close(self) -> None:
         self._database.close()
+        self.is_open = False
 
 
 class SharedArchive(SqliteArchive):
     """The archive of shared tasks, stored in one SQLite file."""
+
+    _exports: tuple[Export, ...] = ()  # replaced, never modified, because `update` runs in another thread
 
     @classmethod
     def open(cls, path: Path) -> SharedArchive:
@@ -83,7 +92,12 @@ class SharedArchive(SqliteArchive):
 
     def export(self, federation: bytes) -> Export:
         with self._errors():
-            return Export(self._snapshot(), federation, self._errors)
+            export = Export(self._snapshot(), federation, self._errors)
+        self._exports = (*(one for one in self._exports if one.is_open), export)
+        return export
+
+    def _is_exporting(self) -> bool:
+        return any(one.is_open for one in self._exports)
 
     def update(self, order: UpdateSharedArchive) -> SharedArchiveUpdated:
         """Apply `order` in one durable transaction. This blocks. A disk error is returned, not raised."""
@@ -97,13 +111,27 @@ class SharedArchive(SqliteArchive):
                     _advance(database, order, clear=not position or order.page is not None)
                 if order.page is not None and order.page.is_last:
                     database.execute("DELETE FROM pages")
+                if order.write is not None and order.write.erase:
+                    database.execute("INSERT INTO erasures VALUES (?)", (order.position,))
                 if order.write is not None:  # it commits the position with its own changes
-                    written = self.write(order.write)
+                    written = self.write(replace(order.write, erase=False))
+            if order.page is None and not written.error:
+                self._erase_if_due()
         except StoreError as error:
             written = ArchiveWritten(error=str(error))
         except DecodeError as error:
             written = ArchiveWritten(error=f"the copy from another voter is invalid: {error}")
         return SharedArchiveUpdated(written=written)
+
+    def _erase_if_due(self) -> None:
+        with self._errors(), self._writer as database:
+            if not self._is_exporting() and database.execute("SELECT 1 FROM erasures").fetchall():
+                self._erase()
+                database.execute("DELETE FROM erasures")
+
+    def _free_space(self) -> None:
+        if not self._is_exporting():  # otherwise it would block until its timeout, and then fail
+            super()._free_space()
 
 
 class MemorySharedArchive(SharedArchive):

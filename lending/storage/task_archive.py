@@ -274,9 +274,12 @@ class SqliteArchive:
         except StoreError as error:
             return ArchiveWritten(error=str(error))
         if written.removed:
-            with suppress(sqlite3.Error):  # on failure, SQLite's next checkpoint frees the space
-                database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            self._free_space()
         return written
+
+    def _free_space(self) -> None:
+        with suppress(sqlite3.Error):  # on failure, SQLite's next checkpoint frees the space
+            self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def _erase(self) -> None:
         """Purge deleted data from the database file and its write-ahead log.

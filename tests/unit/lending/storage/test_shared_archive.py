@@ -88,3 +88,18 @@ def test_a_new_federation_starts_with_an_empty_archive(archives, tmp_path: Path)
     assert archive.position(FEDERATION) == 0
     add(archive, 2)
     assert (contents(archive), archive.effect("k7", "pay")) == ((2, [b"2"]), None)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_removal_succeeds_during_a_copy_and_is_erased_after_it(archives, tmp_path: Path, restarts: bool) -> None:
+    source, _ = archives
+    add(source, 123456789)
+    export = source.export(FEDERATION)
+    removal = WriteArchive(remove=(Search(key="k123456789"),), erase=True, max_bytes=1 << 40)
+    written = source.update(UpdateSharedArchive(federation=FEDERATION, position=123456790, write=removal)).written
+    assert (written.error, written.removed) == ("", 1)
+    assert b"k123456789" in b"".join(order.page.data for order in pages(export))
+    with closing(SharedArchive.open(tmp_path / "a")) as reopened:
+        next_update = UpdateSharedArchive(federation=FEDERATION, position=123456791)
+        assert not (reopened if restarts else source).update(next_update).written.error
+        assert not any(b"k123456789" in path.read_bytes() for path in tmp_path.iterdir())
