@@ -221,7 +221,7 @@ class MeshConfig:
     expire_worker_after: int = seconds(3600)  # long, because the members delete what they store for the worker
     stabilization: int = seconds(10)  # a machine must be healthy for this long before it takes a vote
     shared_log_tail_bytes: int = 1024 * 1024  # trimmed entries that are kept for replicas that are slightly behind
-    shared_log_catch_up_bytes: int = 32 * 1024 * 1024  # the same, at the leader while a replica is catching up
+    shared_log_catch_up_bytes: int = 512 * 1024 * 1024  # the most that a leader keeps in memory for a replica
 
     @property
     def fixed_capabilities(self) -> Capabilities:

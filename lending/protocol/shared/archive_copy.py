@@ -121,6 +121,7 @@ class ArchiveCopies(Service):
         if page is None:
             self._close(link.peer)
             return
+        self._log.keep_after(link.peer, page.position)
         out.send(link.peer, Channel.MESH, MessageType.ARCHIVE_PAGE, page)
         self._context.timers.set(("archive export", link.peer), now + KEEP_EXPORT, lambda *_: self._close(link.peer))
 
@@ -137,7 +138,7 @@ class ArchiveCopies(Service):
             data = outgoing.export.read(PAGE_BYTES)
             outgoing.last = ArchivePage(request.copy, request.page, outgoing.export.position, data)
             if len(data) < PAGE_BYTES:
-                outgoing.export.close()  # an open export blocks `task rm`, and with it all later writes
+                outgoing.export.close()  # an open export delays the erasure of removed tasks
         return outgoing.last if request.page == outgoing.last.page else None
 
     def _close(self, peer: PeerId) -> None:

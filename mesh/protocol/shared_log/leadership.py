@@ -7,6 +7,9 @@ A *barrier* waits until the log so far is committed, and until a majority has ac
 after the barrier. The second condition stops a deposed leader from answering out of its stale state, without relying
 on clocks.
 
+A follower that is behind, or is copying the snapshot, needs entries that the leader has trimmed. They are kept
+in memory only. On disk, they would slow down every compaction and preserve the data of removed tasks.
+
 The log's voters follow the chain's voters by joint consensus (Raft, section 6): one entry requires a majority of both
 sets, and the next one completes the change.
 """
@@ -25,11 +28,13 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.messages import LogAck, LogAppend, LogEntry, LogVoters
 from mesh.protocol.shared_log.peers import LogPeers
 from mesh.protocol.shared_log.replica import SLICE_BYTES, LogReplica
+from mesh.protocol.shared_log.storage import MemoryLog
 from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId
-from wire.time import Instant
+from wire.time import Instant, seconds
 
 WINDOW = 3  # unacknowledged messages per follower; even the largest ones fit in the link's queue together
+KEEP_FOR_SILENT = seconds(60)  # after this long without a response, no entries are kept for a follower
 
 
 @dataclass(slots=True)
@@ -45,6 +50,8 @@ class _Follower:
     acked_at: Instant | None = None
     in_flight: deque[int] = field(default_factory=deque)
     leaving: tuple[str, ...] = ()
+    reported: int = 0  # the index in its last acknowledgement
+    copying: int = 0  # the position of the last snapshot that it was sent
 
 
 class _Barrier(NamedTuple):
@@ -65,6 +72,7 @@ class Leadership:
         self.term = term
         self._replica = replica
         self._storage = replica.storage
+        self._sendable = MemoryLog(replica.storage)  # the same entries, and the trimmed ones that a follower needs
         self._peers = peers
         self._followers: dict[str, _Follower] = {}
         self._standbys: dict[str, None] = {}
@@ -72,7 +80,11 @@ class Leadership:
         self._serial = 0
         self._recent_commit = 0  # the commit index at the last heartbeat
         self._voters = voters
-        self._voters_index = self._storage.append(LogEntry(term, voters=voters), out)
+        self._voters_index = self.append(LogEntry(term, voters=voters), out)
+
+    def append(self, entry: LogEntry, out: Outbox) -> int:
+        self._sendable.append(entry, out)
+        return self._storage.append(entry, out)
 
     def barrier(self, then: Call) -> None:
         self._barriers.append(_Barrier(self._storage.last, self._serial, then))
@@ -92,8 +104,23 @@ class Leadership:
     def hears_majority(self, now: Instant) -> bool:
         return self._voters.have_majority(self._responsive(now))
 
-    def has_lagging_follower(self, now: Instant) -> bool:
-        return bool(self._responsive(now) - self._caught_up(now))
+    # trimming
+
+    def keep_after(self, peer: PeerId, position: int) -> None:
+        if (follower := self._followers.get(peer)) is not None:
+            follower.copying = position
+
+    def trim(self, now: Instant, out: Outbox) -> None:
+        """Forget the entries that were trimmed from the disk, unless a follower can still continue with them."""
+        log, trimmed = self._sendable, self._storage.base
+        log.commit = self._storage.commit
+        log.trim(trimmed, self._context.config.shared_log_catch_up_bytes, out)
+        positions = (
+            max(one.reported, one.copying)
+            for one in self._followers.values()
+            if one.acked_at is not None and now < one.acked_at + KEEP_FOR_SILENT
+        )
+        log.trim(min((one for one in positions if log.base <= one < trimmed), default=trimmed), 0, out)
 
     # sending
 
@@ -123,7 +150,7 @@ class Leadership:
 
     def _send(self, peer: str, follower: _Follower, out: Outbox) -> None:
         storage, has_room = self._storage, self._has_room(follower)
-        part = storage.slice_after(follower.sent, SLICE_BYTES if has_room else 0)
+        part = self._sendable.slice_after(follower.sent, SLICE_BYTES if has_room else 0)
         self._serial = follower.asked = self._serial + 1
         follower.sent = part.after + len(part.entries)
         if has_room:
@@ -135,6 +162,7 @@ class Leadership:
         if follower is None or ack.term != self.term or not follower.acked < ack.serial <= follower.asked:
             return
         follower.acked, follower.acked_at, follower.leaving = ack.serial, now, ack.leaving
+        follower.reported = ack.index
         while follower.in_flight and follower.in_flight[0] <= ack.serial:
             follower.in_flight.popleft()
         if ack.matches:
@@ -142,7 +170,7 @@ class Leadership:
             follower.is_probing &= ack.serial <= follower.rewound
         elif ack.serial > follower.rewound:
             # If there is no earlier point to try, the follower is copying the snapshot, and heartbeats poll it.
-            has_earlier_point = max(ack.index, self._storage.base) < follower.sent
+            has_earlier_point = max(ack.index, self._sendable.base) < follower.sent
             follower.sent, follower.match = min(ack.index, follower.sent), min(ack.index, follower.match)
             follower.is_probing, follower.rewound = True, self._serial
             follower.in_flight.clear()
@@ -189,7 +217,7 @@ class Leadership:
 
     def _set_voters(self, voters: LogVoters, out: Outbox) -> None:
         self._voters = voters
-        self._voters_index = self._storage.append(LogEntry(self.term, voters=voters), out)
+        self._voters_index = self.append(LogEntry(self.term, voters=voters), out)
         if not voters.old:
             names = ",".join(sorted(self._context.name_of_peer(PeerId(peer)) for peer in voters.current))
             out.trace(TraceKind.SHARED_LOG, step="voters", term=self.term, voters=names)

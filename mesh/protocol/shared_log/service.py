@@ -140,7 +140,8 @@ class SharedLog(Service):
     def append(self, data: bytes, now: Instant, out: Outbox) -> int:
         """Add an entry to the leader's log, and return its index. It may be lost until a barrier has passed."""
         assert 0 < len(data) <= MAX_ENTRY, "an entry must fit in one message"
-        return self.storage.append(LogEntry(self._flushed_soon(now).term, data), out)
+        leadership = self._flushed_soon(now)
+        return leadership.append(LogEntry(leadership.term, data), out)
 
     def barrier(self, then: Call, now: Instant, out: Outbox) -> None:
         """Call `then` once all entries so far are committed, and a majority has confirmed that this node still leads.
@@ -152,13 +153,16 @@ class SharedLog(Service):
     def trim(self, index: int, now: Instant, out: Outbox, *, erase: bool = False) -> None:
         """Allow the entries up to `index` to be discarded. The snapshot and later committed entries must cover them.
 
-        A tail is kept, so that a replica that is slightly behind, or is copying the snapshot, can continue from it.
-        With `erase`, it is kept only for a replica that is catching up.
+        Without `erase`, a tail stays on disk, so that a replica that is slightly behind can continue from it.
         """
-        config = self._context.config
-        tail_bytes = 0 if erase else config.shared_log_tail_bytes
-        is_needed = self._leadership is not None and self._leadership.has_lagging_follower(now)
-        self.storage.trim(index, config.shared_log_catch_up_bytes if is_needed else tail_bytes, out)
+        self.storage.trim(index, 0 if erase else self._context.config.shared_log_tail_bytes, out)
+        if self._leadership is not None:
+            self._leadership.trim(now, out)
+
+    def keep_after(self, peer: PeerId, position: int) -> None:
+        """Keep the entries that `peer` will need once it has copied a snapshot at `position`."""
+        if self._leadership is not None:
+            self._leadership.keep_after(peer, position)
 
     def obstacle(self, now: Instant) -> str:
         """Return why shared tasks cannot work on this node until an operator acts, or ""."""

@@ -172,3 +172,14 @@ class LogStorage:
             self._entries.append(entry)
             if entry.voters is not None:
                 self._voter_changes.append(self.last)
+
+
+class MemoryLog(LogStorage):
+    """A copy of a log that is never written to the journal. It shares the entries' memory with the original."""
+
+    def __init__(self, original: LogStorage) -> None:
+        super().__init__()
+        self._apply(_Change(0, original.header, original.base, tuple(original._entries)))
+
+    def _write(self, header: Header | None, after: int, entries: Sequence[LogEntry], out: Outbox) -> None:
+        self._apply(_Change(0, header, after, tuple(entries)))
