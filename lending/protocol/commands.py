@@ -212,6 +212,9 @@ class TaskSubmit(TaskOptions):
     task."""
     rerun: bool = True
     """Start a new task if the task with this `key` failed or was cancelled. If false, return that task."""
+    submission_id: Id | None = None
+    """A random hexadecimal ID, the same in each retry of this request. A retry does not rerun a task that an earlier
+    attempt created."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)
@@ -246,6 +249,8 @@ class TaskSubmitMany(TaskOptions):
     """A name for the batch, for use with `task/cancel-batch`."""
     rerun: bool = True
     """Start a new task if the task with an item's `key` failed or was cancelled. If false, return that task."""
+    submission_id: Id | None = None
+    """A random hexadecimal ID, as in `task/submit`."""
 
 
 @operation("task/wait-many")

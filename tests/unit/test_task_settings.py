@@ -137,6 +137,7 @@ def test_the_api_has_all_settings_with_their_bounds():
         "charge_to",
         "made_from",
         "rerun",
+        "submission_id",
         "hosts",
         "tools",
         "env",

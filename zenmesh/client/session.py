@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -99,7 +100,16 @@ class Session:
         def send(fields: Fields) -> dict[str, Any]:
             return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline(), operation)
 
-        return submit_traced(send, fields or {}) if operation in SUBMISSIONS else send(fields or {})
+        def submit(fields: Fields) -> dict[str, Any]:
+            if fields.get("rerun", True) and self._with_shared(operation, fields).get("shared"):
+                try:  # the ID keeps a retry from rerunning a task that was accepted, and has failed since
+                    return send({"submission_id": os.urandom(16).hex(), **fields})
+                except UsageError as error:  # an older node or leader rejects the field; any other error recurs
+                    if error.error_code not in (Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD):
+                        raise
+            return send(fields)
+
+        return submit_traced(submit, fields or {}) if operation in SUBMISSIONS else send(fields or {})
 
     def poll_duration(self, deadline: Deadline, most_s: float = POLL_S) -> float:
         """Return how many seconds the next long poll may wait.

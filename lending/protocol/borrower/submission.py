@@ -287,7 +287,9 @@ class Submission(Service):
             known = None if item.key is None else new.get(task.key) or self._store.with_key(task.key)
             if known is None and is_default_key(task.key):
                 task.id = task.key
-            if known is None or (options.rerun and known.state in _REPEATABLE):
+            elif options.submission_id:  # a retry derives the same ID, and so recognizes the task that it created
+                task.id = sha256(f"{options.submission_id}/{task.key}".encode())[:16].hex()
+            if known is None or (options.rerun and known.state in _REPEATABLE and self._store.get(task.id) is None):
                 task.reuses_key = known is not None
                 known = new[task.key] = task
             accepted.append((known, _other_work(known, task) or self._offers.block_warning(known)))

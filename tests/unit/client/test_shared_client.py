@@ -56,6 +56,13 @@ def test_an_older_node_is_named_as_the_problem(options):
     assert raised.value.error_code == "node_too_old"
 
 
+@pytest.mark.parametrize("code", [Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD])
+def test_a_submission_is_sent_without_its_id_if_the_node_or_the_leader_rejects_that(code):
+    node = Node(Failure(kind=FailureKind.USAGE, message=Coded(code, "no field 'submission_id'")), ROW)
+    assert zenmesh.connect(node).submit("a", key="k", shared=True).id == "ab"
+    assert [one.operation.submission_id is None for one in node.asked] == [False, True]
+
+
 def test_a_message_still_has_four_items_and_no_id_from_an_older_node():
     item = {"kind": "message", "topic": "t", "value": 1, "swarm": "a", "cursor": "c"}
     messages = zenmesh.connect(Node({"items": [{**item, "id": "m1"}, item], "start": "", "cursor": "c"})).subscribe()

@@ -8,6 +8,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+import zenmesh
 from chaos.scenarios.actions import Ask
 from chaos.simulator.customers import row_in
 from consensus.secret import Secret
@@ -27,7 +28,8 @@ from lending.protocol.commands import (
 from lending.protocol.config import NodeConfig
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.calls.receipts import CHANGES
-from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind
+from mesh.api import routes
+from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Success
 from mesh.protocol.events import Command, Notice, RequestWithdrawn
 from mesh.protocol.members.fleet.notices import SecretChanged
 from mesh.protocol.parsing import Shared
@@ -100,6 +102,42 @@ def test_a_repeated_submission_is_one_task_even_if_it_has_failed(submission):
     assert (task["state"], task["shared"], len(made.agents.runs)) == ("FAILED", True, 1)
     if submission is not SUBMIT:
         assert made.submit(key="k")["id"] != task["id"], "a new call reruns it"
+
+
+class LosingReplies:
+    """A client's transport to a simulated node, which gets no reply to its first submission for two minutes."""
+
+    def __init__(self, made):
+        self.made, self.failures = made, []
+
+    def request(self, method, target, body=b""):
+        sim, operation = self.made.sim, routes.parse(target.removeprefix(routes.PREFIX), body)
+        if "submit" in target and not self.failures:
+            drop_replies(sim)
+        outcome = outcome_of(
+            sim, self.made.other, start(sim, self.made.other, getattr(operation, "operation", operation))
+        )
+        if isinstance(outcome, Failure):
+            self.failures.append(outcome.kind)
+            sim.world.tamper = None
+            sim.world.run(120 * SECOND)
+        status, answer = routes.answer(outcome if isinstance(outcome, Failure) else Success(result=row_in(outcome)))
+        return status, json.dumps(answer).encode()
+
+
+@pytest.mark.long
+def test_a_client_that_retries_after_no_quorum_runs_each_key_once_per_call():
+    made = shared_fleet()
+    made.agents.fails = lambda run: "no paper"
+    for calls in 1, 2:  # the second call reruns the failure of the first
+        node = LosingReplies(made)
+        client = zenmesh.connect(node, shared=True, on_warning=lambda warning: None)
+        (task,) = client.map_tasks("indexer", [1], key="k")
+        assert (node.failures, task.info["state"], len(made.agents.runs)) == (
+            [FailureKind.NO_QUORUM],
+            "FAILED",
+            calls,
+        )
 
 
 def test_a_repeated_submission_does_not_restore_a_removed_task():
