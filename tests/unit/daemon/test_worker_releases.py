@@ -260,7 +260,8 @@ def test_a_release_is_replaced_only_by_one_that_starts(project: Path, store: Rel
     ("source", "ending"),
     [
         ("\ndef (:", "SyntaxError: invalid syntax ({file}, line 2)"),
-        ("import os\n\nos.environ['KEY']", "KeyError: 'KEY' ({file}, line 3)"),
+        ("\n\n{}['key']", "KeyError: 'key' ({file}, line 3)"),
+        ("import os\nos.environ['KEY']", "including one from a .env file, add --env NAME"),
         ("import absent", "'absent' ({file}, line 1). If it needs more files, add --read PATH"),
         ("", "has no attribute 'work'"),
     ],
