@@ -15,7 +15,7 @@ from contextlib import aclosing, suppress
 from typing import Any
 
 import openai
-from agents import FunctionTool, Model, ModelResponse, MultiProvider, Usage
+from agents import FunctionTool, Model, ModelResponse, MultiProvider, Usage, get_current_span
 from agents.tool import ToolOutputFileContent, ToolOutputImage, ToolOutputText
 from agents.tool_context import ToolContext
 from openai.types.responses import ResponseOutputItem, ResponseStreamEvent
@@ -44,8 +44,8 @@ class _Unfinished(Exception):
 class DurableModel(Model):
     """Wraps a model, or the name of one, and stores each of its responses. Outside a task, nothing is stored.
 
-    Requests are told apart by their input and by the agent's instructions. If the instructions change between
-    attempts, for example because they contain the time, pass a `name` that identifies the agent instead.
+    A request is identified by its input and by the agent's name, so editing the instructions does not repeat it. If
+    different agents have the same name and run concurrently on the same input, give each model its own `name`.
     """
 
     def __init__(self, model: Model | str, *, name: str | None = None) -> None:
@@ -111,7 +111,8 @@ class DurableModel(Model):
     def _identify(self, instructions: str | None, input: Any) -> object:
         items = [{"role": "user", "content": input}] if isinstance(input, str) else input
         prompts = [item.get("content") for item in items if item.get("role") == "user"]
-        return self._name or instructions, prompts, [item["call_id"] for item in items if "call_id" in item]
+        calls = [item["call_id"] for item in items if "call_id" in item]
+        return self._name or _current_agent_name() or instructions, prompts, calls
 
 
 def durable_tool(
@@ -163,6 +164,17 @@ async def remote_tool(type: str, *, description: str | None = None, **options: A
             return f"Error: {error}"
 
     return FunctionTool(remote.name, remote.description, remote.parameters, invoke, strict_json_schema=False)
+
+
+def _current_agent_name() -> str | None:
+    """Return the name of the agent that is calling a model, or None if the model is called without a runner.
+
+    The SDK does not pass the agent to a model. It does set the current span, even if tracing is disabled.
+    """
+    if (span := get_current_span()) is None:
+        return None
+    name: str | None = getattr(span.span_data, "name" if span.span_data.type == "agent" else "agent_name", None)
+    return name
 
 
 def _parse_arguments(text: str) -> object:

@@ -66,7 +66,7 @@ class PydanticAI:
 class OpenAIAgents:
     def __init__(self):
         agents.set_tracing_disabled(True)
-        self.model = openai_agents.DurableModel(agents.OpenAIChatCompletionsModel("mock", AsyncOpenAI()), name="test")
+        self.model = openai_agents.DurableModel(agents.OpenAIChatCompletionsModel("mock", AsyncOpenAI()))
 
     async def run(self, prompt, function, options, remote, instructions):
         tools = [openai_agents.durable_tool(agents.function_tool(function), **options)]
@@ -237,6 +237,27 @@ async def test_a_pydantic_ai_model_can_be_replaced_as_the_reference_describes(se
     pydantic_adapter.ZenmeshDurability.from_agent(assistant).register_model("fake", fake)
     with assistant.override(model="fake"):
         assert {run.result for run in await run_with_crashes_async(worker)} == {"replaced"}
+
+
+@pytest.mark.parametrize("turn_spans", [False, True])
+async def test_openai_agents_are_identified_by_name_even_if_their_instructions_change(turn_spans):
+    config = agents.RunConfig(tracing_disabled=True, tracing={"include_task_and_turn_spans": turn_spans})
+    orders = iter([("French", "German"), ("German", "French")])
+    with ScriptedModel() as server:
+        server.queue.extend([Say("Bonjour"), Say("Hallo")])
+
+        async def worker(task):
+            order, replies = next(orders), {}
+            async with AsyncOpenAI(base_url=f"{server.url}/v1", api_key="made-up") as client:
+                model = openai_agents.DurableModel(agents.OpenAIResponsesModel("mock", client))
+                for name in order:
+                    translator = agents.Agent(name, instructions=f"{order[0]} comes first.", model=model)
+                    replies[name] = (await agents.Runner.run(translator, "Hello", run_config=config)).final_output
+            await task.ask_async("Continue?")  # starts a second attempt
+            return replies
+
+        assert (await run_worker_async(worker, answers=["yes"])).result == {"French": "Bonjour", "German": "Hallo"}
+        assert len(server.requests) == 2
 
 
 async def test_openai_agents_do_not_store_an_incomplete_stream():
