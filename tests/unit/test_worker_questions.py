@@ -161,3 +161,29 @@ def test_a_step_that_catches_a_suspension_is_not_stored(is_async: bool) -> None:
         return task.step_async("tool", async_tool) if is_async else task.step("tool", tool)
 
     assert run_worker(worker, answers=["yes"]).result == "yes"
+
+
+def test_a_suspension_is_not_logged_as_the_failure_of_a_background_coroutine(caplog) -> None:
+    """The OpenAI Agents SDK runs each tool in an asyncio task, and reports its late exception to the loop."""
+
+    def report(tool: asyncio.Task) -> None:
+        if not tool.cancelled() and (error := tool.exception()):
+            reported.append(type(error))
+            tool.get_loop().call_exception_handler({"message": "a tool failed", "exception": error})
+
+    async def broken() -> None:
+        raise KeyError
+
+    async def worker(task: Task) -> object:
+        tools = [asyncio.create_task(broken()), asyncio.create_task(task.ask_async("Refund?"))]
+        for tool in tools:
+            tool.add_done_callback(report)
+        try:
+            return await asyncio.shield(tools[1])
+        finally:
+            await asyncio.wait(tools)
+
+    reported = []
+    assert run_worker(worker, answers=["yes"]).result == "yes"
+    assert Interrupted in reported
+    assert {record.exc_info[0] for record in caplog.records} == {KeyError}

@@ -77,7 +77,9 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callabl
         await trio.lowlevel.cancel_shielded_checkpoint()
         return outcome
     import asyncio
+    import logging
 
+    logging.getLogger("asyncio").addFilter(_is_not_interruption)
     child: asyncio.Task[None] = asyncio.ensure_future(run(lambda: child.cancel(), asyncio.CancelledError))
     try:
         await asyncio.wait([child])
@@ -89,6 +91,11 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callabl
     if child.cancelled() and not task._interrupted:
         return partial(_raise, Failed("the agent's function was cancelled by its own code"))
     return outcome
+
+
+def _is_not_interruption(record: Any) -> bool:
+    """Filter asyncio's log. `Interrupted` is not an error, even in a coroutine that is no longer awaited."""
+    return not (record.exc_info and isinstance(record.exc_info[1], Interrupted))
 
 
 def _exit_forked_child(error: BaseException) -> None:
