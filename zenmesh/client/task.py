@@ -347,7 +347,7 @@ class Task:
         if info["state"] == "CANCELLED":
             raise TaskCancelled(Coded(code, f"task {self.id[:8]} was cancelled"), self.id)
         if info["state"] == "FAILED":
-            message = f"task {self.id[:8]} failed: {printable(info['error'] or '')}"
+            message = f"task {self.id[:8]} failed: {printable(' '.join((info['error'] or '').splitlines()))}"
             raise TaskFailed(Coded(code, message), self.id, info.get("exit_status"), info.get("error_type"))
         value = _value_of(b"".join(self._iter_output(deadline))) if info.get("output_files") else info["result"]
         if isinstance(value, str) and "\ufffd" in value and not info.get("output_exact", True):

@@ -177,6 +177,8 @@ def show_federation(status: Result) -> None:
     tasks = ", ".join(f"{totals[f'tasks_{state}']} {state}" for state in ("queued", "running", "done", "failed"))
     say("")
     say(f"{totals['agents_busy']} of {totals['agents']} agents busy; tasks: {tasks}; {totals['tokens']:,} tokens")
+    if status.get("shared_tasks", {}).get("leader"):
+        say("These counts exclude shared tasks: run `zenmesh task list --shared` to see those.")
     if any(row["answer"] == "refused" for row in members):
         say(
             "The federation's policy does not allow this swarm to read other members' status: see `zenmesh"

@@ -127,7 +127,7 @@ def attention(status: Result, activity: Activity) -> list[str]:
         *(f"task {task['id'][:8]} is waiting: {task['reason']}" for task in queued if task["reason"]),
         *_decisions(status),
         *other_version(status),
-        *(warning for warning in warnings_in(status) if warning.code != Code.SLOW_DISK),
+        *(warning for warning in warnings_in(status) if warning.code not in (Code.SLOW_DISK, Code.DRAINING)),
         *(f"mDNS: {problem}" for problem in status["mdns_problems"]),
     ]
 

@@ -70,7 +70,8 @@ def show_failure(task: Result, with_output: bool) -> None:
         warn("the check's output ends with:")
         with redirect_stdout(sys.stderr):
             show_text("\n".join(f"    {line}".rstrip() for line in _output_of(check)))
-    what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {task['error']}"
+    error = " ".join((task["error"] or "").splitlines())
+    what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {error}"
     hint = f"; run `zenmesh task logs {short}` to see its log" if task["agent"] else ""
     warn(f"task {short} {what}{hint}")
     if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
@@ -111,7 +112,7 @@ def show_task(task: Result) -> None:
             "result": f"too large to show: use `zenmesh task wait {task['id'][:8]} --raw`"
             if task.get("output_files")
             else result,
-            "error": task["error"],
+            "error": (task["error"] or "").splitlines() or None,
             "exit": task.get("exit_status") or None,
             "output": (task.get("output") or "").expandtabs().splitlines() or None,
             "check": check_lines(task.get("check")),

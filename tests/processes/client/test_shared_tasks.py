@@ -94,6 +94,7 @@ def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     assert answered.id[:8] in cli(mesh, "b", "task", "list", "--shared").out
     assert answered.id[:8] not in cli(mesh, "b", "task", "list").out
     assert "zenmesh task list --shared" in status
+    assert "exclude shared tasks" in cli(mesh, "b", "status", "--all").out
     for command in (["questions"], ["list", "--key", "unused"], ["rm", "--type", "unused"]):
         assert "add --shared" in cli(mesh, "b", "task", *command).err
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from queue import SimpleQueue
@@ -28,7 +29,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Machine
     """Yield the borrower alpha, the lender beta, and beta's two simulated agents."""
     sim = SimFederation("alpha", "beta")
     agents = SimulatedAgents(sim, {"beta": (POOL,)})
-    agents.fails = lambda run: "no such \x1b[2Jbook" if run.order.input == b'"lost"' else ""
+    agents.fails = lambda run: "no such \x1b[2Jbook\nTry the index." if run.order.input == b'"lost"' else ""
     sim.form()
     sim.world.run(30 * SECOND)  # a node that has just started waits for offers before it refuses a task
     directory: Path = tmp_path_factory.mktemp("homes")
@@ -54,7 +55,9 @@ def test_failed_task_exits_with_6(machines: tuple[Machine, Machine, SimulatedAge
     alpha, _, _ = machines
     ran = alpha("task", "submit", "--type", "indexer", "--input", '"lost"', "--wait")
     assert (ran.code, ran.out) == (6, "")
-    assert "failed: no such ?[2Jbook" in ran.err
+    assert "failed: no such ?[2Jbook Try the index." in ran.err
+    shown = alpha("task", "show", alpha.json("task", "list", "--state", "failed")["tasks"][-1]["id"]).out
+    assert re.search(r"^error +no such \?\[2Jbook\n +Try the index\.$", shown, re.MULTILINE)
     assert "50%       no such ?[2Jbook" in alpha("task", "list").out
 
 
@@ -168,6 +171,7 @@ def test_a_drained_node_is_waited_for(
     assert (moved.code, moved.json["state"], moved.json["cause"][:13]) == (6, "ABORTED", "no other reac")
     assert beta.json("drain")["working"] == 1
     assert beta.json("drain", "--wait")["working"] == 0
+    assert beta("status").out.count("this node is draining") == 1
     agents.takes = before
     assert not beta.json("drain", "--undo")["draining"]
 
