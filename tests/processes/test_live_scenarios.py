@@ -25,6 +25,11 @@ def own_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
 
+def faults_that_caused_a_retry(run) -> int:
+    """The cut hits the oldest running task. On a slow machine, that is the retry of order A, and not order B."""
+    return sum(any(task["retried"] for task in fault["disturbed"]) for fault in run["faults"])
+
+
 def test_example_finds_its_injected_bug() -> None:
     with pytest.raises(ScenarioFailed, match=r"check: order A was charged [2-9] times") as failed:
         run_scenario(EXAMPLE / "billing.json")
@@ -33,9 +38,8 @@ def test_example_finds_its_injected_bug() -> None:
     first = run["results"][0]
     assert run["faults"][0]["what"] == f"{first['attempts'][0]['swarm']} is killed (kill -9)"
     assert run["faults"][1]["what"].startswith("cut: ")
-    second = run["results"][1]
     assert {"task": first["id"], "retried": True} in run["faults"][0]["disturbed"]
-    assert {"task": second["id"], "retried": True} in run["faults"][1]["disturbed"]
+    assert faults_that_caused_a_retry(run) == 2
     assert [task["result"] for task in run["results"]] == ["receipt for A", "receipt for B"]
     assert {one["checker"] for one in run["violations"]} == {"check"}
 
@@ -45,7 +49,7 @@ def test_example_passes_with_the_fix_from_the_guide(tmp_path: Path) -> None:
     folder = Path(shutil.copytree(EXAMPLE, tmp_path / "mended"))
     assert MENDED.strip() in (ROOT / "docs/guides/testing.md").read_text()
     (folder / "billing.py").write_text((EXAMPLE / "billing.py").read_text().replace("    charge(order)\n", MENDED))
-    assert run_scenario(folder / "billing.json")["happened"]["tasks"]["retried"] >= 2
+    assert faults_that_caused_a_retry(run_scenario(folder / "billing.json")) == 2
 
 
 def test_run_reports_moves_decisions_leaders_and_idle_actions(tmp_path: Path) -> None:
