@@ -59,7 +59,7 @@ from zenmesh.images.names import allows
 FREE_BYTES = 256 * 1024 * 1024
 CLOCK_MS = 1_000
 _ISOLATIONS = {
-    "closed": "closed. Agents can access only system programs and their own directories, and have no network access",
+    "closed": "closed. Agents can access only system programs, their own directories, and the hosts that you allow",
     "open": "open. Agents cannot access this home, but can read and write all your other files",
     "none": "none. Agents can read this node's keys, and closed pools are not lent",
 }
