@@ -13,6 +13,7 @@ from frontends.cli.asking import Result, client_of, print_result, warn
 from frontends.cli.console import say
 from frontends.cli.maintenance.service import START_S, save_options, service_of
 from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.slow_notice import notice_if_slow
 from wire.errors import NotRunning, Rejected, ZenmeshError
 
 if TYPE_CHECKING:
@@ -38,12 +39,13 @@ def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -
 
     If a join is pending, wait for its outcome first.
     """
-    from frontends.cli.node.start_screen import READY, follow, refusal
+    from frontends.cli.node.start_screen import FOLLOW_S, READY, follow, refusal
 
     save_options(home, {name: value for name, value in options.items() if value is not None})
     joins = not home.genesis_file.exists()
     _start(home)
-    node = follow(lambda: client_of(home).call("status"), lambda _: None, until_ready=joins)
+    with notice_if_slow(f"the node has started; waiting up to {FOLLOW_S:.0f} s for it to connect"):
+        node = follow(lambda: client_of(home).call("status"), lambda _: None, until_ready=joins)
     if (reason := refusal(node)) is not None:
         background.stop(home.path)
         raise Rejected(f"the federation rejected the join request: {reason}")

@@ -12,6 +12,7 @@ import typer
 from frontends.cli import console
 from frontends.cli.asking import Result, home_of, print_result, warn
 from frontends.cli.options import HomeOption, JsonOption, between
+from frontends.cli.slow_notice import notice_if_slow
 from wire.errors import UsageError
 from wire.text import counted
 from zenmesh.presets import PRESETS, listed
@@ -30,6 +31,7 @@ _TERMS = (
     "your model vendor's terms may forbid sharing your API access with outsiders; see"
     " docs/start/coding-agents.md#whom-you-may-lend-to"
 )
+_TESTING = "testing that the agent starts; large imports can take a while"
 _TRIED = {"preset", "key_file", "key_env", "model_api", "model_url", "models", "model_headers", "context_window"}
 
 
@@ -208,7 +210,6 @@ def lend(
     If the code of TYPE has changed, its workers restart after their current task. Other types are not redeployed.
     """
     from frontends.cli.lending.lend_change import change_pool, remove_pool
-    from frontends.cli.lending.reloading import notice_if_slow
     from lending.protocol.agent_io import Lack
 
     fields = {
@@ -272,7 +273,7 @@ def lend(
         removed = remove_pool(home_of(home), type_)
         print_result(removed, as_json, _show_removed)
     else:
-        with notice_if_slow():
+        with notice_if_slow(_TESTING):
             pool, lent = change_pool(
                 home_of(home),
                 type_,
@@ -298,9 +299,9 @@ def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
     its startup test, nothing changes. The `notify` setting is also reloaded. Changing any other setting requires a
     restart.
     """
-    from frontends.cli.lending.reloading import notice_if_slow, reload_pools
+    from frontends.cli.lending.reloading import reload_pools
 
-    with notice_if_slow():
+    with notice_if_slow(_TESTING):
         reloaded = reload_pools(home)
     print_result(reloaded, as_json, _show_reloaded)
 

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import sys
-import threading
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 
 from frontends.cli.asking import Result, client_to, warn
 from mesh.protocol.commands import RELOAD_S
@@ -13,21 +10,6 @@ from wire.errors import UsageError
 from zenmesh.client.transport import TIMEOUT_S
 from zenmesh.codes import Code
 from zenmesh.common.own_files import RESTART
-
-_SILENT_S = 3.0
-
-
-@contextmanager
-def notice_if_slow() -> Iterator[None]:
-    """If standard error is a terminal, explain a wait that lasts longer than a few seconds."""
-    timer = threading.Timer(_SILENT_S, warn, ["testing that the agent starts; large imports can take a while"])
-    timer.daemon = True
-    if sys.stderr.isatty():
-        timer.start()
-    try:
-        yield
-    finally:
-        timer.cancel()
 
 
 def reload_pools(home: str | None, deploy: Sequence[str] | None = None) -> Result:

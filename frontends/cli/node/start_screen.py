@@ -41,7 +41,7 @@ _STARTING_S = 0.25  # the polling interval during startup
 _RUNNING_S = 1.0
 _PER_MEMBER_S = 0.05
 _GOODBYE_S = 1.0
-_FOLLOW_S = 30.0
+FOLLOW_S = 30.0
 _BEST_FIRST = Reach.PUBLIC, Reach.PRIVATE, Reach.IPV6, Reach.MACHINE  # most routers block inbound IPv6 connections
 
 
@@ -163,7 +163,7 @@ def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_rea
     Progress messages are passed to the `tell` callback. A pairing code is printed directly to standard error, so that
     the user sees it even if the callback prints nothing.
     """
-    story, deadline = StatusDiffer(), time.monotonic() + _FOLLOW_S
+    story, deadline = StatusDiffer(), time.monotonic() + FOLLOW_S
     printed_code = None
     while True:
         status = look()

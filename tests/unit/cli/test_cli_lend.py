@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import shutil
 import sys
-import threading
 
 import pytest
 
 from bootstrap.home.config_edit import editing
-from frontends.cli.lending import reloading
 from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, default_quota_notice, with_quota
 from lending.gateway.mirrors.names import PYPI
 from lending.protocol.agent_io import Pool
@@ -393,14 +390,3 @@ def test_a_key_in_a_directory_that_another_pool_reads_gets_a_warning(home, tmp_p
     key = shutil.copy("key", tmp_path / "data")
     assert "replaces the file" not in str(lend("x", "--model-url", URL, "--key-file", key, "--", "cat")["warnings"])
     assert mentions(str(lend("y", "--read", "data", "--", "cat")["warnings"]), f"{key} is in", "agents can read")
-
-
-@pytest.mark.parametrize("is_terminal", [True, False])
-def test_a_slow_startup_test_is_announced_only_on_a_terminal(monkeypatch, is_terminal):
-    monkeypatch.setattr(reloading, "_SILENT_S", 0)
-    monkeypatch.setattr(sys, "stderr", screen := io.StringIO())
-    screen.isatty = lambda: is_terminal
-    with reloading.notice_if_slow():
-        for timer in [one for one in threading.enumerate() if isinstance(one, threading.Timer) and not one.interval]:
-            timer.join()
-    assert ("testing that the agent starts" in screen.getvalue()) == is_terminal
