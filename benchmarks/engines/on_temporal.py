@@ -17,6 +17,9 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from benchmarks.engines import BATCH_SLOTS, SLEEP_S, STEPS, TASKS_PER_SLOT, main, time_batch, time_steps
 
 QUEUE, PORT, TIMEOUT = "work", 7233, timedelta(minutes=5)
+# By default, the server's only shard polls its queues at most 20 times per second, which would dominate `steps`.
+# Lifting that limit does not speed up the other workloads.
+UNTHROTTLED = [f"history.{queue}ProcessorMaxPollRPS=10000" for queue in ("transfer", "timer")]
 
 
 @activity.defn
@@ -71,10 +74,13 @@ async def serve(slots: int) -> None:
     ).run()
 
 
-async def start_server() -> WorkflowEnvironment:
+async def start_server(*settings: str) -> WorkflowEnvironment:
     """Start the server. It stops when the returned object is garbage-collected."""
     return await WorkflowEnvironment.start_local(
-        port=PORT, dev_server_existing_path=shutil.which("temporal"), dev_server_database_filename="temporal.sqlite"
+        port=PORT,
+        dev_server_existing_path=shutil.which("temporal"),
+        dev_server_database_filename="temporal.sqlite",
+        dev_server_extra_args=[word for setting in settings for word in ("--dynamic-config-value", setting)],
     )
 
 
@@ -92,7 +98,7 @@ async def waiting(slots: int) -> float:
 
 
 async def steps() -> float:
-    server = await start_server()
+    server = await start_server(*UNTHROTTLED)
     await start_worker(100)
     return await time_steps(lambda n: server.client.execute_workflow(Stepping.run, n, id=str(n), task_queue=QUEUE))
 
