@@ -17,6 +17,7 @@ from consensus.governance.state import AUTOPILOT
 from mesh.protocol.commands import Admit, Leave, MemoryPut, Propose, Success, Vote
 from mesh.protocol.members.fleet.autopilot import Autopilot
 from mesh.protocol.replication.memory import COLLECTION
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from tests.simulation.test_fleet import Fleet
 from tests.support.outcomes import warns
 from wire.time import SECOND
@@ -74,6 +75,17 @@ def test_a_standby_machine_replaces_a_lost_voter_which_returns_without_a_vote() 
     fleet.up("s3")
     fleet.until(lambda: is_ready(fleet, "s3"))
     assert fleet.voters("s3") == ["s1", "s2", "s4"]
+
+
+@pytest.mark.parametrize(("voters", "is_automatic"), [(3, True), (4, False), (5, True)])
+def test_a_voter_that_may_have_lost_votes_resumes_in_a_new_epoch(voters: int, is_automatic: bool) -> None:
+    fleet = fleet_of(voters, expect=voters, founders=voters)
+    before = fleet.chain("s1").state
+    member_node(fleet.hosts["s3"]).services.find(OwnLogCheck).forgot()
+    fleet.wait(30)
+    after = fleet.chain("s1").state
+    assert (after.epoch, after.membership) == (before.epoch + is_automatic, before.membership)
+    assert fleet.status("s3")["consensus"]["voting"] == is_ready(fleet, "s3") == is_automatic
 
 
 def test_reboots_partitions_pauses_and_clock_jumps_replace_no_voter() -> None:

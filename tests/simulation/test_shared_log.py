@@ -114,6 +114,11 @@ def test_shared_tasks_survive_faults_and_the_replacement_of_voters(seed: int) ->
     assert run(named("shared", seed=seed)).violation is None
 
 
+@pytest.mark.long
+def test_a_rollout_continues_after_torn_writes_make_a_voter_abstain() -> None:
+    assert run(named("shared", seed=5054)).violation is None
+
+
 def test_no_leader_is_named_until_a_worker_wants_one() -> None:
     fleet = LogFleet(2, expect=1)
     fleet.settle("s2")

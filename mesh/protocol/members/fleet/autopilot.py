@@ -239,6 +239,8 @@ class Autopilot(Service):
                 return set(map(bytes.fromhex, swarms)) <= set(self._absent_workers(config.expire_worker_after))
             case ReadmitWorkers():
                 return True  # as with an admission, the proposer has verified that they know the secret
+            case RestoreMajority(voters=voters) if self._restoring_only_ends_epoch():
+                return voters == voters_digest(self._context.chain.state.membership)
             case details:
                 return isinstance(details, RestoreMajority) and self._needs_majority_rule()
 
@@ -259,7 +261,8 @@ class Autopilot(Service):
         }
         if self._returned:
             yield READMIT_WORKERS, ReadmitWorkers(swarms=_batch(list(self._returned)))
-        if self._needs_majority_rule():
+        # A voter that may have lost votes abstains until the next epoch, and a stable fleet would never begin one.
+        if self._needs_majority_rule() or (self._context.abstains and self._restoring_only_ends_epoch()):
             yield RESTORE_MAJORITY, RestoreMajority(voters=voters_digest(membership))
 
     def _lost_voters(self) -> list[SwarmId]:
@@ -302,6 +305,15 @@ class Autopilot(Service):
         membership = self._context.chain.state.membership
         is_small = membership.electorate == self._context.config.expect == SMALL_FEDERATION
         return is_small and membership.peak > SMALL_FEDERATION and membership.setting is QuorumSetting.AUTO
+
+    def _restoring_only_ends_epoch(self) -> bool:
+        """Whether RESTORE_MAJORITY would begin a new epoch without changing the voters or the quorum rule.
+
+        Return False for four voters: if the same block removed one of them, the rule would become a simple majority.
+        """
+        membership = self._context.chain.state.membership
+        keeps_rule = membership.peak == membership.electorate != SMALL_FEDERATION + 1
+        return keeps_rule and membership.setting is QuorumSetting.AUTO
 
 
 def _batch(swarms: list[SwarmId]) -> tuple[str, ...]:
