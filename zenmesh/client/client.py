@@ -29,6 +29,7 @@ from zenmesh.client.submission import (
     json_fields,
     key_fields,
     new_key,
+    new_key_fields,
     option_fields,
     preview_of,
     send_task,
@@ -185,7 +186,8 @@ class Client:
             raise UsageError(
                 f"task {last_turn['id'][:8]} has not finished: wait for it before continuing the conversation"
             )
-        fields = without_none(key=new_key() if key is None else key, continues=last_turn and last_turn["id"])
+        fields = new_key_fields() if key is None else without_none(key=key)
+        fields |= without_none(continues=last_turn and last_turn["id"])
         # Older nodes do not report or inherit limits.
         if keep_limits and last_turn is not None and "limits" in last_turn:
             fields["keep_limits"] = True

@@ -101,13 +101,13 @@ class Session:
             return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline(), operation)
 
         def submit(fields: Fields) -> dict[str, Any]:
-            if fields.get("rerun", True) and self._with_shared(operation, fields).get("shared"):
+            if fields.get("rerun", True):
                 try:  # the ID keeps a retry from rerunning a task that was accepted, and has failed since
                     return send({"submission_id": os.urandom(16).hex(), **fields})
                 except UsageError as error:  # an older node or leader rejects the field; any other error recurs
                     if error.error_code not in (Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD):
                         raise
-            return send(fields)
+            return send({name: value for name, value in fields.items() if name != "submission_id"})
 
         return submit_traced(submit, fields or {}) if operation in SUBMISSIONS else send(fields or {})
 

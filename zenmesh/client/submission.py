@@ -47,6 +47,11 @@ def new_key() -> str:
     return default_key(os.urandom(RANDOM_BYTES))
 
 
+def new_key_fields() -> dict[str, object]:
+    """Return the fields of a submission without a key. The generated key also identifies its retries."""
+    return dict.fromkeys(("key", "submission_id"), new_key())
+
+
 def key_fields(shared: bool | None, rerun: bool) -> dict[str, object]:
     """Return the request fields that say where a key is looked up, and whether a failed task with it is rerun."""
     return without_none(shared=shared, rerun=None if rerun else False)

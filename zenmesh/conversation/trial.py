@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from zenmesh.client.restrictions import restricted
 from zenmesh.client.session import Session
-from zenmesh.client.submission import data_fields, new_key, option_fields, send_task
+from zenmesh.client.submission import data_fields, new_key_fields, option_fields, send_task
 from zenmesh.client.task import Task
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import TaskOptions
@@ -18,7 +18,7 @@ def submit_trial(session: Session, type_: str, title: str, options: TaskOptions)
 
     The project is `options["repo"]`, and the task runs in a pool of type `type_`. Raises UsageError or Rejected.
     """
-    fields = {"key": new_key(), "type": type_} | data_fields(session, title)
+    fields = new_key_fields() | {"type": type_} | data_fields(session, title)
     options = restricted(session, [type_], options)
     if type_ == CHECKER:
         options.pop("to", None)  # the settings file may list trusted lenders, but this runs locally

@@ -285,7 +285,7 @@ class Submission(Service):
         for item in items:
             task = self._task(draft, item, parent)
             known = None if item.key is None else new.get(task.key) or self._store.with_key(task.key)
-            if known is None and is_default_key(task.key):
+            if (known is None or options.submission_id == task.key) and is_default_key(task.key):
                 task.id = task.key
             elif options.submission_id:  # a retry derives the same ID, and so recognizes the task that it created
                 task.id = sha256(f"{options.submission_id}/{task.key}".encode())[:16].hex()

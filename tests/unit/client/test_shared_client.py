@@ -63,6 +63,13 @@ def test_a_submission_is_sent_without_its_id_if_the_node_or_the_leader_rejects_t
     assert [one.operation.submission_id is None for one in node.asked] == [False, True]
 
 
+def test_a_generated_key_is_sent_without_the_id_to_an_older_node():
+    node = Node(Failure(kind=FailureKind.USAGE, message=Coded(Code.UNKNOWN_FIELD, "no field 'submission_id'")), ROW)
+    zenmesh.connect(node).submit("a")
+    first, second = node.asked
+    assert (second.key, second.submission_id) == (first.submission_id, None)
+
+
 def test_a_message_still_has_four_items_and_no_id_from_an_older_node():
     item = {"kind": "message", "topic": "t", "value": 1, "swarm": "a", "cursor": "c"}
     messages = zenmesh.connect(Node({"items": [{**item, "id": "m1"}, item], "start": "", "cursor": "c"})).subscribe()
