@@ -1036,6 +1036,8 @@ class Offer(_Abilities):
     """The number of agents that can be borrowed now."""
     failing: NotRequired[int]
     """The number of agents that have crashed or cannot start; 0 if the lender is too old to report it."""
+    assigned: NotRequired[int]
+    """The number of slots, busy or idle, in processes that are serving another borrower, such as `@fleet`."""
     cost: Cost
     """The price of one agent, in resource units per hour."""
     tags: list[str]

@@ -46,6 +46,7 @@ class WorkStatus(Service):
                 "total": offer.total,
                 "free": offer.free,
                 "failing": offer.failing,
+                "assigned": offer.assigned,
                 "cost": offer.cost_milli / 1000,
                 "tags": list(offer.tags),
                 "paused": offer.paused or None,

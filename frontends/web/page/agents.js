@@ -116,7 +116,8 @@ function moves(migrations) {
 function free(offer) {
     if (offer.paused) return h("span", { title: offer.paused }, badge("paused"));
     if (offer.failing && offer.failing === offer.total) return `${offer.failing} of ${offer.total} failing`;
-    return `${offer.free} of ${offer.total}${offer.failing ? `, ${offer.failing} failing` : ""}`;
+    const assigned = offer.assigned ? `, ${offer.assigned} assigned to another borrower` : "";
+    return `${offer.free} of ${offer.total}${offer.failing ? `, ${offer.failing} failing` : ""}${assigned}`;
 }
 
 function offers({ offers: rows, allowed_types: allowed }) {

@@ -138,7 +138,9 @@ class OwnOffers:
         self.publish(now, out)
 
     def _offer(self, peer: PeerId, pool: Pool, now: Instant) -> Offer:
-        total, free, failing = (0, 0, 0) if self._availability.draining else self._counts(peer, pool, now)
+        total, free, failing, assigned = (
+            (0, 0, 0, 0) if self._availability.draining else self._counts(peer, pool, now)
+        )
         pause = self._availability.pause(peer, pool, now)
         return replace(
             self._description(pool),
@@ -150,14 +152,16 @@ class OwnOffers:
             commit=self._roster.commit_of(pool),
             schema=self._roster.schema_hash(pool),
             failing=failing,
+            assigned=assigned,
         )
 
-    def _counts(self, peer: PeerId, pool: Pool, now: Instant) -> tuple[int, int, int]:
-        """Return the number of a pool's agents, of those that are free for `peer`, and of those that are failing."""
+    def _counts(self, peer: PeerId, pool: Pool, now: Instant) -> tuple[int, int, int, int]:
+        """Return `total`, `free`, `failing` and `assigned` for the offer of a pool to `peer`."""
         if pool.concurrency > 1:
-            return pool.slots, *self._roster.shared.count(pool.type, self._roster.swarm_key(peer), now)
+            shared, borrower = self._roster.shared, self._roster.swarm_key(peer)
+            return pool.slots, *shared.count(pool.type, borrower, now), shared.count_assigned(pool, borrower)
         agents = self._roster.of_type(pool.type)
-        return len(agents), sum(agent.free for agent in agents), sum(agent.failing for agent in agents)
+        return len(agents), sum(agent.free for agent in agents), sum(agent.failing for agent in agents), 0
 
     def _description(self, pool: Pool) -> Offer:
         """Return the part of a pool's offer that depends only on the configuration.
@@ -252,7 +256,7 @@ def _whole_second(at: Instant) -> Instant:
 
 
 def _terms(offers: AgentOffers) -> list[Offer]:
-    return [replace(offer, free=0, failing=0) for offer in offers.offers]
+    return [replace(offer, free=0, failing=0, assigned=0) for offer in offers.offers]
 
 
 def _is_near(offer: Offer, last_sent: Offer) -> bool:

@@ -6,10 +6,12 @@ import hashlib
 
 import pytest
 
-from lending.protocol.agent_io import RunUsage
+from frontends.text.offers import free_text
+from lending.protocol.agent_io import Mode, RunUsage
 from lending.protocol.commands import TaskSubmit
 from lending.protocol.config import NodeConfig
 from lending.protocol.shared.lenders import FleetLending
+from lending.protocol.status import GetAgents
 from lending.protocol.usage import GetUsage
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
@@ -92,3 +94,15 @@ def test_idempotency_keys_keep_the_namespace_of_an_earlier_federation() -> None:
     sim.form()
     assert ask(sim, "alpha", Shared(TaskSubmit(type="indexer", key="ticket-1", wait_s=30)))["state"] == "DONE"
     assert agents.runs[0].order.idempotency_key == hashlib.sha256(b"n" * 16 + b"ticket-1").hexdigest()[:32]
+
+
+def test_a_member_sees_that_a_process_is_serving_the_fleet() -> None:
+    sim = SimFederation("alpha", "beta", config=NodeConfig(secret=SECRET))
+    agents = SimulatedAgents(sim, {"beta": (pool(count=1, concurrency=20, mode=Mode.LINES),)})
+    sim.form()
+    agents.takes = 10 * SECOND
+    ask(sim, "alpha", Shared(TaskSubmit(type="indexer")))
+    sim.world.run_until(lambda: agents.runs)
+    for expected in "0 of 20 free, 20 assigned to another borrower", "20 of 20 free":
+        sim.world.run(7 * SECOND)
+        assert free_text(ask(sim, "alpha", GetAgents())["offers"][0], " free") == expected
