@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from zenmesh.results import TaskTree, TreeEntry
 
 MAX_NAME = 40  # characters
+NAME_END = 26  # characters that are kept from the end of a long step name
 MAX_NOTE = 100
 
 
@@ -77,7 +78,10 @@ def _branches(entries: Sequence[TreeEntry]) -> Iterator[str]:
 
 
 def _name(entry: TreeEntry) -> str:
-    name = _brief(entry["name"], MAX_NAME)
+    name = " ".join(entry["name"].split())
+    if entry["kind"] in ("step", "once") and len(name) > MAX_NAME:  # the end usually has the tool's name or an ID
+        name = f"{name[: MAX_NAME - NAME_END - 1]}…{name[-NAME_END:]}"
+    name = _brief(name, MAX_NAME)
     if entry["kind"] == "task":
         return f"{name} {entry['task'][:8]}"
     return name if entry["kind"] == "attempt" else f"{entry['kind']} {name}"

@@ -144,3 +144,10 @@ def test_log_lines_name_the_type_key_and_error_without_the_agents_message(failur
     last = [one for one in records if one["id"] == failure.failed][-1]
     assert (last["parent"], last["error"], last["error_type"]) == (failure.task["id"], "run_failed", "KeyError")
     assert "secret" not in repr(records)
+
+
+def test_a_long_step_name_keeps_the_name_of_its_tool(failure: Request, capsys) -> None:
+    tree = failure.tree()
+    tree["entries"][2]["name"] = "triage__function_toolset__<agent>.call_tool:request_rollback"
+    show_tree(tree)
+    assert "step triage__funct…call_tool:request_rollback " in capsys.readouterr().out
