@@ -91,6 +91,9 @@ def show_task(task: Result) -> None:
     state = task["state"]
     result = json.dumps(task["result"], ensure_ascii=False) if state == "DONE" else None
     has_progress = state == "RUNNING" and (task["progress"] or task["note"])
+    spent, cost = tokens(task), cost_text(task.get("cost"))
+    entries = task["tree"]["entries"] if "tree" in task else ()
+    scope = " (excluding subtasks)" if any(one["kind"] == "task" and one["depth"] for one in entries) else ""
     facts(
         {
             "task": task["id"],
@@ -117,8 +120,8 @@ def show_task(task: Result) -> None:
             "output": (task.get("output") or "").expandtabs().splitlines() or None,
             "check": check_lines(task.get("check")),
             "review": review_lines(task),
-            "tokens": tokens(task),
-            "cost": cost_text(task.get("cost")),
+            "tokens": spent and spent + scope,
+            "cost": cost and cost + scope,
             "continues": task.get("continues"),
             "next turn": task.get("next_turn"),
             "messages": [_words(words) for words in task.get("words", ())] or None,

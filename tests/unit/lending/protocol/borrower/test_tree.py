@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from frontends.cli.work.task_text import show_task
 from frontends.cli.work.task_tree import show_tree
 from lending.protocol.agent_io import EffectAsked, Mode, RunUsage, StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.borrower import tree as trees
@@ -151,3 +152,8 @@ def test_a_long_step_name_keeps_the_name_of_its_tool(failure: Request, capsys) -
     tree["entries"][2]["name"] = "triage__function_toolset__<agent>.call_tool:request_rollback"
     show_tree(tree)
     assert "step triage__funct…call_tool:request_rollback " in capsys.readouterr().out
+
+
+def test_the_cost_above_a_tree_says_that_it_excludes_subtasks(failure: Request, capsys) -> None:
+    show_task({**wait(failure.sim, failure.task), "tree": failure.tree()})
+    assert "about $0.10 (excluding subtasks)\n" in capsys.readouterr().out
