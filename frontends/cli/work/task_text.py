@@ -74,6 +74,9 @@ def show_failure(task: Result, with_output: bool) -> None:
     what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {error}"
     hint = f"; run `zenmesh task logs {short}` to see its log" if task["agent"] else ""
     warn(f"task {short} {what}{hint}")
+    is_over_limit = field_code(task, "error") in (Code.OUT_OF_DOLLARS, Code.OUT_OF_TOKENS)
+    if is_over_limit and chosen_key(task) and not task.get("conversation") and not task.get("repo"):
+        warn("to continue from its finished steps, submit it again with the same --key and input, and a higher limit")
     if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
         warn(f"its changes were kept but not applied: see `zenmesh task diff {short}`")
         more = " --conversation-usd N" if field_code(task, "error") == Code.CONVERSATION_LIMIT else ""

@@ -181,3 +181,18 @@ def test_waiting_without_a_terminal_prints_the_command_that_answers_each_questio
     follow(Mock(info=rows[0], wait=lambda on_change: list(map(on_change, rows))), True, 60)
     commands = re.findall("`(.*)`", capsys.readouterr().err)
     assert commands == [f"zenmesh task answer 01234567 --question {DURABLE}{name} ANSWER" for name in "ab"]
+
+
+@pytest.mark.parametrize(
+    ("code", "key", "is_advised"),
+    [
+        ("out_of_dollars", "a/1", True),
+        ("out_of_tokens", "a/1", True),
+        ("out_of_tokens", "", False),
+        ("", "a/1", False),
+    ],
+)
+def test_a_task_that_reached_its_limit_says_how_to_raise_it(capsys, code, key, is_advised):
+    task = {"id": "3f2a9c1d", "state": "FAILED", "error": "x", "error_code": code, "agent": "a-1", "key": key}
+    show_failure(task, False)
+    assert ("the same --key and input, and a higher limit" in capsys.readouterr().err) == is_advised
