@@ -196,7 +196,7 @@ def submit(
 
 
 def wait(
-    task: shared.TaskArgument,
+    task: shared.OptionalTaskArgument = None,
     out: shared.OutOption = None,
     apply: shared.ApplyOption = False,
     raw: shared.RawOption = False,
@@ -215,6 +215,8 @@ def wait(
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
     pr_draft: pulls.DraftOption = False,
+    key: shared.KeyOption = None,
+    is_shared: shared.SharedOption = False,
 ) -> int:
     """Wait for a task and print its result. Exits with 0 if it succeeded, or 6 if it failed."""
     publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)
@@ -223,7 +225,7 @@ def wait(
     )
     with Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
-        found = node.task(task)
+        found = node.task(task, key=key, shared=is_shared or None)
         if apply or out is not None or branch is not None or pr:
             check_own_files(found)
         if (apply or out is not None) and not found.info.get("want_files", True):

@@ -105,7 +105,8 @@ def test_failures_are_found_and_retried(cli: Machine, alpha: Home, tmp_path: Pat
     assert cli("task", "retry", "--key-prefix", "job/", "--dry-run").out == "would start 2 tasks\n"
     rerun = cli.json("task", "retry", first[:8])["tasks"][0]["retried_as"]
     assert cli("task", "retry", "--key-prefix", "job/").out.startswith("retrying 1 task\nstarted task ")
-    assert cli("task", "wait", rerun).out == "fixed\n"
+    assert cli("task", "wait", rerun).out == cli("task", "wait", "--key", "job/1").out == "fixed\n"
+    assert cli("task", "wait").code == 2
     assert f"already been retried as {rerun[:8]}" in cli("task", "retry", first).out
     assert f"retried as {rerun[:8]} (done)" in cli("task", "list", "--key", "job/1").out
     refused = cli("task", "retry", rerun)
