@@ -27,6 +27,8 @@ class Agent:
     def __init__(self, work: Callable[..., object], ready: dict[str, object], loop: str = "asyncio") -> None:
         self.work = adapt_function(work)
         """The decorated function. It takes only the task, because a typed function is wrapped."""
+        self.__name__: str = getattr(work, "__name__", type(work).__name__)
+        self.__doc__ = work.__doc__
         self._ready = ready
         self._loop = loop
         self._executor: Any = None  # asyncio's default thread pool, if `run` owns the loop
