@@ -24,7 +24,8 @@ from zenmesh.common.consent import CONSENT
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
 
-Turn = Annotated[str, typer.Argument(metavar="ID", help="A task ID, a conversation ID, or `last`.")]
+TURN_HELP = "A task ID, a conversation ID, or `last`."
+Turn = Annotated[str, typer.Argument(metavar="ID", help=TURN_HELP)]
 WaitOption = Annotated[bool, typer.Option("--wait", help="Also wait for the result, like `task wait`.")]
 
 
@@ -51,7 +52,7 @@ def say(
 
 
 def answer(
-    task: Turn,
+    task: Annotated[str | None, typer.Argument(metavar="ID", help=TURN_HELP)] = None,
     text: Annotated[
         str | None,
         typer.Argument(metavar="TEXT", help="An option number, free text, or the changes to make to a plan."),
@@ -74,11 +75,17 @@ def answer(
             help="Answer only the question with this ID. Required when your node is asking for your permission.",
         ),
     ] = None,
+    key: shared.KeyOption = None,
+    is_shared: shared.SharedOption = False,
 ) -> int:
     """Answer an agent's question, or approve or reject its plan. If you give no answer, you are prompted for one."""
     if approve and reject:
         raise UsageError("--approve cannot be used with --reject")
     node = node_of(home, credentials)
+    if key is not None and text is None:  # the only argument is the answer
+        task, text = None, task
+    if key is not None or task is None:
+        task = node.task(task, key=key, shared=is_shared or None).id
     last = _last_turn(node, task)
     question, text = open_question(last, named or None), None if text is None else typed_text(text)
     is_given = bool(text or field or approve or reject)
