@@ -408,7 +408,7 @@ def logs(
 
 
 def cancel(
-    task: shared.TaskArgument,
+    task: shared.OptionalTaskArgument = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -416,12 +416,15 @@ def cancel(
         bool, typer.Option("--batch", help="Cancel the whole batch that has this key or contains this task.")
     ] = False,
     is_shared: shared.SharedOption = False,
+    key: shared.KeyOption = None,
 ) -> None:
     """Cancel a task and its subtasks, wherever they are running.
 
     This also withdraws a change request that is still open.
     """
     node = node_of(home, credentials, shared=is_shared)
+    if key is not None or task is None:
+        task = node.task(task, key=key, shared=is_shared or None).id
     if batch:
         done = node.call("task/cancel-batch", {"batch": task[:MAX_KEY]})
         print_result(

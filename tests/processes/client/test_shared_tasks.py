@@ -86,7 +86,7 @@ def test_one_retry_can_name_both_shared_and_unshared_tasks(mesh):
 
 def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     submit = "task", "submit", "--shared", "--type", "work", "--input", '"ask"', "--json"
-    answered, cancelled = (mesh["c"].task(cli(mesh, "a", *submit, *key).json["id"]) for key in (("--key", "q/1"), ()))
+    answered, cancelled = (mesh["c"].task(cli(mesh, "a", *submit, "--key", key).json["id"]) for key in ("q/1", "q/2"))
     question, _ = (task.wait_for_question(PATIENCE_S) for task in (answered, cancelled))
     status = cli(mesh, "b", "status").out
     assert (f"zenmesh task answer {answered.id[:8]}" in status, "leads" in status) == (True, True)
@@ -101,7 +101,7 @@ def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     for wrong in (), ("--key", "q/1", answered.id[:8], "3"):
         assert "either a task ID or a key" in cli(mesh, "b", "task", "answer", *wrong, check=False).error(2)
     cli(mesh, "b", "task", "answer", "--key", "q/1", "3")
-    cli(mesh, "b", "task", "cancel", cancelled.id[:8])
+    assert cancelled.id[:8] in cli(mesh, "b", "task", "cancel", "--key", "q/2").out
     assert cli(mesh, "c", "task", "wait", answered.id[:8], "--json").json["result"] == "ask"
     assert cli(mesh, "c", "task", "wait", "--key", "q/1", "--json").json["id"] == answered.id
     assert cancelled.wait(PATIENCE_S)["state"] == "CANCELLED"
