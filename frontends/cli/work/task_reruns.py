@@ -95,6 +95,8 @@ def retry(
     else:
         _show_retried(result, dry_run, is_shared)
         _show_refused(refused)
+        if not ids and state is None and finding.unresolved_ids(session, {**fields, "state": "CANCELLED"}):
+            warn("to retry the matching tasks that were cancelled, add --state cancelled")
         if not (ids or is_shared):
             suggest_shared(node, "retry")
     return int(FailureKind.REJECTED) if refused else 0

@@ -84,6 +84,14 @@ def test_one_retry_can_name_both_shared_and_unshared_tasks(mesh):
     assert [(row["id"], row["started"]) for row in node.retry_tasks(ids)["tasks"]] == [(id_, True) for id_ in ids]
 
 
+def test_retry_points_out_matching_tasks_that_were_cancelled(mesh):
+    mesh["a"].submit("work", "ask", key="withdrawn", shared=True).cancel()
+    retry = "task", "retry", "--shared", "--dry-run", "--key"
+    assert "add --state cancelled" in cli(mesh, "b", *retry, "withdrawn").err
+    assert "cancelled" not in cli(mesh, "b", *retry, "unused").err
+    assert cli(mesh, "b", *retry, "withdrawn", "--state", "cancelled").out == "would start 1 task\n"
+
+
 def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     submit = "task", "submit", "--shared", "--type", "work", "--input", '"ask"', "--json"
     answered, cancelled = (mesh["c"].task(cli(mesh, "a", *submit, "--key", key).json["id"]) for key in ("q/1", "q/2"))
