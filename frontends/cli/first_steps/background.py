@@ -64,6 +64,8 @@ def show_running(home: Home, status: Result, summary: str, as_json: bool) -> Non
     """
     result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
     print_result({"home": str(home.path), **result}, as_json, lambda _: say(summary))
+    if status.get("work", {}).get("draining"):  # a drain outlasts a restart
+        warn("this node is draining and is not accepting new tasks: run `zenmesh drain --undo` to resume")
 
 
 def _start(home: Home) -> Result:
