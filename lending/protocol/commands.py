@@ -291,7 +291,7 @@ class TaskList(ServiceOperation):
     key: Key | None = None
     """Only list the tasks with this key. There are several if a task was run again."""
     key_prefix: Key | None = None
-    """Only list tasks whose key starts with this text."""
+    """Only list tasks whose key starts with this text. Implies `top_level`, unless `parent` is given."""
     since_ms: Cursor | None = None
     """Only list tasks that ended at or after this Unix time, in milliseconds, or that have not ended."""
     until_ms: Cursor | None = None

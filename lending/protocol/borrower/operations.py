@@ -120,6 +120,8 @@ class TaskOperations(Service):
     def list_page(
         self, request_id: int, operation: TaskList, now: Instant, out: Outbox, room: int = PAGE_BYTES
     ) -> None:
+        # A subtask's key is a hash, which would match a short prefix by accident.
+        is_by_prefix = operation.key_prefix is not None and operation.parent is None
         search = Search(
             state=operation.state or (TaskState.FAILED if operation.unresolved else None),
             type=operation.type,
@@ -129,7 +131,7 @@ class TaskOperations(Service):
             key_prefix=operation.key_prefix,
             ended_since_ms=operation.since_ms,
             ended_by_ms=None if operation.until_ms is None else operation.until_ms - 1,
-            top_level=operation.top_level or operation.unresolved or None,
+            top_level=operation.top_level or operation.unresolved or is_by_prefix or None,
             last_of_key=operation.unresolved or None,
         )
         tests: list[Callable[[Task], bool]] = []

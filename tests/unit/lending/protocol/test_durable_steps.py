@@ -263,6 +263,14 @@ def test_removing_a_task_erases_its_subtasks_at_all_levels(caller: Worker, monke
     assert ([row["id"] for row in subtasks(sim)], has_decoy(sim, "alpha")) == ([other["id"]], False)
 
 
+def test_a_key_prefix_does_not_match_a_subtasks_hash(caller: Worker) -> None:
+    subtask = caller.answer(caller.call("start")).subtask
+    prefix = subtasks(caller.sim)[0]["key"][0]
+    for parent, expected in (None, []), (caller.task["id"], [subtask]):
+        found = ask(caller.sim, "alpha", TaskList(key_prefix=prefix, parent=parent))["tasks"]
+        assert [row["id"] for row in found] == expected
+
+
 @pytest.mark.parametrize("with_caller", [False, True], ids=["subtask removed", "failed caller removed"])
 def test_a_retry_runs_a_failed_subtask_again_with_its_steps(caller: Worker, with_caller: bool) -> None:
     sim, agents = caller.sim, caller.agents
