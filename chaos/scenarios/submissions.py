@@ -82,7 +82,9 @@ def request_of(type_: str, arguments: Mapping[str, Any], node: Transport | None)
     try:
         Client(_Interceptor(node), reconnect_s=0, on_warning=lambda warning: None).submit(type_, **arguments)
     except _Intercepted as intercepted:
-        return dict(json.loads(intercepted.args[0]))
+        fields = dict(json.loads(intercepted.args[0]))
+        fields.pop("submission_id", None)  # only the client's own retries need it, and older nodes reject it
+        return fields
     raise AssertionError("the client must send task/submit")
 
 
