@@ -26,6 +26,7 @@ def test_an_old_node_forwards_messages(tmp_path: Path, release: Callable[[str], 
         earlier.zenmesh("init", "--swarm", "old", "--project", "demo", "--home", str(old.directory))
         earlier.zenmesh("join", shop.invite(), "--home", str(old.directory))
         old.run().wait_ready(PATIENCE_S)
+        old.wait_until(lambda status: all(row["capabilities"] for row in status["members"]), "all addresses known")
         publisher, subscriber, at_old = (zenmesh.connect(home.directory) for home in (shop, billing, old))
         messages = subscriber.subscribe(timeout=PATIENCE_S)
         publisher.publish("orders", "live")

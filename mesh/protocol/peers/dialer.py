@@ -41,6 +41,7 @@ _VERSIONS = "versions"
 MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
 DIALS_PER_SECOND = 2  # long-term limit, however many members are offline
 _DIALLED_PER_SECOND = 8  # how often all members together dial one that is missing
+_FEW_PEERS = 8  # in a book this small, a new peer is saved immediately: after a crash, it may be the only one online
 _FEW_MISSING = 6  # this many missing members do not slow down the dials
 _MANY_MISSING = 16  # above this, a dial asks only one member to relay, because each request opens a new stream
 _TOGETHER = 8  # dials due within 1/8 of their pause are batched, so that the node wakes less often
@@ -127,8 +128,11 @@ class Dialer:
         if peer == self._me:
             return False
         contact = self._contact(peer)
+        is_first = not contact.addresses
         if not contact.places.learn(addresses, Trust.HEARD if source == MDNS else Trust.NAMED):
             return False
+        if is_first and len(self._book) <= _FEW_PEERS:
+            self._next_save = now
         contact.source = source
         contact.failures, contact.refusal = 0, ""
         contact.next_dial = contact.may_dial = min(contact.next_dial, now + self._turn())

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from lending.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial, SaveFile
 from mesh.protocol.outbox import Outbox
@@ -125,6 +127,19 @@ def test_address_book_survives_a_restart() -> None:
     assert again.addresses(A) == ("x", "y")
     again.load(b"garbage")
     assert again.addresses(A) == ("x", "y")
+
+
+@pytest.mark.parametrize(("known", "addresses", "saves"), [(1, [], 1), (1, ["old"], 0), (20, [], 0)])
+def test_first_address_of_a_peer_is_saved_immediately_in_a_small_book(known, addresses, saves) -> None:
+    machine = dialer()
+    for number in range(known):
+        machine.learn(PeerId(f"peer{number}"), ["x"], "announcement", 0)
+    machine.learn(A, addresses, "announcement", 0)
+    machine.tick(0, Outbox())
+    machine.learn(A, ["new"], "announcement", 1)
+    assert machine.next_deadline() == (1 if saves else CONFIG.book_interval)
+    machine.tick(1, out := Outbox())
+    assert sum(isinstance(effect, SaveFile) for effect in out.effects) == saves
 
 
 def test_book_and_addresses_are_bounded() -> None:
