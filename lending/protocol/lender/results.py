@@ -61,6 +61,7 @@ class Results:
         self._kept: dict[str, KeptResult] = {}
         self._sizes: Counter[tuple[PeerId, str]] = Counter()  # by borrower and pool
         self._unsent: list[str] = []
+        self._unwritten: dict[str, Instant] = {}  # when each result must be on disk, earliest first
         files.keep_found("results", self._needed)
 
     def restore(self, body: bytes) -> None:
@@ -126,21 +127,21 @@ class Results:
                 self._forget(oldest)
         for root in kept.roots:
             self._files.offer(root, peer)
-
-        def write(then: Instant, late: Outbox) -> None:
-            late.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
-
         if result.conversation_s or result.checkpoint or result.proposal:  # it must not run again after a crash
-            write(now, out)
+            out.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
         else:
-            self._context.timers.set(("write", name), now + WRITE_AFTER, write)
+            self._unwritten.setdefault(name, now + WRITE_AFTER)
+            self._set_write_timer()
         self._unsent.append(name)
 
-    def write_all(self, out: Outbox) -> None:
-        """Write the results that are not on disk yet."""
-        for name, kept in self._kept.items():
-            if self._context.timers.when(("write", name)) is not None:
-                out.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
+    def write_all(self, now: Instant, out: Outbox) -> None:
+        """Write all results that are not on disk yet, so that a slow borrower's results share one fsync."""
+        names, self._unwritten = self._unwritten, {}
+        for name in names:
+            out.persist(RecordKind.RUN_RESULT, cbor.encode_struct(self._kept[name]))
+
+    def _set_write_timer(self) -> None:
+        self._context.timers.set("write results", next(iter(self._unwritten.values()), None), self.write_all)
 
     def flush_soon(self, now: Instant) -> None:
         """Schedule a flush after a short delay, so that results that follow soon can be sent in the same frame."""
@@ -183,7 +184,8 @@ class Results:
     def _forget(self, name: str) -> None:
         kept = self._kept.pop(name)
         self._sizes[kept.peer, kept.type] -= kept.size
-        self._context.timers.cancel(("write", name))
+        if self._unwritten.pop(name, None) is not None:
+            self._set_write_timer()
         for root in kept.roots:
             self._files.withdraw(root, kept.peer)
 

@@ -198,7 +198,7 @@ class Runs(Service):
             elif run.order.allowance is not None and run.moved is None and not self._results.has(name):
                 result = TaskResult(run.order.run, None, RESTARTED, lost=True, others_wait=True, usage=run.usage)
                 self._results.keep(run.borrower, result, now, out, type_=run.pool.type)
-        self._results.write_all(out)
+        self._results.write_all(now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         for peer in self._context.speaks_for(link.peer):
