@@ -111,7 +111,8 @@ class Answers:
     def row(self, task: Task, now: Instant, *, results: bool = True, warning: str = "") -> TaskInfo:
         """Format a task as an API result row. If `results` is true, the task's output must already be loaded."""
         live = self._store.live(task)
-        kept = task.roots if self._store.has_files(task, now) else []
+        shows_files = task.files or task.result_files or task.output_files or task.checkpoint
+        kept = task.roots if shows_files and self._store.has_files(task, now) else []
         reason = None if task.ended else self.reason(task)
         rerun = None
         with suppress(StoreError):  # a task in memory is shown even if the archive is damaged
