@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import cache, lru_cache
+from types import NoneType
 from typing import Any, NoReturn, TypeVar
 
 import cbor2
@@ -36,6 +37,7 @@ StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 64) - 1
 _ARRAYS = (tuple, list)
+_EMPTY = {NoneType: b"\xf6", bool: b"\xf4", int: b"\x00", bytes: b"\x40", str: b"\x60", tuple: b"\x80", list: b"\x80"}
 _SCALARS = (inspect.IntType, inspect.BytesType, inspect.StrType, inspect.BoolType, inspect.NoneType, inspect.EnumType)
 
 
@@ -70,10 +72,9 @@ def _encode_items(items: Iterable[Any], parts: list[bytes]) -> None:
     many small fields, that takes up to three times as long.
     """
     for item in items:
-        if item is None:
-            parts.append(b"\xf6")
-        elif (kind := type(item)) is bool:
-            parts.append(b"\xf5" if item else b"\xf4")
+        kind = type(item)
+        if not item and kind in _EMPTY:  # most fields of a record are empty
+            parts.append(_EMPTY[kind])
         elif kind is bytes:
             parts += _SHORT_HEADS[2][size] if (size := len(item)) < 256 else head(2, size), item
         elif kind is str:
@@ -81,10 +82,11 @@ def _encode_items(items: Iterable[Any], parts: list[bytes]) -> None:
             parts += _SHORT_HEADS[3][size] if (size := len(data)) < 256 else head(3, size), data
         elif kind is int and 0 <= item <= _INT_MAX:
             parts.append(_SHORT_HEADS[0][item] if item < 256 else head(0, item))
+        elif kind is bool:
+            parts.append(b"\xf5")
         elif isinstance(item, _ARRAYS):
             parts.append(_SHORT_HEADS[4][size] if (size := len(item)) < 256 else head(4, size))
-            if size:
-                _encode_items(item, parts)
+            _encode_items(item, parts)
         else:
             parts.append(_encode_uncommon(item))
 

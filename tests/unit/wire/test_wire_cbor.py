@@ -75,6 +75,8 @@ OURS_ALONE = {
     "a key that is no text": {1: 2},
     "a key of bytes": {b"a": 2},
     "an array of bytes": bytearray(b"a"),
+    "a zero float": [0.0],
+    "an empty set": set(),
     "an object": object(),
     "undefined": cbor2.undefined,
 }
