@@ -77,7 +77,7 @@ def story(false_accusations: bool) -> Scenario:
         Cut(at_ms=52_500, sources=("s1",), targets=("s2",), for_ms=6_000)
     )  # so that s1 and s2 both receive accusations against themselves
     if false_accusations:
-        actions.append(Deceive(at_ms=52_000, host="s4", lie=ByzantineFault.ACCUSES, for_ms=3_000))
+        actions.append(Deceive(at_ms=52_000, host="s4", lie=ByzantineFault.ACCUSES, for_ms=7_000))
     ordered = tuple(sorted(actions, key=lambda action: action.at_ms))
     return Scenario(name="crash-points", seed=1, swarms=4, govern=True, core=HOSTS, settle_s=120, actions=ordered)
 
