@@ -85,8 +85,9 @@ async def test_a_checkpoint_from_the_middle_of_a_turn_works_on_another_machine(t
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         await begun(driver, tmp_path, saves_meanwhile=True)
         saved = await driver.heard(RunSaved)
-        while "c" not in contents(driver, saved.files, tmp_path) or "history" not in contents(
-            driver, saved.state, tmp_path
+        while not (  # the history is packed first, so it may be older than the files
+            "c" in contents(driver, saved.files, tmp_path)
+            and WORK in contents(driver, saved.state, tmp_path).get("history", "")
         ):
             saved = await driver.heard(RunSaved)
     files.remove(tmp_path / "agents")
