@@ -53,7 +53,7 @@ from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.names import swarm_named
-from mesh.protocol.core.notices import Departed
+from mesh.protocol.core.notices import Banned, Departed
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
@@ -69,6 +69,7 @@ from zenmesh import results
 ANSWER = seconds(10)  # the timeout for MOVE_ANSWER
 PATIENCE = seconds(120)  # the timeout for a silent destination; then the agent resumes at the source
 OWN_COPY = seconds(1200)  # the longest time that the source may need to make a copy
+LOOK = seconds(10)  # the interval for checking whether the destination has fetched more data
 AGAIN = seconds(2)  # the interval for resending an unanswered HANDOFF
 UNSURE = seconds(60)  # a move becomes UNCERTAIN if HANDOFF is unanswered for this long
 KEEP = 200  # the most ended moves that are remembered
@@ -201,7 +202,7 @@ class Moves(Service):
         return self._direct.table(guarded(self._context, heard, parties, otherwise))
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
-        return {RunCopied: self._run_copied, Departed: self._on_departed}
+        return {RunCopied: self._run_copied, Departed: self._on_departed, Banned: self._on_banned}
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {
@@ -258,9 +259,18 @@ class Moves(Service):
         If a move has not copied any files yet, it tries another destination. Otherwise it is aborted, and its agent
         resumes on this node.
         """
-        for move in list(self._moves.values()):
-            if move.destination == link.peer and move.state is MoveState.MOVING and move.handoff is None:
+        for move in self._before_handoff():
+            if move.destination == link.peer:
                 self._give_up(move, f"the connection to {move.to} was lost", now, out)
+
+    def _on_banned(self, banned: Banned, now: Instant, out: Outbox) -> None:
+        """Treat a ban like a disconnection, because the destination's answers are now ignored."""
+        for move in self._before_handoff():
+            if move.destination is not None and self._context.swarm_of(move.destination) == banned.swarm:
+                self._give_up(move, f"{move.to} was banned for violating the protocol", now, out)
+
+    def _before_handoff(self) -> list[Move]:
+        return [move for move in self._moves.values() if move.state is MoveState.MOVING and move.handoff is None]
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
         """End each move whose borrower or destination has left the federation, and stop forwarding its requests."""
@@ -570,10 +580,12 @@ class Moves(Service):
         def look(then: Instant, out: Outbox) -> None:
             if self._served_in_all(move) > before:
                 self._wait(move, then, patience)
+            elif then < now + patience:
+                self._context.timers.set(("move", move.id), then + LOOK, look)
             else:
                 self._give_up(move, f"{move.to}: step {move.step} timed out", then, out)
 
-        self._context.timers.set(("move", move.id), now + patience, look)
+        self._context.timers.set(("move", move.id), now + min(LOOK, patience), look)
 
     def _served(self, move: Move) -> int:
         """Return how many bytes of the move's current copy were sent to the destination."""

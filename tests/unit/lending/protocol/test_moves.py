@@ -33,7 +33,7 @@ from tests.support.small_swarms import SimFederation
 from wire.errors import FailureKind
 from wire.ids import PeerId
 from wire.time import SECOND
-from wire.types import MessageType
+from wire.types import Channel, MessageType
 
 POOL = Pool(type="indexer", command=("work",), mode=Mode.LINES)
 
@@ -256,6 +256,30 @@ def test_large_transfer_does_not_time_out_while_progressing(travels: bool, monke
         ("MOVING", None) if travels else ("ABORTED", "gamma: step PREPARE timed out")
     )
     assert move["bytes"] == (move["total"] if travels else 7)
+
+
+@pytest.mark.long
+def test_transfer_times_out_two_minutes_after_its_last_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    sim, agents, _ = busy_sim()
+    agents.runs[0].life += 1
+    sim.world.instruct = lambda host, order: None if isinstance(order, FindMissing) else agents.take(host, order)
+    stalls_at = sim.world.now + 5 * SECOND
+    monkeypatch.setattr(Transfers, "served", lambda self, root, peer: min(sim.world.now, stalls_at))
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    for seconds, state in ((120, "MOVING"), (15, "ABORTED")):
+        sim.world.run(seconds * SECOND)
+        assert [move["state"] for move in ask(sim, "beta", GetMoves())["migrations"]] == [state]
+
+
+def test_agent_resumes_at_the_source_when_the_destination_is_banned() -> None:
+    sim, _, task = busy_sim()
+    move_until(sim, Step.TRANSFER)
+    for _ in range(50):
+        sim.world.hear(sim["beta"], sim["gamma"], Channel.MESH, b"garbage")
+    (move,) = ask(sim, "beta", GetMoves())["migrations"]
+    assert (move["state"], move["cause"]) == ("ABORTED", "gamma was banned for violating the protocol")
+    done = wait(sim, task)
+    assert (done["state"], done["swarm"], done["attempt"]) == ("DONE", "beta", 1)
 
 
 def test_pending_handoff_is_resent_on_the_next_link() -> None:
