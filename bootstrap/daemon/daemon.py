@@ -4,8 +4,9 @@ Resources are opened in order (lock, store, state machine, network, control sock
 Errors are reported before any port is open. One task then drives the node. The tasks for the network, the control
 API, discovery and the disk scrub send events to that task.
 
-SIGTERM and SIGINT trigger a graceful shutdown: pending writes are flushed, the store is marked clean, and connections
-are closed. SIGHUP, which a terminal sends when it closes, has the same effect unless the process runs under `nohup`.
+SIGTERM and SIGINT trigger a graceful shutdown: running once-only actions get time to finish, pending writes are
+flushed, the store is marked clean, and connections are closed. A second signal skips the wait for the actions.
+SIGHUP, which a terminal sends when it closes, also triggers the shutdown unless the process runs under `nohup`.
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ from bootstrap.identity.switching import (
     save_pending_follow,
 )
 from bootstrap.run_options import RunOptions
+from lending.protocol.agent_io import FINISH_ACTIONS_S, PrepareStop, ReadyToStop
 from lending.protocol.application import lending_application
 from lending.protocol.commands import GetAgents
 from lending.protocol.config import NodeConfig
@@ -126,6 +128,7 @@ SCRUB_PAUSE_S = 3600.0
 SPARE_DISK = 256 * MIB  # free space that transfers must leave for the node itself
 STOP_S = 5.0  # time allowed to run the last effects and mark the store as cleanly closed
 REPLY_S = 0.2  # time allowed to answer the request that stops the node
+ANNOUNCE_WAIT_S = 0.5  # a shorter wait for once-only actions is not logged
 
 Between = Callable[[Network], Network]
 
@@ -219,6 +222,7 @@ class Daemon:
         self._warnings: list[str] = []
         self._secret_file = SecretFile(config.secret_file)
         self._life = trio.CancelScope()
+        self._is_stopping = False  # whether it has received a signal
         self.switching = False  # whether it is stopping in order to restart in another federation
         self._hook = hook_of(home, config, self.execute)
         self._chunks = ChunkStore(home.chunks, spare=SPARE_DISK)
@@ -254,7 +258,8 @@ class Daemon:
                 self._hook,
                 {**self._agents.workers, **self._chunk_worker.workers, **self._task_worker.workers}
                 | {**self._reviews.workers, **self._pools.workers}
-                | {UseRelays: network.relays.use, Pair: self._pairing.take, Follow: self._follow},
+                | {UseRelays: network.relays.use, Pair: self._pairing.take, Follow: self._follow}
+                | {ReadyToStop: lambda order: self._life.cancel()},
             )
             if self._config.mdns:
                 rng = self._rng.split("mdns")
@@ -269,7 +274,7 @@ class Daemon:
             signals = stack.enter_context(trio.open_signal_receiver(*_stop_signals()))
             async with trio.open_nursery() as nursery:
                 self._life = nursery.cancel_scope
-                nursery.start_soon(self._stop_on_signal, signals)
+                nursery.start_soon(self._stop_on_signal, signals, nursery)
                 if self._reporting.has_file:
                     nursery.start_soon(note_alive, self._reporting, self._config.swarm, network.peer_id)
                 if self._config.map_port:
@@ -299,18 +304,35 @@ class Daemon:
                     LOGGER.info("listening at %s/p2p/%s", address, network.peer_id)
                 release_free_memory()
                 notify("READY=1")
-            if not self.switching:  # systemd would kill a process that reports STOPPING but keeps running
-                notify("STOPPING=1")
             with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_S):
                 await loop.stop()
 
-    async def _stop_on_signal(self, signals: AsyncIterator[int]) -> None:
-        async for _ in signals:
-            LOGGER.info("stopping")
-            self.switching = False
-            self._life.cancel()
+    async def _stop_on_signal(self, signals: AsyncIterator[int], nursery: trio.Nursery) -> None:
+        async for number in signals:
+            if not self._is_stopping:
+                LOGGER.info("stopping")
+                notify("STOPPING=1")
+                self._is_stopping, self.switching = True, False
+                nursery.start_soon(self._stop_after_actions)
+            elif number != signal.SIGHUP:  # a closing terminal and its shell may each send one
+                self._life.cancel()
+
+    async def _stop_after_actions(self) -> None:
+        """Stop the node when the time for once-only actions is over, unless `ReadyToStop` has stopped it earlier."""
+        if self._is_member():
+            self._notice(PrepareStop())
+            await trio.sleep(ANNOUNCE_WAIT_S)
+            LOGGER.info(
+                "waiting up to %d s for once-only actions to finish; send the signal again to stop immediately",
+                FINISH_ACTIONS_S,
+            )
+            await trio.sleep(FINISH_ACTIONS_S - ANNOUNCE_WAIT_S)
+            LOGGER.warning("a once-only action was not recorded in time, so its outcome may be unknown")
+        self._life.cancel()
 
     def _switch(self) -> Outcome:
+        if self._is_stopping:
+            return Failure(kind=FailureKind.NOT_RUNNING, message="the node is shutting down")
         self.switching = True
         self._life.deadline = trio.current_time() + REPLY_S
         reason = "the node is restarting in the new federation"
@@ -319,8 +341,8 @@ class Daemon:
     def _follow(self, order: Follow) -> None:
         assert self._loop is not None, "the node loop must be running to give orders"
         assert isinstance(self._loop.machine, Node), "only a member can follow its fleet"
-        if self._life.cancel_called:
-            return  # a signal is stopping the node
+        if self._is_stopping or self._life.cancel_called:
+            return
         chain = self._loop.machine.context.chain
         try:
             save_pending_follow(self._home, chain, order, clock.wall_ms())

@@ -9,10 +9,9 @@ import time
 from pathlib import Path
 from xml.parsers.expat import ExpatError
 
-from bootstrap.system.service import Service, ServiceState, manage
+from bootstrap.system.service import STOP_S, Service, ServiceState, manage
 from wire.errors import UsageError
 
-STOP_S = 20
 _LOOK_AGAIN_S = 0.2
 
 

@@ -23,6 +23,7 @@ from bootstrap.system.service_variables import FILE
 from mesh.storage.files import replace_file
 from wire.errors import UsageError, ZenmeshError
 
+STOP_S = 30  # from SIGTERM to SIGKILL: `FINISH_ACTIONS_S`, and 20 s to stop the agents and flush the writes
 MANAGER_S = 150  # the timeout of a manager's command; a restart is a stop, then a start of up to 90 s
 _START = 'set -a; [ ! -e "$0" ] || . "$0"; exec "$@"'
 

@@ -9,7 +9,7 @@ import shlex
 from pathlib import Path
 
 from bootstrap.system.platforms import Platform, platform_of
-from bootstrap.system.service import Service, ServiceState, manage
+from bootstrap.system.service import STOP_S, Service, ServiceState, manage
 from wire.errors import UsageError
 from zenmesh.common.directories import config_directory
 
@@ -32,9 +32,9 @@ Restart=on-failure
 RestartSec=5
 # Restarting does not fix a configuration error.
 RestartPreventExitStatus=2
-# The node stops its agents itself and saves their work.
+# The node waits for once-only actions, stops its agents itself and saves their work.
 KillMode=mixed
-TimeoutStopSec=20
+TimeoutStopSec={stop_s}
 # If the kernel kills an agent (out of memory), keep the node running. If systemd-oomd kills the unit, it restarts.
 OOMPolicy=continue
 # Protect*=, Private*=, Restrict*= and NoNewPrivileges= can prevent the agents' sandbox from starting.
@@ -89,7 +89,7 @@ class SystemdService(Service):
     def content(self) -> bytes:
         command = " ".join(map(_quoted, self.command))
         return _UNIT.format(
-            head=_HEAD, name=self.name, home=str(self.home).replace("%", "%%"), command=command
+            stop_s=STOP_S, head=_HEAD, name=self.name, home=str(self.home).replace("%", "%%"), command=command
         ).encode()
 
     def check_manager(self) -> None:

@@ -21,6 +21,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
 from chaos.live.settings import merged
 from chaos.live.worker import DONE
+from lending.protocol.agent_io import FINISH_ACTIONS_S
 from mesh.storage.files import replace_file
 from wire.errors import Unavailable, ZenmeshError
 from zenmesh import Client
@@ -31,7 +32,7 @@ ZENMESH = tuple(launch.command("frontends.cli"))
 LIAR = tuple(launch.command("chaos.live.liar"))
 INVITES = ("--invites", "1000")  # for `federation create`: lets the first swarm invite all others as voters
 ANSWER_S = 10.0
-STOP_S = 10.0
+STOP_S = FINISH_ACTIONS_S + 10.0
 
 Launch = Callable[..., "subprocess.Popen[bytes]"]
 

@@ -43,6 +43,7 @@ MAX_CHECK_OUTPUT = 8000  # characters kept from the end of a check's output
 MAX_CHECK_ROUNDS = 20
 MAX_RECORDED = 500  # maximum number of commands, and of changed files, that the lender records per run
 MAX_ANSWER_SCHEMA = 32 * 1024  # bytes
+FINISH_ACTIONS_S = 10  # how long a clean stop waits for running once-only actions
 MAX_STEP_VALUE = 1024 * 1024  # bytes of JSON in the result of one step
 MAX_CALL_OPTIONS = 4096  # bytes
 
@@ -574,6 +575,10 @@ class AllowWarm(msgspec.Struct, frozen=True, kw_only=True):
     allowed: bool
 
 
+class ReadyToStop(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to `PrepareStop`: no once-only action is running, and reachable borrowers have the outcomes."""
+
+
 class LimitRun(msgspec.Struct, frozen=True, kw_only=True):
     """Update a run's limits. `max_tokens` is a total that includes the tokens already spent."""
 
@@ -740,6 +745,10 @@ class LocalTime(msgspec.Struct, frozen=True, kw_only=True):
     shifts: tuple[
         tuple[int, int], ...
     ] = ()  # offset changes in the coming year, as in `lending.protocol.schedule.Zone`
+
+
+class PrepareStop(msgspec.Struct, frozen=True, kw_only=True):
+    """Reports that the node is about to stop. The daemon waits up to `FINISH_ACTIONS_S` for `ReadyToStop`."""
 
 
 class DependenciesChecked(msgspec.Struct, frozen=True, kw_only=True):

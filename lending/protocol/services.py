@@ -117,6 +117,7 @@ def work_services(
         parts.destinations,
         quota,
         runs,
+        runs.stopping,
         lending,
         lending.bookings,
         Standby(context, direct, parts),

@@ -1,6 +1,6 @@
 """Decides when to refuse a borrower even though agents are free.
 
-The possible reasons are a drain, the pool's schedule, an exhausted quota, or an upstream API error.
+The possible reasons are a drain, the pool's schedule, an exhausted quota, an upstream API error, or a clean stop.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from wire.ids import PeerId
 from wire.time import Instant
 
 DRAINING_REASON = "the node is draining and is not accepting new tasks"
+STOPPING_REASON = "the node is stopping"
 
 _NEVER_MS = 1 << 62
 _WEEKDAYS = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")  # 1970 began on a Thursday
@@ -44,6 +45,7 @@ class Availability:
         self._pauses: dict[tuple[PeerId, str], Pause] = {}  # per borrower, so that one cannot pause the others
         self.draining = False
         self.drained_until: Instant = 0  # the end of the last drain
+        self.stops_ms = 0  # while a clean stop waits for once-only actions, the latest end of that wait
 
     def set_draining(self, draining: bool) -> None:
         self.draining = draining
@@ -67,7 +69,9 @@ class Availability:
             used_up = f"the daily quota of {limit} is used up until {self._clock(renews_ms)}"
             return Pause(f"{used_up}. To raise it, the lender can {_how_to_raise(quota, pool)}", renews_ms)
         pause = self._pauses.get((peer, pool.type))
-        return pause if pause is not None and wall_ms < pause.until_ms else None
+        if pause is not None and wall_ms < pause.until_ms:
+            return pause
+        return Pause(STOPPING_REASON, self.stops_ms) if self.stops_ms else None
 
     def is_open(self, peer: PeerId, pool: Pool, now: Instant) -> bool:
         """Return True if the pool's schedule allows `peer` to use it now."""

@@ -44,6 +44,14 @@ class HeldGrants:
         """Return True if the run's agent may be performing an effect."""
         return name in self._held
 
+    def is_any_held(self) -> bool:
+        """Return True if any agent may be performing an effect."""
+        return bool(self._held)
+
+    def last_done(self, name: str) -> str | None:
+        """Return the key of the run's latest effect that was reported as done, if there is one."""
+        return self._done[name][-1].key if name in self._done else None
+
     def add(self, name: str, agent: str, request: EffectRequest, now: Instant) -> None:
         """Record that an agent has been granted an effect, and start the grant's timeout."""
         self._remove(name, request.key)

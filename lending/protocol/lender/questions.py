@@ -6,6 +6,7 @@ Calls about other projects are the exception: they fail after a few seconds, so 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 from itertools import count
 from typing import NamedTuple
@@ -56,6 +57,7 @@ class Questions:
         self.grants = HeldGrants(context, direct)
         self.steps = StepRelay(context, direct, self.grants)
         self._open: dict[str, dict[int, _Question]] = {}  # by run and number
+        self._is_stopping = False
 
     def ask_effect(
         self, run: Run, key: str, now: Instant, out: Outbox, *, polls: bool = False, timeout_ms: int = 0
@@ -64,10 +66,46 @@ class Questions:
 
         Raises Unsendable if the borrower's reply could not be encoded as a valid message.
         """
+        if self._is_stopping:
+            return  # the agent waits until it is stopped, and the next attempt asks again
         name, number = run.order.run, self._number()
         sendable(MessageType.EFFECT_ANSWER, EffectAnswer(name, key, number, False, Before.UNCONFIRMED.value, number))
         request = EffectRequest(name, key, number, polls=polls, timeout_ms=timeout_ms)
         self._ask(run, _Question(MessageType.EFFECT, request, agent=run.lent.agent.name, asked=now), now, out)
+
+    def finish_effect(self, name: str, key: str, now: Instant, out: Outbox) -> None:
+        """Report to the borrower that the run has completed a once-only effect."""
+        self.grants.finish(name, key, now, out)
+        if self._is_stopping:
+            self.steps.confirm_done(name, key, now, out)
+
+    def prepare_stop(self, runs: Iterable[str], now: Instant, out: Outbox) -> None:
+        """Stop forwarding effect requests, and ask the borrowers of `runs` to confirm the completed effects.
+
+        A request that is already on its way is still answered. The borrower may have recorded the action as started,
+        so not running it would leave its outcome unknown.
+        """
+        self._is_stopping = True
+        for name, number in self._effect_requests():
+            if not self._direct.reaches(borrower_of(name)):
+                self._settle(name, number)
+        for name in runs:
+            if (key := self.grants.last_done(name)) is not None:
+                self.steps.confirm_done(name, key, now, out)
+
+    def has_unfinished_effects(self) -> bool:
+        """Return True if an effect is running, or a reachable borrower is about to grant or record one."""
+        is_asking = any(self._direct.reaches(borrower_of(name)) for name, _ in self._effect_requests())
+        return is_asking or self.grants.is_any_held() or self.steps.has_unrecorded_effects()
+
+    def _effect_requests(self) -> list[tuple[str, int]]:
+        """Return the run name and the number of each unanswered effect request."""
+        return [
+            (name, number)
+            for name, questions in self._open.items()
+            for number, question in questions.items()
+            if question.kind is MessageType.EFFECT
+        ]
 
     def call(self, run: Run, notice: RunCall, now: Instant, out: Outbox) -> None:
         """Forward a call to the borrower, or refuse it immediately."""

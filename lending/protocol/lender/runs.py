@@ -53,6 +53,7 @@ from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.roster import Covers, LentLease, Run, run_name, task_in
 from lending.protocol.lender.state import LenderState
 from lending.protocol.lender.steering import Steering
+from lending.protocol.lender.stopping import Stopping
 from lending.protocol.lender.unfinished import RESTARTED, Turn, Unfinished
 from lending.protocol.messages import (
     CONVERSATION_S,
@@ -124,6 +125,7 @@ class Runs(Service):
         self._output = LiveOutput(context, direct)
         self._questions = Questions(context, direct)
         self._grants = self._questions.grants
+        self.stopping = Stopping(context, parts, self._questions)
         parts.roster.shared.is_calling = self._questions.is_calling
         self._steering = Steering(context, parts.files)
         self._fetching: list[Run] = []  # one entry per directory being fetched, even after the run has ended
@@ -713,7 +715,7 @@ class Runs(Service):
 
     def _effect_done(self, notice: EffectDone, now: Instant, out: Outbox) -> None:
         if self._under_way(notice.run):
-            self._grants.finish(notice.run, notice.key, now, out)
+            self._questions.finish_effect(notice.run, notice.key, now, out)
 
     def _run_ended(self, notice: RunEnded, now: Instant, out: Outbox) -> None:
         self._grants.release_run(notice.run, now, out)

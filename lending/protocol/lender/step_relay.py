@@ -28,13 +28,14 @@ AGAIN = seconds(2)  # the delay before a request is resent, plus the same again 
 MAX_LEFT_OVER = 16 * MIB  # bytes of once-only results whose runs have ended; the oldest are dropped
 SMALL = 4 * KIB  # a request of this size is sent regardless of the window
 WINDOW = 6 * MIB  # unanswered bytes per borrower; more could overflow the channel, which drops messages
+_OWN_CALL = -1  # the request is this node's own, and no agent waits for its answer
 _REPLACED = "a later request about the same call has replaced this one"
 _TOO_OLD = f"the borrower's node is too old to store steps: it needs {needed_for(Feature.STEPS)}"
 
 
 class _Open(NamedTuple):
     request: StepRequest
-    call: int  # the runtime's number for the request
+    call: int  # the runtime's number for the request, or `_OWN_CALL`
 
     @property
     def size(self) -> int:
@@ -43,7 +44,7 @@ class _Open(NamedTuple):
 
     @property
     def completes_effect(self) -> bool:
-        return self.request.once and self.request.result is not None
+        return self.request.once and (self.request.result is not None or self.call == _OWN_CALL)
 
 
 @dataclass(slots=True)
@@ -71,7 +72,7 @@ class StepRelay:
 
     def ask(self, run: Run | None, asked: StepAsked, now: Instant, out: Outbox) -> None:
         """Forward an agent's request to the borrower. `run` is None if the run is stopping or has ended."""
-        number = 1 + self._context.rng.randbelow(1 << 62)  # random, so that it is not reused after a restart
+        number = self._number()
         request = StepRequest(
             asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result, asked.subtask, asked.question
         )
@@ -87,6 +88,24 @@ class StepRelay:
         else:
             run.uses_steps = True
         self._send(asked.run, entry, now, out)
+
+    def confirm_done(self, name: str, key: str, now: Instant, out: Outbox) -> None:
+        """Look up an effect that the run has reported as done.
+
+        That report has no acknowledgement. However, the borrower handles messages in order, and answers a lookup only
+        after it has persisted what came before.
+        """
+        entry = _Open(StepRequest(name.rpartition("@")[0], self._number(), key, once=True), _OWN_CALL)
+        self._open.setdefault(name, {})[entry.request.number] = entry
+        self._keep(name, entry, now)
+        self._send(name, entry, now, out)
+
+    def has_unrecorded_effects(self) -> bool:
+        """Return True if a reachable borrower has yet to confirm that it has stored an effect's outcome."""
+        return any(
+            self._direct.reaches(borrower_of(name)) and any(entry.completes_effect for entry in entries.values())
+            for name, entries in self._open.items()
+        )
 
     def on_answer(self, peer: PeerId, answer: StepAnswer, now: Instant, out: Outbox) -> None:
         """Pass the borrower's answer on to the agent, ignoring duplicates."""
@@ -122,6 +141,9 @@ class StepRelay:
                 self._settle(name, number, now)
             elif number in self._open.get(name, ()):
                 self._keep(name, entry, now)
+
+    def _number(self) -> int:
+        return 1 + self._context.rng.randbelow(1 << 62)  # random, so that it is not reused after a restart
 
     def _drop_earlier(self, asked: StepAsked, now: Instant, out: Outbox) -> None:
         """Stop resending earlier requests about the same subtask. A late "start" would undo a "cancel"."""
