@@ -1,7 +1,8 @@
 """The fleet's borrower: a second instance of the borrower's services, which exists for one term of one leader.
 
-It has its own identity, timers and request IDs, so that it cannot interfere with the leader's own tasks. Its records,
-replies and messages do not leave it directly. They accumulate until `FleetHost` takes them as a `Batch`.
+It has its own identity, timers and request IDs, so that it cannot interfere with the leader's own tasks. Its wall
+clock is the `FleetClock`. Its records, replies and messages do not leave it directly. They accumulate until
+`FleetHost` takes them as a `Batch`.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from lending.protocol.shared.restrictions import refusal
 from lending.protocol.shared.to_lenders import FleetDirect, Message
 from lending.protocol.usage import Ledger
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
-from mesh.protocol.core.context import Context
+from mesh.protocol.core.context import Context, WallReading
 from mesh.protocol.core.departures import departures
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_PEER, FLEET_SWARM
@@ -76,6 +77,7 @@ class FleetBorrower:
     def __init__(
         self,
         node: Context,
+        wall: WallReading,
         term: int,
         direct: Direct,
         lending: Lending,
@@ -87,7 +89,7 @@ class FleetBorrower:
     ) -> None:
         me = replace(node.me, swarm=FLEET_SWARM, name=FLEET_NAME, peer=FLEET_PEER)
         context = self.context = replace(
-            node, me=me, fleet_host=node.me.peer, timers=Timers(), started=now, _epoch=None
+            node, me=me, wall=wall, fleet_host=node.me.peer, timers=Timers(), started=now, _epoch=None
         )
         self._node = node
         self.files = files
@@ -118,7 +120,7 @@ class FleetBorrower:
 
     def step(self, call: Call, now: Instant, out: Outbox) -> None:
         """Run `call`, which is usually one of the inputs below, and everything that follows from it."""
-        self.context.wall, self.context.may_follow = self._node.wall, self._node.may_follow
+        self.context.may_follow = self._node.may_follow
         inner = Outbox()
         call(now, inner)
         self._deliver(now, inner)

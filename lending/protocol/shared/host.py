@@ -22,6 +22,7 @@ from lending.protocol.notify_io import NotifyConfigured
 from lending.protocol.shared.archive_copy import ArchiveCopies
 from lending.protocol.shared.archive_io import SharedTaskArchive
 from lending.protocol.shared.borrower import FleetBorrower
+from lending.protocol.shared.clock import FleetClock
 from lending.protocol.shared.directories import FleetFiles, SharedDirectories
 from lending.protocol.shared.entries import ChangeReader, replay_journal
 from lending.protocol.shared.lenders import FleetLending
@@ -76,6 +77,7 @@ class FleetHost(Service):
         self._lending = lending
         self._fleet_lending = fleet_lending
         self._memory = memory
+        self.clock = FleetClock(context, log)
         self.replica = ArchiveReplica(context, log, archive)
         self.copies = ArchiveCopies(context, log, archive, self.replica)
         self.directories = SharedDirectories(context, log, files)
@@ -143,7 +145,7 @@ class FleetHost(Service):
 
     def obstacle(self) -> str:
         is_tolerated = self.is_serving and not self.replica.keeps_failing
-        return self._read_error or ("" if is_tolerated else self.replica.obstacle)
+        return self._read_error or ("" if is_tolerated else self.replica.obstacle) or self.clock.obstacle
 
     def _check_archive(self, now: Instant, out: Outbox) -> None:
         """Try the reads that every term and submission need, until they work. One damaged task does not matter."""
@@ -181,7 +183,16 @@ class FleetHost(Service):
         files = FleetFiles(self._files, self.directories, lambda call, then, late: term.run(call, then, late))
         try:
             borrower = FleetBorrower(
-                context, number, self._direct, self._lending, files, self._archive, self._memory, self.metrics, now
+                context,
+                self.clock.reading,
+                number,
+                self._direct,
+                self._lending,
+                files,
+                self._archive,
+                self._memory,
+                self.metrics,
+                now,
             )
         except StoreError:
             self._check_archive(now, out)

@@ -31,4 +31,4 @@ def shared_services(
         context, direct, core.log, archive, files, lending, fleet_lending, core.memory
     )
     calls = Forwarding(context, direct, core.log), CallServer(context, direct, core.log, host)
-    return [fleet_lending, host, host.replica, host.copies, host.directories, *calls]
+    return [fleet_lending, host, host.clock, host.replica, host.copies, host.directories, *calls]

@@ -131,8 +131,9 @@ class Term:
         return max(self._log.append(entry, now, out) for entry in split_change(kind, data))
 
     def _with_retention(self, write: WriteArchive, now: Instant) -> WriteArchive:
-        """Replace the leader's own limits. A clock that jumps ahead must not empty the archive."""
-        oldest_ms = self._context.wall_ms(now) - KEEP_DAYS * DAY_MS if self._context.clock_agrees() else 0
+        """Replace the leader's own limits. A sole voter's clock that jumps ahead must not empty the archive."""
+        fleet = self.borrower.context
+        oldest_ms = fleet.wall_ms(now) - KEEP_DAYS * DAY_MS if self._context.clock_agrees() else 0
         return replace(write, oldest_ms=oldest_ms, max_bytes=_NO_SIZE_LIMIT)
 
     def on_applied(self, index: int, written: ArchiveWritten, now: Instant, out: Outbox) -> None:

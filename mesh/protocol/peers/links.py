@@ -112,6 +112,7 @@ class Link:
     missed_elsewhere: bool = False  # a PROBE_ALARM reported a missed ping, which counts in addition to ours
     rtt: int | None = None  # microseconds
     clock_offsets_ms: list[int] = field(default_factory=list)
+    clock: tuple[int, Instant, Instant] | None = None  # the last pong's wall time, read between these two times
     unanswered: tuple[int, Instant] = (0, 0)  # nonce and time of the first ping since the last answer
     judged: Instant = 0  # when its timeout last began
 
@@ -411,6 +412,7 @@ class Links:
             return False
         link.acked = link.last_ping if latest else first_sent
         link.answered = max(link.answered, link.acked)
+        link.clock = pong.wall_ms, link.acked, now
         round_trip = now - link.acked
         self._adapt_timeout(link, round_trip, now)
         if latest:

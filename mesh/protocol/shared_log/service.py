@@ -120,6 +120,10 @@ class SharedLog(Service):
     def leader(self) -> Leader | None:
         return self._replica.leader
 
+    def voters(self) -> tuple[str, ...]:
+        """Return the peer IDs of the federation's voters."""
+        return self._peers.chain_voters()
+
     def is_replica(self, link: Link) -> bool:
         """Whether the peer has proven, in a message of the log on this link, that it knows the current secret."""
         return self._peers.is_proven(link.peer)
