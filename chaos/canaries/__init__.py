@@ -16,6 +16,7 @@ from chaos.canaries.autopilot import ReplacesOnHearsay
 from chaos.canaries.booking import BookedAgentLent, BookedTwice
 from chaos.canaries.departures import ReviewOutlivesMembership
 from chaos.canaries.durability import SendBeforePersist, TornTailAccepted, UnwrittenRecords
+from chaos.canaries.fleet_clock import LeaderTrustsOwnClock
 from chaos.canaries.founding import PledgeEndsWithTheLink
 from chaos.canaries.lending import (
     AgentLentTwice,
@@ -698,6 +699,12 @@ CANARIES: dict[str, Canary] = {
             rules=ReplacesOnHearsay,
             swarms=6,
             autopilot=True,
+        ),
+        Canary(
+            name="leader-trusts-own-clock",
+            what="shared tasks expire by the leader's clock, whatever the other voters' clocks show",
+            rules=LeaderTrustsOwnClock,
+            shared=True,
         ),
         Canary(
             name="acknowledged-alone",

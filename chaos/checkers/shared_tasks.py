@@ -10,6 +10,7 @@ from typing import Any
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.effects import ChargedOnce
+from chaos.checkers.expiry import NothingExpiresEarly
 from chaos.checkers.steps import StepsKept
 from chaos.simulator.customers import row_in
 from chaos.simulator.fleet_world import FleetWorld, member_node
@@ -124,4 +125,11 @@ class LogKept(Checker):
             yield f"the leader of term {storage.header.promised} lacks the committed entry {self._commit}"
 
 
-SHARED_CHECKERS: tuple[type[Checker], ...] = (OneTaskPerKey, GrantedOnce, LogKept, ChargedOnce, StepsKept)
+SHARED_CHECKERS: tuple[type[Checker], ...] = (
+    OneTaskPerKey,
+    GrantedOnce,
+    LogKept,
+    ChargedOnce,
+    StepsKept,
+    NothingExpiresEarly,
+)

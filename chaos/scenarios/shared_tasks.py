@@ -1,7 +1,7 @@
 """Generates the `shared` scenario: customers repeat shared tasks on random machines of a fleet, under random faults.
 
 In half of the seeds, autopilot also replaces every voter. The other seeds have between one and five fixed voters.
-Half of the faults are aimed at the leader of the shared tasks.
+Half of the faults are aimed at the leader of the shared tasks. With three or more voters, one clock also jumps.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ SETTLE_S = 900  # an action whose lender was destroyed keeps its task waiting fo
 TASKS_PER_MINUTE = 60
 _FOUNDING_MS = 6_000  # the `founding` scenario covers faults during this time
 _FAULT_EVERY_S = 6
+_JUMPS_MS = 600_000, 7_200_000, 40 * 86_400_000  # beyond a question's timeout, a deadline, and the retention of keys
 
 
 def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
@@ -27,6 +28,8 @@ def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
     actions: list[AnyAction] = []
     for _ in range(faults_s // _FAULT_EVERY_S):
         actions += _faults(rng, hosts, _FOUNDING_MS + rng.randbelow(max(1, length - _FOUNDING_MS)))
+    if expect >= 3:
+        actions += _clock_jump(Rng(seed).split("clock jump"), hosts[:expect], length)
     return Scenario(
         name=NAME,
         seed=seed,
@@ -42,6 +45,14 @@ def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
         shared_per_minute=TASKS_PER_MINUTE,
         actions=tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms)),
     )
+
+
+def _clock_jump(rng: Rng, voters: list[str], length_ms: int) -> list[AnyAction]:
+    at_ms, for_ms = _FOUNDING_MS + rng.randbelow(max(1, length_ms - _FOUNDING_MS)), 2_000 + rng.randbelow(12_000)
+    host, skew_ms = rng.choice((LEADER, LEADER, rng.choice(voters))), rng.choice((1, -1)) * rng.choice(_JUMPS_MS)
+    jump = Clock(at_ms=at_ms, host=host, skew_ms=skew_ms, for_ms=for_ms)
+    failover = Crash(at_ms=at_ms + for_ms // 2, host=LEADER, for_ms=2_000)  # the successor reads the leader's dates
+    return [jump, failover] if rng.randbelow(2) else [jump]
 
 
 def _faults(rng: Rng, hosts: list[str], at_ms: int) -> list[AnyAction]:

@@ -36,6 +36,10 @@ class Clocks:
             return self.frozen_ms
         return WALL_START_MS + self.wall_offset_ms + (self.monotonic(now) - 1_000_000) // 1_000
 
+    def is_wrong(self, now: int) -> bool:
+        """Whether the wall clock differs from true time by more than rounding."""
+        return abs(self.wall_ms(now) - WALL_START_MS - now // 1_000) > 1
+
     def drift(self, now: int, ppm: int) -> None:
         """Make the clocks run too fast from now on, by `ppm` parts per million."""
         self._since, self._then = now, self.monotonic(now)

@@ -1,8 +1,8 @@
 """Simulated customers of a fleet. Each has a ticket, which it submits as a shared task with a key.
 
 A customer knows only what a client behind a load balancer knows. It sends each request to a random machine, repeats
-its submission even after it was acknowledged, and keeps asking until the task has ended. When the faults are over,
-every customer asks once more. `chaos.checkers.shared_tasks` judges the replies.
+its submission even after it was acknowledged, and keeps asking until the task has ended. It answers some questions.
+When the faults are over, every customer asks once more. `chaos.checkers.shared_tasks` judges the replies.
 """
 
 from __future__ import annotations
@@ -16,11 +16,12 @@ from chaos.scenarios.actions import Ask, Pay, Task, Workflow
 from chaos.simulator.host import Host
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.workers import POOL
-from lending.protocol.commands import TaskShow, TaskSubmit
+from lending.protocol.commands import TaskAnswer, TaskShow, TaskSubmit
 from mesh.protocol.commands import Success
 from mesh.protocol.node.node import Node
 from mesh.protocol.parsing import Shared
 
+DEADLINE_S = 3_600  # of every task; longer than any scenario
 _POLL = SECOND // 10
 _TIMEOUT = 20 * SECOND
 _LONGEST_PAUSE = 4 * SECOND  # between a customer's requests
@@ -81,7 +82,7 @@ class Customers:
                 Pay(at_ms=at_ms, host="", takes_ms=rng.randbelow(4_000), timeout_ms=5_000),
                 Pay(at_ms=at_ms, host="", takes_ms=rng.randbelow(500), timeout_ms=5_000),
                 Workflow(at_ms=at_ms, host="", steps=3, step_ms=rng.randbelow(1_000)),
-                Ask(at_ms=at_ms, host="", timeout_ms=3_000),
+                Ask(at_ms=at_ms, host="", timeout_ms=(3_000, 12_000)[len(self.tickets) % 2]),
             )
         )
         return Ticket(f"ticket-{len(self.tickets)}", msgspec.json.encode(work), self._world.now)
@@ -89,17 +90,25 @@ class Customers:
     def _read_reply(self, ticket: Ticket) -> None:
         if ticket.request is None or (reply := ticket.request[0].replies.get(ticket.request[1])) is None:
             return
+        host = ticket.request[0]
         ticket.request, ticket.next_at = None, self._world.now + self._rng.randbelow(_LONGEST_PAUSE)
         if isinstance(reply, Success):
             row = row_in(reply)
             ticket.task, ticket.ended_as = row["id"], row["state"] if row["ended_ms"] else ""
+            if (question := row.get("question")) and host.process and self._rng.randbelow(2):
+                answer = TaskAnswer(task=row["id"], id=question["id"], value=b"7")
+                self._world.ask(host, Shared(operation=answer))
 
     def _send(self, ticket: Ticket) -> None:
         world = self._world
         hosts = [one for one in world.hosts.values() if one.process and isinstance(one.process.node, Node)]
         if not hosts:
             return
-        submit = Shared(operation=TaskSubmit(type=POOL.type, input=ticket.input, key=ticket.key, rerun=False))
+        submit = Shared(
+            operation=TaskSubmit(
+                type=POOL.type, input=ticket.input, key=ticket.key, rerun=False, deadline_s=DEADLINE_S
+            )
+        )
         if not ticket.task:  # an impatient customer submits on two machines at once
             world.ask(self._rng.choice(hosts), submit)
         operation = Shared(operation=TaskShow(task=ticket.task)) if ticket.task and self._rng.randbelow(2) else submit
