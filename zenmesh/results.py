@@ -888,7 +888,7 @@ class StreamItem(TypedDict):
     """A value in a task's stream, or a marker."""
 
     kind: Literal["value", "restart", "gap"]
-    """`restart` means that a new attempt wrote the following values. `gap` means that earlier values are missing."""
+    """`restart` means that the following values replace the earlier ones. `gap` means that values are missing."""
     value: Any
     """The text fragment or JSON value that the agent wrote; null in a marker."""
     cursor: str

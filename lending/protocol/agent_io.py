@@ -524,6 +524,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     )
     was_here: bool = False  # the last attempt ran on this node, so its local state is newer than `progress`
     subtask_depth: int = 0  # greater than that of any of the task's subtasks; always 0 from a borrower before 0.9
+    restarts_stream: bool = False  # the borrower lets the agent start its stream again within the run
     trace: RunTrace | None = None
 
     @property

@@ -20,7 +20,10 @@ StreamData = Annotated[bytes, Meta(max_length=MAX_STREAM)]
 
 
 class Written(msgspec.Struct, frozen=True, array_like=True):
-    """Whole lines of a run's stream. `id` is random, and changes when the run moves to another lender."""
+    """Whole lines of a run's stream.
+
+    `id` is random. It changes when the run moves to another lender, and when the agent restarts its stream.
+    """
 
     id: Annotated[int, Meta(ge=0, le=(1 << 48) - 1)]
     data: StreamData

@@ -103,6 +103,7 @@ class Feature(StrEnum):
         "continuing a conversation with a Python or JSON-lines agent on another lender",
     )
     STREAMS = "streams", "0.9", "`task.write` and `task.stream()`"
+    STREAM_RESTARTS = "stream-restarts", "0.10", "removing a failed step's text from a task's stream"
     SHARED_TASKS = "shared-tasks", "0.9", "storing, submitting and running shared tasks"
 
 

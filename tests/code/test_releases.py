@@ -32,10 +32,11 @@ def test_release_table_matches_the_released_code(release: str) -> None:
     assert rules == max(number for number, since in RULES_SINCE.items() if since in so_far)
 
 
-def test_nothing_needs_a_later_release_than_this_one() -> None:
+def test_nothing_needs_a_later_release_than_the_next_one() -> None:
+    major, minor, _ = map(int, VERSION.split("."))
     assert list(RULES_SINCE) == list(range(1, RULES + 1))
     for needed in (first_release_with(Feature), RULES_SINCE[RULES]):
-        assert [*map(int, needed.split("."))] <= [*map(int, VERSION.split("."))]
+        assert [*map(int, needed.split("."))] <= [major, minor + 1]
 
 
 @pytest.mark.parametrize(

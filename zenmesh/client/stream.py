@@ -13,10 +13,10 @@ from zenmesh.common.waiting import Deadline
 
 @dataclass(frozen=True)
 class StreamRestart:
-    """A new attempt wrote the following values.
+    """The following values replace the earlier ones.
 
-    The agent's function was called again, so it may repeat what it wrote before. The last values of the previous
-    attempt may be missing.
+    The agent's function or one of its steps was run again, so it may repeat what it wrote before. The last values
+    before this marker may be missing.
     """
 
 

@@ -125,7 +125,7 @@ class Task:
     def stream(self, timeout: float | None = None, *, after: str | None = None) -> Stream:
         """Iterate over the values that the agent writes with `task.write`, from the start until the task finishes.
 
-        A `StreamRestart` precedes the values of a new attempt, and a `StreamGap` stands for missing values. To
+        A `StreamRestart` means that the agent has started again, and a `StreamGap` stands for missing values. To
         resume, pass the iterator's `cursor` as `after`, even in another process or after the task has finished.
 
         After the last value, the iterator raises `TaskFailed` or `TaskCancelled` unless the task succeeded. It raises

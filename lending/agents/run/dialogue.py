@@ -7,6 +7,7 @@
     agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  shown to the borrower immediately
     agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} see `lending.protocol.task_events`
     agent → {"op": "write", "task": "t1", "value": "Hel"}                any JSON value, for the task's stream
+    agent → {"op": "restart_stream", "task": "t1"}                       readers discard the values so far
     agent → {"op": "effect", "key": "mail-17"}                           requests a once-only effect
     node  → {"op": "effect", "key": "mail-17", "granted": true}          else "before": "done" or "unknown"
     agent → {"op": "done", "key": "mail-17"}                             or "release" if the action failed
@@ -215,6 +216,8 @@ class Dialogue:
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
         more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key, "caller": order.caller}
         more["steps"] = True
+        if order.restarts_stream:
+            more["restarts_stream"] = True
         if order.trace is not None:
             more["trace"] = order.trace.for_agent(is_first_start=not run.was_given and order.checkpoint is None)
         run.was_given = True
@@ -435,6 +438,10 @@ class Dialogue:
             if run.live.stream.error:
                 run.stop(run.live.stream.error)
 
+    def _on_restart_stream(self, said: _Line) -> None:
+        if (run := self._run) is not None and said.task in ("", run.order.task) and run.order.restarts_stream:
+            run.live.replace_stream()
+
     def _on_event(self, said: _Line) -> None:
         if self._run is None or said.task not in ("", self._run.order.task):
             return
@@ -579,6 +586,7 @@ HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
     "output": Dialogue._on_output,
     "event": Dialogue._on_event,
     "write": Dialogue._on_write,
+    "restart_stream": Dialogue._on_restart_stream,
     "planning": Dialogue._on_planning,
     "effect": Dialogue._on_effect,
     "done": Dialogue._on_done,

@@ -84,6 +84,11 @@ class LiveOutput:
         self.stream.write(value)
         self._more.set()
 
+    def replace_stream(self) -> None:
+        """Start the task's stream again, so that its readers discard the values so far."""
+        self.stream.replace()
+        self._more.set()
+
     async def send(self) -> None:
         """Send buffered output lines to the node in batches, until cancelled.
 

@@ -16,6 +16,7 @@ class RunStream:
         self._id = 0
         self._data = bytearray()
         self._reported = 0
+        self._is_replaced = False  # `replace` has been called since the last `take_new`
 
     def write(self, value: bytes) -> None:
         """Append a value, given as one line of JSON, or set `error`."""
@@ -27,7 +28,7 @@ class RunStream:
         except ValueError as error:
             self.error = f"the agent streamed a value that is not valid JSON: {error}"
         else:
-            self._id = self._id or 1 + secrets.randbits(47)
+            self._id = self._id or _new_id()
             self._data += line
 
     def restart(self) -> None:
@@ -35,10 +36,20 @@ class RunStream:
         if 0 < len(self._data) < MAX_STREAM:
             self._data += b"\n"
 
+    def replace(self) -> None:
+        """Discard the values so far, if there are any, and continue with an empty stream that has a new ID."""
+        if self._data and not self.error:
+            self._id, self._data, self._reported, self._is_replaced = _new_id(), bytearray(), 0, True
+
     def take_new(self) -> Written | None:
-        """Return the lines that were added since the last call, or None."""
+        """Return the lines that were added since the last call, or None. A replacement is returned even if empty."""
         start, self._reported = self._reported, len(self._data)
-        return Written(self._id, bytes(self._data[start:])) if start < len(self._data) else None
+        is_replaced, self._is_replaced = self._is_replaced, False
+        return Written(self._id, bytes(self._data[start:])) if is_replaced or start < len(self._data) else None
 
     def whole(self) -> Written | None:
-        return Written(self._id, bytes(self._data)) if self._data else None
+        return Written(self._id, bytes(self._data)) if self._id else None
+
+
+def _new_id() -> int:
+    return 1 + secrets.randbits(47)

@@ -10,7 +10,7 @@ from lending.protocol.borrower.stream_log import StreamLog
 from lending.protocol.task_events import MAX_EVENT, Pair, Partial, encode, escaped
 
 MAX_LINES = 8000  # per call; a task keeps no more events than this
-RESTARTED = "notice", "a new attempt has started writing"
+RESTARTED = "notice", "the agent has started its output again"
 
 
 class StreamText:

@@ -358,6 +358,7 @@ class Runs(Service):
             chat=_chat_for(run),
             read_only=order.read_only,
             trace=order.trace,
+            restarts_stream=self._direct.knows(run.borrower, Feature.STREAM_RESTARTS),
             idempotency_key=sha256(namespace + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
         )
         out.add(Instruct(order=task))

@@ -3,6 +3,9 @@
 One message per stream is in flight, so messages grow instead of multiplying when the borrower is busy. The borrower
 acknowledges before it saves. If it then crashes, its next acknowledgement names an earlier offset, and the lender
 continues from there.
+
+When an agent restarts its stream, a stream with a new ID replaces the old one, whose unsent lines are dropped.
+The new stream waits for the old one's message in flight, so an agent cannot flood the borrower by restarting often.
 """
 
 from __future__ import annotations
@@ -33,10 +36,11 @@ class _Stream:
     data: bytearray = field(default_factory=bytearray)
     acknowledged: int = 0
     in_flight: int | None = None  # the size of the unacknowledged message
+    follows: int | None = None  # until the first message is sent: the replaced stream whose message is in flight
 
     @property
     def is_delivered(self) -> bool:
-        return self.acknowledged == len(self.data)
+        return self.acknowledged == len(self.data) and self.follows is None
 
 
 class SentStreams:
@@ -50,10 +54,18 @@ class SentStreams:
 
     def write(self, run: Run, written: Written, now: Instant, out: Outbox) -> None:
         if (stream := self._open.get(run.name)) is None or stream.id != written.id:
-            stream = self._open[run.name] = _Stream(run.borrower, run.order.run, written.id)
+            stream = self._open[run.name] = self._create(run, written.id, stream)
         stream.data += written.data
-        if stream.in_flight is None:
+        if stream.in_flight is None and stream.follows is None:
             self._send(stream, now, out)
+
+    def _create(self, run: Run, id_: int, replaced: _Stream | None) -> _Stream:
+        stream = _Stream(run.borrower, run.order.run, id_)
+        if replaced is not None and (resend_at := self._context.timers.when(("stream", replaced.id))) is not None:
+            stream.follows = replaced.id if replaced.follows is None else replaced.follows
+            self._context.timers.cancel(("stream", replaced.id))
+            self._context.timers.set(("stream", id_), resend_at, partial(self._send, stream))
+        return stream
 
     def close(self, run: Run, now: Instant, out: Outbox) -> None:
         """Send the rest of a run's stream immediately, so that it arrives before the run continues elsewhere."""
@@ -70,7 +82,7 @@ class SentStreams:
             self._send_rest(stream, now, out)
 
     def _send_rest(self, stream: _Stream, now: Instant, out: Outbox) -> None:
-        if stream.acknowledged + (stream.in_flight or 0) < len(stream.data):
+        if stream.follows is not None or stream.acknowledged + (stream.in_flight or 0) < len(stream.data):
             self._send(stream, now, out)
 
     def has(self, name: str) -> bool:
@@ -85,6 +97,8 @@ class SentStreams:
     def on_ack(self, peer: PeerId, ack: OutputAck, now: Instant, out: Outbox) -> None:
         name = run_name(peer, ack.run)
         for stream in filter(None, (self._ended.get(name), self._open.get(name))):
+            if stream.follows == ack.stream:
+                self._send(stream, now, out)
             if stream.id != ack.stream or (stream.in_flight and ack.next == stream.acknowledged):
                 continue  # acting on a duplicate would put a second message in flight
             stream.acknowledged, stream.in_flight = min(ack.next, len(stream.data)), None
@@ -100,7 +114,7 @@ class SentStreams:
         if not (is_kept and self._direct.knows(stream.borrower, Feature.STREAMS)):
             return
         data = bytes(stream.data[start : stream.data.rfind(b"\n", start, start + MAX_WRITE + 1) + 1])
-        stream.in_flight = len(data)
+        stream.in_flight, stream.follows = len(data), None
         message = TaskOutput(stream.run, stream.id, start, (), data)
         self._direct.send(stream.borrower, MessageType.TASK_OUTPUT, message, now, out)
         self._context.timers.set(("stream", stream.id), now + AGAIN, partial(self._send, stream))

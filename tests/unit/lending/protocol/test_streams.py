@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 
 import pytest
 
@@ -14,9 +15,10 @@ from lending.protocol.messages import TaskOutput, TaskResult
 from lending.protocol.streams import Written
 from mesh.protocol.discovery import handshake
 from mesh.protocol.events import Notice
-from mesh.protocol.features import FEATURES
+from mesh.protocol.features import FEATURES, Feature
 from tests.support.borrower import pool, refused, restart, running, says, show, sim_of
 from tests.support.lenders import Tap, ask, tell
+from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
 
@@ -108,6 +110,109 @@ def test_a_retry_is_announced_even_if_it_writes_nothing(again):
     one.sim.world.run_until(lambda: len(one.agents.runs) == 2)
     one.end(*again)
     assert one.read() == [RESTART, *again, "DONE"]
+
+
+class Restarting(Streaming):
+    """Reports what the runtime's `RunStream` makes of the agent's messages."""
+
+    def __init__(self):
+        super().__init__()
+        self.stream = RunStream()
+
+    def say(self, *values):
+        """Write values or `RESTART`, without letting any time pass."""
+        for value in values:
+            self.stream.replace() if value == RESTART else self.stream.write(json.dumps(value).encode())
+            output = RunOutput(run=self.agents.runs[-1].order.run, lines=(), written=self.stream.take_new())
+            self.sim.world.deliver(self.sim["beta"], Notice(body=output))
+
+    def write(self, *values):
+        self.say(*values)
+        self.sim.world.run(SECOND)
+
+    def end(self):
+        tell(self.sim, "beta", RunEnded(run=self.agents.runs[-1].order.run, written=self.stream.whole(), value=b"1"))
+
+
+def shown(items):
+    """Return the text of a reader that clears it at each marker."""
+    text = ""
+    for item in items:
+        text = "" if item in (RESTART, GAP) else text + item
+    return text
+
+
+def test_a_restart_within_an_attempt_reaches_live_late_and_resuming_readers():
+    one = Restarting()
+    one.write(RESTART, "Hi. ", "The par")
+    assert one.read() == ["Hi. ", "The par"]
+    before = one.cursor
+    one.write(RESTART)
+    assert one.read() == [RESTART]
+    one.sim.world.crash(one.sim["alpha"])
+    one.sim.world.start(one.sim["alpha"])
+    one.write(RESTART, "Hi. ", "The parcel")
+    one.sim.world.run(5 * SECOND)
+    assert one.read() == ["Hi. ", "The parcel"]
+    one.end()
+    assert one.read(before) == [RESTART, "Hi. ", "The parcel", "DONE"]
+    assert one.read("") == ["Hi. ", "The par", RESTART, "Hi. ", "The parcel", "DONE"]
+    log = ask(one.sim, "alpha", TaskLogs(task=one.task["id"]))["log"]
+    assert log.splitlines() == ["Hi. The par", "the agent has started its output again", "Hi. The parcel"]
+
+
+def test_the_result_delivers_a_restart_that_nothing_follows():
+    one = Restarting()
+    one.write("withdrawn")
+    one.stream.replace()
+    one.end()
+    assert one.read() == ["withdrawn", RESTART, "DONE"]
+
+
+def test_the_size_limit_counts_from_a_restart():
+    one, large = Restarting(), "x" * 200_000
+    one.write(*[large] * 5)
+    assert one.read() == [large] * 2
+    one.write(RESTART, "a", large)
+    one.end()
+    assert (one.stream.error, one.read()) == ("", [GAP, RESTART, "a", large, "DONE"])
+
+
+def test_frequent_restarts_keep_one_message_in_flight():
+    one = Restarting()
+    tap = Tap(one.sim)
+    one.write(*["a", RESTART] * 50, "b")
+    assert [output.written for output in tap.to("alpha", MessageType.TASK_OUTPUT, TaskOutput)] == [
+        lines("a"),
+        lines("b"),
+    ]
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("seed", range(6))
+def test_a_reader_shows_the_text_after_the_last_restart_despite_lost_messages(seed):
+    one, rng, said, read = Restarting(), random.Random(seed), [], []
+    lossy = (MessageType.TASK_OUTPUT, MessageType.OUTPUT_ACK)
+    one.sim.world.tamper = lambda host, peer, send: (
+        None if code_of(send.message) in lossy and rng.random() < 0.3 else send.message
+    )
+    for number in range(40):
+        said.append(RESTART if rng.random() < 0.3 else f"{number} ")
+        one.say(said[-1])
+        one.sim.world.run(rng.choice([0, 0, SECOND // 2]))
+        read += one.read() if rng.random() < 0.3 else []
+    one.sim.world.run(30 * SECOND)
+    assert shown(read + one.read()) == shown(one.read("")) == shown(said)
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_an_agent_may_restart_its_stream_only_if_the_borrower_supports_it(is_old):
+    sim, agents = sim_of({"beta": (pool(),)})
+    if is_old:
+        link = sim.node("beta").context.links.get(sim["alpha"].peer)
+        link.features = tuple(set(link.features) - {Feature.STREAM_RESTARTS})
+    running(sim, agents)
+    assert agents.runs[-1].order.restarts_stream is not is_old
 
 
 def test_a_cancelled_task_keeps_its_values():
