@@ -129,6 +129,7 @@ class MessageType(IntEnum):
     REQUEST_CANCEL = 152
     STEP = 160
     STEP_ANSWER = 161
+    STEP_PART = 162
     LOG_WANTED = 170
     LOG_PREPARE = 171
     LOG_PROMISE = 172
@@ -275,6 +276,7 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.CALL_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.STEP: Spec((Channel.MESH,), 2 * MIB + 208 * KIB, _LINK, work=True),
     MessageType.STEP_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
+    MessageType.STEP_PART: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),
     MessageType.LOG_WANTED: Spec((Channel.MESH,), 128, _SECRET, work=True),
     MessageType.LOG_PREPARE: Spec((Channel.MESH,), 128, _SECRET, work=True),
     MessageType.LOG_PROMISE: Spec((Channel.MESH,), 36 * KIB, _SECRET, work=True),

@@ -68,6 +68,7 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.TASK_CALL: Sender.RUN_LENDER,
     MessageType.CALL_ANSWER: Sender.RUN_BORROWER,
     MessageType.STEP: Sender.RUN_LENDER,
+    MessageType.STEP_PART: Sender.RUN_LENDER,
     MessageType.STEP_ANSWER: Sender.RUN_BORROWER,
     MessageType.TASK_MOVED: Sender.PERMITTED,
     MessageType.REVIEW_DECISION: Sender.REVIEW_LENDER,

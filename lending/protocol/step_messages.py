@@ -7,8 +7,21 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from lending.protocol.agent_io import StepQuestion, StepResult, SubtaskRequest
+from lending.protocol.large_steps import MAX_PARTS, PART_BYTES
 from lending.protocol.messages import EffectKey, Run, Sentence
-from mesh.protocol.messages import Natural
+from mesh.protocol.messages import Bytes32, Natural
+
+
+class StepPart(Struct, frozen=True, array_like=True):
+    """The body of STEP_PART, which stores one part of a large result. The response is STEP_ANSWER."""
+
+    run: Run
+    number: Natural  # as in `StepRequest`
+    name: EffectKey  # of the step
+    once: bool
+    digest: Bytes32  # the SHA-256 hash of the whole result
+    index: Annotated[int, Meta(ge=0, le=MAX_PARTS - 1)]
+    data: Annotated[bytes, Meta(max_length=PART_BYTES)]
 
 
 class StoredStep(Struct, frozen=True, array_like=True):

@@ -105,6 +105,7 @@ class Feature(StrEnum):
     STREAMS = "streams", "0.9", "`task.write` and `task.stream()`"
     STREAM_RESTARTS = "stream-restarts", "0.10", "removing a failed step's text from a task's stream"
     SHARED_TASKS = "shared-tasks", "0.9", "storing, submitting and running shared tasks"
+    LARGE_STEPS = "large-steps", "0.10", "steps whose results exceed 1 MiB"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports
@@ -113,6 +114,7 @@ NEEDS = {  # unsolicited messages, and the feature that the receiver must suppor
     MessageType.TASK_OUTPUT: Feature.LIVE_OUTPUT,
     MessageType.TASK_CALL: Feature.CALLS,
     MessageType.STEP: Feature.STEPS,
+    MessageType.STEP_PART: Feature.LARGE_STEPS,
     MessageType.TASK_STEER: Feature.STEERING,
     MessageType.REVIEW_DECISION: Feature.REVIEWS,
     MessageType.REQUEST_REPORT: Feature.REQUESTS,

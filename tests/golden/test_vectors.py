@@ -33,7 +33,7 @@ from lending.protocol.migration import messages as migration_messages
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
-from lending.protocol.step_messages import StepAnswer, StepRequest
+from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest
 from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
@@ -143,6 +143,7 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.SHARED_CALL: SharedCall,
     MessageType.SHARED_REPLY: SharedReply,
     MessageType.STEP: StepRequest,
+    MessageType.STEP_PART: StepPart,
     MessageType.STEP_ANSWER: StepAnswer,
     MessageType.TASK_CALL: work_messages.TaskCall,
     MessageType.CALL_ANSWER: work_messages.CallAnswer,

@@ -132,6 +132,7 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.OUTPUT_ACK: "OutputAck",
         MessageType.STEP: "StepRequest",
         MessageType.STEP_ANSWER: "StepAnswer",
+        MessageType.STEP_PART: "StepPart",
         MessageType.TASK_CALL: "TaskCall",
         MessageType.CALL_ANSWER: "CallAnswer",
         MessageType.TASK_MOVED: "TaskMoved",

@@ -89,7 +89,7 @@ def test_a_once_only_step_returns_its_result_after_any_crash() -> None:
 def test_an_action_whose_result_is_too_large_is_not_repeated() -> None:
     def worker(task: Task) -> object:
         with pytest.raises(Failed, match=r"step 'pay'.*will not run again"):
-            task.step("pay", lambda: "x" * (1 << 20), once=True)
+            task.step("pay", lambda: "x" * (8 << 20), once=True)
         with pytest.raises(UnknownOutcome, match="without storing a result"):
             task.step("pay", lambda: 1, once=True)
         return task.step("pay", lambda: 1, once=True, happened=lambda: 2)
@@ -368,7 +368,7 @@ def test_a_once_only_step_repeats_its_writes() -> None:
 
 def test_writes_count_towards_the_size_of_a_step() -> None:
     with pytest.raises(Failed, match="writes of step 'a'"):
-        run_worker(lambda task: task.step("a", lambda: task.write("x" * 200_000) or "x" * 900_000))
+        run_worker(lambda task: task.step("a", lambda: task.write("x" * 200_000) or "x" * 8_300_000))
 
 
 def test_a_retried_step_reuses_the_steps_that_finished_inside_it() -> None:

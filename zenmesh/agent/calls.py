@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.step_signatures import hash_arguments
-from zenmesh.agent.steps import MAX_RESULT, Answer, StepTask, Wait, check_same, size_of
+from zenmesh.agent.steps import MAX_SMALL, Answer, StepTask, Wait, check_same, size_of
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, check_annotation, from_json, to_json
 from zenmesh.codes import Code, Coded
@@ -52,8 +52,8 @@ class Call(NamedTuple):
 async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     """Return the result of a call's subtask, or raise its failure."""
     check_annotation(call.result_type)
-    if size_of(value := to_json(call.input, allow_masks=False)) > MAX_RESULT:
-        raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_RESULT >> 20} MiB for a call")
+    if size_of(value := to_json(call.input, allow_masks=False)) > MAX_SMALL:
+        raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_SMALL >> 20} MiB for a call")
     arguments = hash_arguments((call.type, call.input), with_paths=True)
     # A default value can be random, or come from a new release. The call must then fail instead of running again.
     scope = hash_arguments((call.type, call.input), with_paths=True, with_defaults=False)

@@ -25,12 +25,14 @@ from zenmesh.agent.suspension import ENCLOSING_STEPS, Suspension
 from zenmesh.agent.values import InvalidValue, from_json, to_json
 from zenmesh.agent.waiting import Changes, running_trio
 
-MAX_RESULT = 1 << 20  # bytes of JSON
+MAX_RESULT = 8 << 20  # bytes of JSON
+MAX_SMALL = 1 << 20  # of a call's input, and of a result at a lender before 0.10
 WITH_WRITES = "streamed"  # the kind of a step whose stored value is the pair of its result and its writes
 # The kind of a once-only step whose result does not survive its conversion to JSON and back. The stored value is like
 # that of `WITH_WRITES`, but its first item is an object with the `problem` and, if there is one, the result's `json`.
 INEXACT = "inexact"
 _MAX_OPEN = 8  # unanswered requests; further steps wait
+_LENDER_TOO_OLD = "a result of more than 1 MiB requires zenmesh 0.10 or newer: upgrade the lender's node"
 
 Answer = dict[str, Any]  # the node's `step` message
 Wait = Callable[..., Awaitable[None]]  # takes a predicate and an optional timeout, like `Changes.wait_async`
@@ -93,9 +95,10 @@ class StepTask(Protocol):
 class Steps:
     """Runs the steps of one attempt at a task."""
 
-    def __init__(self, task: StepTask, *, is_supported: bool) -> None:
+    def __init__(self, task: StepTask, *, is_supported: bool, max_result: int = MAX_RESULT) -> None:
         self._task = task
         self._is_supported = is_supported
+        self._max_result = max_result
         self._ids = itertools.count(1)
         # `task._changes` guards the fields below.
         self._names: set[str] = set()
@@ -292,7 +295,10 @@ class Steps:
             if op == "wait_call":
                 self._waits.add(id_)
             self._answers[id_] = None
-        self._task._node.send(op, task=self._task.id, id=id_, name=name, **fields)
+        if self._max_result < MAX_RESULT and size_of(fields.get("value")) > self._max_result:
+            self.on_answer({"id": id_, "error": _LENDER_TOO_OLD})  # that lender would kill this process
+        else:
+            self._task._node.send(op, task=self._task.id, id=id_, name=name, **fields)
         return id_
 
     async def _receive(self, name: str, id_: int, wait: Wait, label: str = "") -> Answer:

@@ -18,7 +18,7 @@ from zenmesh.agent.calls import Call, run_call
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, exit_as_failure
 from zenmesh.agent.questions import ask
 from zenmesh.agent.step_signatures import INFER
-from zenmesh.agent.steps import Runner, Step, Steps, TaskConnection, Wait
+from zenmesh.agent.steps import MAX_RESULT, MAX_SMALL, Runner, Step, Steps, TaskConnection, Wait
 from zenmesh.agent.stream import RECORDED_WRITES, exceeded_limit
 from zenmesh.agent.suspension import Suspension
 from zenmesh.agent.values import to_json
@@ -74,7 +74,8 @@ class Task:
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
         self._granted: set[str] = set()  # the keys of the actions that only this task may run now
         self._has_steps: bool = message.get("steps", False)  # a node that supports steps also supports streams
-        self._steps = Steps(self, is_supported=self._has_steps)
+        max_result = MAX_RESULT if message.get("large_steps") else MAX_SMALL
+        self._steps = Steps(self, is_supported=self._has_steps, max_result=max_result)
         self._suspension = Suspension(self)
 
     @property

@@ -299,7 +299,8 @@ class _SimulatedNode:
             check_value_depth(decoded := json.loads(text))
         except ValueError as error:
             raise UsageError(f"a node would reject the input: {error}") from None
-        self.task = _ObservedTask(self, {**message, "input": decoded, "steps": True}, resumed=resumed)
+        features = {"steps": True, "large_steps": True}
+        self.task = _ObservedTask(self, {**message, "input": decoded, **features}, resumed=resumed)
 
     def send(self, op: str, **members: object) -> None:
         """Process one message of the JSON-lines contract. A killed attempt's messages are dropped."""

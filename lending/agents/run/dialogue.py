@@ -50,6 +50,7 @@ from lending.agents.run import durable_steps
 from lending.agents.run.run import Run
 from lending.common.log import FILE_BYTES
 from lending.protocol.agent_io import (
+    MAX_LARGE_STEP,
     AgentReady,
     AnswerEffect,
     Awaited,
@@ -198,6 +199,10 @@ class Dialogue:
     def _max_result(self) -> int:
         return MAX_RESULT if self._given is not None and self._given.order.exact_output else MAX_VALUE
 
+    def _max_line(self, begun: bytearray) -> int:
+        is_step = begun.find(b'"put_step"', 0, AROUND_RESULT) >= 0
+        return max(self._max_result, MAX_LARGE_STEP if is_step else 0) + AROUND_RESULT
+
     # messages to the agent
 
     def say(self, op: str, **members: object) -> None:
@@ -215,7 +220,7 @@ class Dialogue:
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
         more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key, "caller": order.caller}
-        more["steps"] = True
+        more |= {"steps": True, "large_steps": True}
         if order.restarts_stream:
             more["restarts_stream"] = True
         if order.trace is not None:
@@ -322,7 +327,7 @@ class Dialogue:
             self._hear(lines)
             if len(lines) > NOISY:
                 await trio.sleep(QUIET_S)
-            if len(begun) > (most := self._max_result + AROUND_RESULT):
+            if len(begun) > (most := self._max_line(begun)):
                 fault = f"the agent wrote a line longer than {most} bytes: write large results to files instead"
                 if (run := self._can_skip(bytes(begun[:AROUND_RESULT]))) is None:
                     self._kill(fault)

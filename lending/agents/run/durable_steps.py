@@ -27,6 +27,7 @@ from lending.agents.context import is_json
 from lending.protocol.agent_io import (
     MAX_ANSWER_SCHEMA,
     MAX_CALL_OPTIONS,
+    MAX_LARGE_STEP,
     MAX_STEP_VALUE,
     AnswerStep,
     RunTask,
@@ -101,7 +102,7 @@ class DurableSteps:
         try:
             fields = {name: field for name, field in fields.items() if field is not None}
             request = msgspec.convert(fields, _Request)
-            self._check_limits(value or b"null")
+            self._check_limits(value or b"null", MAX_LARGE_STEP if op == "put_step" else MAX_STEP_VALUE)
             subtask = _subtask(_ACTIONS[op], request, value) if op in _ACTIONS else None
             question = _question(request) if op == "get_step" else None
         except (ValueError, msgspec.ValidationError, RecursionError) as error:
@@ -138,9 +139,9 @@ class DurableSteps:
             fields["value"] = msgspec.Raw(answer.result.value.translate(_ONE_LINE))
             self._reply(waiting, found=True, count=answer.count, index=answer.index, **fields)
 
-    def _check_limits(self, value: bytes) -> None:
-        if len(value) > MAX_STEP_VALUE:
-            raise ValueError(f"the value exceeds the limit of {MAX_STEP_VALUE >> 20} MiB")
+    def _check_limits(self, value: bytes, limit: int) -> None:
+        if len(value) > limit:
+            raise ValueError(f"the value exceeds the limit of {limit >> 20} MiB")
         if not _is_usable(value):
             raise ValueError("the value is nested too deeply, or contains a number that is out of range")
         size = len(value) + sum(waiting.size for waiting in self._waiting.values())
@@ -164,7 +165,9 @@ def _is_usable(value: bytes) -> bool:
     """Return True if `value` is JSON that an agent can decode."""
     try:
         check_nesting(value)
-    except ValueError:
+        if len(value) > MAX_STEP_VALUE:  # only its syntax is checked, because building it could stall the node
+            return bool(msgspec.json.decode(value.decode(), type=msgspec.Raw))
+    except (ValueError, msgspec.MsgspecError, RecursionError):
         return False
     return is_json(value)
 

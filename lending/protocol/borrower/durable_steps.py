@@ -19,11 +19,13 @@ from msgspec.structs import replace
 from lending.protocol.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.archive_io import STEP_PREFIX
 from lending.protocol.borrower.attempt import task_of
+from lending.protocol.borrower.step_parts import StepParts
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.large_steps import PARTS_MISSING, is_part
 from lending.protocol.messages import TaskCancel
 from lending.protocol.senders import Sender, guarded
-from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
+from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, Service
@@ -61,19 +63,24 @@ class Steps(Service):
         self._context = context
         self._direct = direct
         self._store = store
+        self._parts = StepParts(context, direct, store)
         self._tallies: dict[tuple[str, str], _Tally] = {}  # by task ID and run
         # Opens the question for a step that has no result. It raises StepLimit.
         self.on_question: Callable[[Task, str, StepQuestion, Instant, Outbox], None] = lambda *_: None
 
     def messages(self) -> Mapping[MessageType, Inbound]:
-        heard = {MessageType.STEP: Heard(StepRequest, self.handle)}
+        heard = {
+            MessageType.STEP: Heard(StepRequest, self.handle),
+            MessageType.STEP_PART: Heard(StepPart, self.handle),
+        }
         parties = {Sender.RUN_LENDER: self._was_given}
-        return self._direct.table(guarded(self._context, heard, parties, {MessageType.STEP: self._refuse}))
+        return self._direct.table(guarded(self._context, heard, parties, dict.fromkeys(heard, self._refuse)))
 
     def get(self, task: Task, name: str) -> StoredStep | None:
         """Return the task's step `name`, or None if it has not been stored. Raises StoreError."""
         effect = self._store.effect(task.key, task.step_prefix + name)
-        return None if effect is None else effect.step
+        stored = None if effect is None else effect.step
+        return stored if stored and self._parts.is_complete(task, stored.result, once=False) else None
 
     def outcome(self, task: Task, name: str) -> StoredStep | None:
         """Like `get`, but also find the failure of a call or question. Raises StoreError."""
@@ -96,17 +103,17 @@ class Steps(Service):
             self._tally(task).repeatable += 1
         return stored
 
-    def _was_given(self, peer: PeerId, request: StepRequest) -> bool:
+    def _was_given(self, peer: PeerId, request: StepRequest | StepPart) -> bool:
         with suppress(StoreError):
             if (task := self._store.get(task_of(request.run))) is not None:
                 return any((attempt.run, attempt.lender) == (request.run, peer) for attempt in task.attempts)
         return False
 
-    def _refuse(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> None:
+    def _refuse(self, peer: PeerId, request: StepRequest | StepPart, now: Instant, out: Outbox) -> None:
         answer = StepAnswer(request.run, request.number, refused=True)
         self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
 
-    def handle(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> None:
+    def handle(self, peer: PeerId, request: StepRequest | StepPart, now: Instant, out: Outbox) -> None:
         """Answer a request from a node that the run was assigned to."""
         try:
             answer = self._answer(peer, request, now, out)
@@ -117,13 +124,19 @@ class Steps(Service):
         except StoreError:
             return  # the lender resends the request
         if answer is not None:
+            if too_old := self._parts.check_reader(peer, answer.stored):
+                answer = StepAnswer(request.run, request.number, error=too_old)
             self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
 
-    def _answer(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> StepAnswer | None:
+    def _answer(self, peer: PeerId, request: StepRequest | StepPart, now: Instant, out: Outbox) -> StepAnswer | None:
         if (task := self._store.get(task_of(request.run))) is None:
             return None
         is_current = not task.ended and task.run == request.run and task.on is not None
         holds_task = is_current and task.lender == peer
+        if isinstance(request, StepPart):
+            return self._store_part(task, peer, request, holds_task, now, out)
+        if self._parts.lacks_parts(task, request):
+            return StepAnswer(request.run, request.number, error=PARTS_MISSING)
         if request.result is not None and request.result.kind == "ask":  # a later attempt would trust it
             return StepAnswer(request.run, request.number, error="only the borrower can answer a question")
         if request.once:
@@ -145,6 +158,24 @@ class Steps(Service):
             return StepAnswer(request.run, request.number, error="the once-only action was never requested")
         is_news = stored is not None and stored.result != request.result
         return StepAnswer(request.run, request.number, stored if is_news else None, self._tally(task).repeatable)
+
+    def _store_part(
+        self, task: Task, peer: PeerId, part: StepPart, holds_task: bool, now: Instant, out: Outbox
+    ) -> StepAnswer:
+        """Store a part of a large result, if its sender may store the step."""
+        effect = self._store.effect(task.key, part.name) if part.once else None
+        holder = effect and effect.holder
+        if not (holds_task or (holder and (holder.run, holder.lender) == (part.run, peer))):
+            return StepAnswer(part.run, part.number, refused=True)
+        if (record := self._parts.new_record(task, part, self._context.wall_ms(now))) is not None:
+            tally = self._tally(task)
+            if error := self._parts.check_successors() or _check_size(tally, part.data):
+                if effect is not None:
+                    self._store.save_effect(replace(effect, done=True), now, out)
+                raise StepLimit(error)
+            self._store.save_effect(record, now, out)
+            tally.size += record.size
+        return StepAnswer(part.run, part.number)
 
     def _complete_effect(
         self, task: Task, peer: PeerId, request: StepRequest, holds_task: bool, now: Instant, out: Outbox
@@ -170,11 +201,8 @@ class Steps(Service):
         tally = self._tally(task)
         if tally.records >= MAX_STEPS:
             raise StepLimit(f"a task can store at most {MAX_STEPS:,} steps: split the work into subtasks")
-        if tally.size + len(result.value) > MAX_STEP_BYTES:
-            raise StepLimit(
-                f"the steps of a task can store at most {MAX_STEP_BYTES // MIB} MiB: return smaller results, or split"
-                " the work into subtasks"
-            )
+        if error := _check_size(tally, result.value):
+            raise StepLimit(error)
         stored = StoredStep(result, tally.repeatable, self._context.wall_ms(now))
         task.lost = 0  # the task is making progress, so it did not cause its lost attempts
         self._store.save_effect(effect := replace(effect, done=True, step=stored), now, out)
@@ -185,13 +213,24 @@ class Steps(Service):
     def _tally(self, task: Task) -> _Tally:
         if (tally := self._tallies.get((task.id, task.run))) is None:
             sizes, prefix = self._store.effect_sizes(task.key), task.step_prefix
+            parts = [sizes.pop(key) for key in list(sizes) if is_part(key, prefix)]
             steps = [size for key, size in sizes.items() if key.startswith(prefix)]
             effects = [size for key, size in sizes.items() if not key.startswith(STEP_PREFIX)]
-            tally = _Tally(len(steps), len(steps) + len(effects), sum(steps) + sum(effects))
+            tally = _Tally(len(steps), len(steps) + len(effects), sum(steps) + sum(effects) + sum(parts))
             if len(self._tallies) >= MAX_TALLIES:
                 del self._tallies[next(iter(self._tallies))]
             self._tallies[task.id, task.run] = tally
         return tally
+
+
+def _check_size(tally: _Tally, value: bytes) -> str:
+    """Return an error if a task has no room for `value`, or else ""."""
+    if tally.size + len(value) <= MAX_STEP_BYTES:
+        return ""
+    return (
+        f"the steps of a task can store at most {MAX_STEP_BYTES // MIB} MiB: return smaller results, or split the"
+        " work into subtasks"
+    )
 
 
 def _failure_name(task: Task, name: str) -> str:

@@ -37,6 +37,7 @@ from lending.protocol.borrower.live import Live, SavedOutput
 from lending.protocol.borrower.task import Effect, Line, Task
 from lending.protocol.commands import TaskState
 from lending.protocol.config import config_of
+from lending.protocol.large_steps import is_part
 from lending.protocol.messages import TaskOutput
 from lending.protocol.task_events import Event, Plan, Question
 from mesh.protocol.core.context import Context
@@ -356,6 +357,14 @@ class TaskStore(Service):
             if task.attempts or task.reuses_key:
                 prefix = task.step_prefix
                 return any(key.startswith(prefix) for key in self.effect_sizes(task.key))
+        return False
+
+    def has_large_steps(self, task: Task) -> bool:
+        """Return True if the task may read a step that is stored in parts."""
+        with suppress(StoreError):
+            if task.attempts or task.reuses_key:
+                prefix = task.step_prefix
+                return any(is_part(key, prefix) for key in self.effect_sizes(task.key))
         return False
 
     def archived_steps(self, task_key: str) -> Iterator[bytes]:

@@ -333,6 +333,8 @@ class Tasks(Service):
         task.not_before_ms, want = 0, requirements_of(task, picky=picky)
         if any(map(_needs_steps, task.attempts)) or self._store.has_steps(task):
             want = want._replace(needs=(*want.needs, Feature.STEPS))
+        if self._store.has_large_steps(task):
+            want = want._replace(needs=(*want.needs, Feature.LARGE_STEPS))
         has_waited_otherwise = task.attempts or task.after or task.in_plan
         self.queue.put(task, want, self._context.wall_ms(now) if has_waited_otherwise else task.submitted_ms)
         if want.failed or want.prefers:

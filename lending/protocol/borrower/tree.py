@@ -28,6 +28,7 @@ from lending.protocol.borrower.tree_entries import (
     task_entry,
 )
 from lending.protocol.commands import Id, TaskState
+from lending.protocol.large_steps import is_part
 from lending.protocol.spending import Usage
 from mesh.protocol.commands import ServiceOperation, operation
 from mesh.protocol.outbox import Outbox
@@ -132,6 +133,8 @@ class _Builder:
         for key, size in self._store.effect_sizes(task.key).items() if task.attempts or task.reuses_key else ():
             if key.startswith(STEP_PREFIX) and not key.startswith(prefix):
                 continue  # it belongs to a task with other input
+            if is_part(key, prefix):
+                continue
             if not self._steps_left or size > self._bytes_left:
                 self.is_truncated = True
             elif (effect := self._store.effect(task.key, key)) is not None:

@@ -164,6 +164,7 @@ class Run:
     checking: bool = False
     is_stopping: bool = False  # its borrower has cancelled it, or its lease is over
     uses_steps: bool = False  # it can migrate only to a node that relays steps
+    uses_large_steps: bool = False
     preface: int = 0  # bytes of instructions for the agent that this node has put before the input
     release: str = ""  # that of its agent, once it has started
 

@@ -11,12 +11,17 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from lending.protocol.agent_io import AnswerStep, StepAsked
+from lending.protocol.large_steps import PART_BYTES, too_old_message
 from lending.protocol.lender.grants import HeldGrants
 from lending.protocol.lender.roster import Run, borrower_of, run_name
-from lending.protocol.step_messages import StepAnswer, StepRequest
+from lending.protocol.lender.step_transfers import Download, Upload, start_download, start_upload
+from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.effects import Instruct
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
@@ -36,9 +41,13 @@ _TOO_OLD = f"the borrower's node is too old to store steps: it needs {needed_for
 class _Open(NamedTuple):
     request: StepRequest
     call: int  # the runtime's number for the request, or `_OWN_CALL`
+    run: Run | None = None
+    transfer: Upload | Download | None = None  # of a large result; `request.number` changes with each of its messages
 
     @property
     def size(self) -> int:
+        if self.transfer is not None:
+            return KIB + self.transfer.size
         result, subtask = self.request.result, self.request.subtask
         return KIB + (len(result.value) if result else 0) + (len(subtask.input) if subtask else 0)
 
@@ -76,7 +85,7 @@ class StepRelay:
         request = StepRequest(
             asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result, asked.subtask, asked.question
         )
-        entry = _Open(request, asked.call)
+        entry = _Open(request, asked.call, run, start_upload(request))
         had_grant = entry.completes_effect and self._grants.discard(asked.run, asked.name)
         if run is None and not had_grant:
             return
@@ -112,10 +121,19 @@ class StepRelay:
         name = run_name(peer, answer.run)
         if (entry := self._open.get(name, {}).get(answer.number)) is None:
             return
-        if (name, answer.number) in self._left_over:
-            self._settle(name, answer.number, now)
-        elif not answer.refused:  # otherwise the borrower is cancelling the run, or has yet to learn that it moved
-            self._settle(name, answer.number, now)
+        is_left_over = (name, answer.number) in self._left_over
+        if answer.refused and not is_left_over:
+            return  # the borrower is cancelling the run, or has yet to learn that it moved
+        self._settle(name, answer.number, now)
+        if entry.transfer is not None and not answer.refused:
+            if (last := entry.transfer.advance(answer)) is None:
+                self._continue(name, entry, is_left_over, now, out)
+                return
+            answer = last
+        if not is_left_over and (download := start_download(entry.request, answer)):
+            entry = entry._replace(request=replace(entry.request, result=None), transfer=download)
+            self._continue(name, entry, False, now, out)
+        elif not is_left_over:
             result, index = (answer.stored.result, answer.stored.index) if answer.stored else (None, 0)
             order = AnswerStep(
                 run=name,
@@ -145,6 +163,16 @@ class StepRelay:
     def _number(self) -> int:
         return 1 + self._context.rng.randbelow(1 << 62)  # random, so that it is not reused after a restart
 
+    def _continue(self, name: str, entry: _Open, is_left_over: bool, now: Instant, out: Outbox) -> None:
+        """Send the next request of a transfer."""
+        entry = entry._replace(request=replace(entry.request, number=self._number()))
+        self._open.setdefault(name, {})[entry.request.number] = entry
+        if is_left_over:
+            self._keep(name, entry, now)
+        if entry.run is not None:
+            entry.run.uses_large_steps = True
+        self._send(name, entry, now, out)
+
     def _drop_earlier(self, asked: StepAsked, now: Instant, out: Outbox) -> None:
         """Stop resending earlier requests about the same subtask. A late "start" would undo a "cancel"."""
         for number, entry in list(self._open.get(asked.run, {}).items()):
@@ -159,11 +187,24 @@ class StepRelay:
 
     def _send(self, name: str, entry: _Open, now: Instant, out: Outbox) -> None:
         peer, request = borrower_of(name), entry.request
-        if self._direct.reaches(peer) and not self._direct.knows(peer, Feature.STEPS):
-            self.on_answer(peer, StepAnswer(request.run, request.number, error=_TOO_OLD), now, out)
-        elif self._admit(name, entry) and self._direct.send(peer, MessageType.STEP, request, now, out):
-            at = now + AGAIN * (1 + entry.size // (128 * KIB))
-            self._context.timers.set(("step", request.number), at, partial(self._send, name, entry))
+        if error := self._check_borrower(peer, entry):
+            self.on_answer(peer, StepAnswer(request.run, request.number, error=error), now, out)
+        elif self._admit(name, entry):
+            body = request if entry.transfer is None else entry.transfer.message(request.number)
+            kind = MessageType.STEP_PART if isinstance(body, StepPart) else MessageType.STEP
+            if self._direct.send(peer, kind, body, now, out):
+                at = now + AGAIN * (1 + (PART_BYTES if entry.transfer else entry.size) // (128 * KIB))
+                self._context.timers.set(("step", request.number), at, partial(self._send, name, entry))
+
+    def _check_borrower(self, peer: PeerId, entry: _Open) -> str:
+        """Return an error if the borrower is connected and too old for the request, or else ""."""
+        if not self._direct.reaches(peer):
+            return ""
+        if isinstance(entry.transfer, Upload) and not self._direct.knows(peer, Feature.LARGE_STEPS):
+            node = self._context.fleet_host if peer == FLEET_PEER else None
+            role = "borrower" if node is None else "voter"
+            return too_old_message(f"the {role} {self._context.name_of_peer(node or peer)}")
+        return "" if self._direct.knows(peer, Feature.STEPS) else _TOO_OLD
 
     def _admit(self, name: str, entry: _Open) -> bool:
         """Return True if the request fits in its borrower's window. Otherwise, queue it."""

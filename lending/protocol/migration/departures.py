@@ -154,6 +154,7 @@ class Departures:
             return "it costs more than the borrower's budget"
         run = self._roster.runs.get(run_name(PeerId(request.borrower), request.order.run))
         needs = [*_needs(request, permit), *([Feature.STEPS] if run is not None and run.uses_steps else [])]
+        needs += [Feature.LARGE_STEPS] if run is not None and run.uses_large_steps else []
         missing = [feature for feature in needs if not self._direct.knows(peer, feature)]
         return (
             f"this task requires {needed_for(*missing)} on that node (missing features: {', '.join(missing)})"

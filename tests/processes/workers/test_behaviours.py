@@ -352,9 +352,9 @@ def test_another_client_resumes_the_stream_of_a_running_task(node, project: Path
 
 
 def test_a_step_stores_a_result_up_to_its_limit(runner) -> None:
-    size = (1 << 20) - len('""')
+    size = (8 << 20) - len('""')
     assert runner.run("store_steps", size) == Outcome([size, size])
-    assert_failed_once(runner.run("store_steps", size + 1), "1 MiB")
+    assert_failed_once(runner.run("store_steps", size + 1), "8 MiB")
 
 
 def test_a_retry_repeats_neither_a_step_nor_a_call(node) -> None:

@@ -76,7 +76,7 @@ from lending.protocol.schemas import SchemaAnswer, SchemaRequest
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
 from lending.protocol.spending import Allowance, Usage
-from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
+from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
 from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
 from mesh.protocol.messages import (
@@ -426,6 +426,7 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
             StepAnswer(run, 6, StoredStep(StepResult(b"120", "9f2c", duration_ms=800), 0, 1_700_000_000_000), 1),
             StepAnswer(run, 7, count=1),
         ],
+        MessageType.STEP_PART: [StepPart(run, 8, "screenshot", False, bytes(range(32)), 4, b'SUVORK5CYII="')],
         MessageType.TASK_CALL: [TaskCall(run, 5, "shared/get", b'{"key": "plan"}')],
         MessageType.CALL_ANSWER: [
             CallAnswer(run, 5, b'{"value": 1}'),

@@ -13,7 +13,7 @@ from consensus.bft.replica import BODIES
 from lending.protocol.senders import SENDERS
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import FROM_FLEET, ArchivePage, ArchiveRequest, FleetHosting, ProgressCopied
-from lending.protocol.step_messages import StepAnswer, StepRequest
+from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
 from mesh.protocol.messages import (
@@ -43,6 +43,7 @@ BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.SHARED_CALL: SharedCall,
     MessageType.SHARED_REPLY: SharedReply,
     MessageType.STEP: StepRequest,
+    MessageType.STEP_PART: StepPart,
     MessageType.STEP_ANSWER: StepAnswer,
     MessageType.HEARD: Heard,
     MessageType.HELLO: Hello,

@@ -38,13 +38,28 @@ async def test_a_refused_call_names_the_agent_type_instead_of_its_step(tmp_path:
 
 
 @pytest.mark.long
+async def test_a_large_result_is_passed_in_both_directions(tmp_path: Path) -> None:
+    value = b'"%s"' % (b"x" * (6 << 20))
+    async with working(
+        tmp_path, helped("return [len(task.step(name, lambda: 'x' * (6 << 20))) for name in 'ab']")
+    ) as driver:
+        run = await driver.start("test-1")
+        await answer(driver, run, 1, count=1, result=StepResult(value[:-2] + b'"'))
+        assert (await answer(driver, run, 2, count=2)).result.value == value
+        assert (await driver.ended(run)).value == b"[6291455, 6291456]"
+
+        await answer(driver, run := await driver.start("test-1"), 1, result=StepResult(value + b', "failed": true'))
+        assert "not valid JSON" in (await driver.ended(run)).error
+
+
+@pytest.mark.long
 async def test_the_node_refuses_invalid_requests(tmp_path: Path) -> None:
     body = """fields = {"name": "a", "value": 1, **eval(task.input)}
     task._steps._open[0], task._steps._answers[0] = None, None
     task._node.send("put_step", task=task.id, id=0, **fields)
     task._changes.wait(lambda: task._steps._answers[0])
     return task._steps._answers[0]["error"]"""
-    cases = {"$.name": "{'name': ''}", "$.once": "{'once': 3}", "1 MiB": "{'value': 'x' * 2**20}"}
+    cases = {"$.name": "{'name': ''}", "$.once": "{'once': 3}", "8 MiB": "{'value': 'x' * 2**23}"}
     cases["nested"] = "{'value': __import__('json').loads('[' * 500 + ']' * 500)}"
     async with working(tmp_path, helped(body)) as driver:
         for reason, fields in cases.items():
