@@ -102,12 +102,16 @@ class FleetBorrower:
         self.services = Services((ledger, *borrower, self._receipts, self.former_leaders))
         self.tasks = find_service(Tasks, borrower)
         self.tasks.metrics, metrics.held = metrics, []
+        self.namespace = b""  # as restored from the log
         self._batch = Batch()
         self._calls: dict[int, ExecuteCall] = {}  # from running tasks, by request ID
         self._call_ids = count(1 << 62)  # above the host's IDs; `SubtaskSteps` uses the negative ones
 
     def restore(self, records: Iterable[Record]) -> None:
         for kind, body in records:
+            if kind == RecordKind.FLEET_NAMESPACE:
+                self.namespace = body
+                continue
             try:
                 self.services.restore(RecordKind(kind), body)
             except (RemoteError, ValueError):  # a newer leader wrote it
@@ -177,6 +181,7 @@ class FleetBorrower:
     # inputs
 
     def begin(self, now: Instant, out: Outbox) -> None:
+        self.context.started = now  # restoring may have taken a while
         for service in self.services:
             service.begin(now, out)
         self.chain_grew(now, out)

@@ -6,20 +6,24 @@ is missing, because its leader was replaced, never happened.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
+from itertools import chain
 from typing import NamedTuple
 
-from msgspec import msgpack
+from msgspec import Raw, msgpack
 
-from wire.types import KIB
+from wire.types import KIB, MIB
 
 PART_BYTES = 512 * KIB
+STEP_BYTES = 8 * MIB  # the most that a leader reads or appends in one step, so that its heartbeats continue
+_RECORD_COST = 4 * KIB  # restoring a small record takes as long as copying this much
 _FIRST, _LAST, _KIND = 0x80, 0x40, 0x3F
 
 Record = tuple[int, bytes]  # the kind and body of a journal record
 
-_RECORDS = msgpack.Decoder(list[Record])
+_RECORD, _RAW_RECORDS = msgpack.Decoder(Record), msgpack.Decoder(list[Raw])
+_ARRAY_32 = b"\xdd"  # MessagePack's marker of an array whose length follows in four bytes
 
 
 class ChangeKind(IntEnum):
@@ -35,16 +39,38 @@ class Change(NamedTuple):
     """A complete change, with the indexes of its first and last entries."""
 
     kind: int
-    data: bytes
+    entries: Sequence[bytes]
     first: int
     last: int
+
+    @property
+    def data(self) -> bytes:
+        return b"".join(memoryview(entry)[1:] for entry in self.entries)
+
+    @property
+    def size(self) -> int:
+        return sum(map(len, self.entries))
 
 
 def split_change(kind: ChangeKind, data: bytes) -> Iterator[bytes]:
     """Yield the entries for one change."""
-    for start in range(0, max(1, len(data)), PART_BYTES):
-        flags = (_FIRST if start == 0 else 0) | (_LAST if start + PART_BYTES >= len(data) else 0)
-        yield bytes([kind | flags]) + data[start : start + PART_BYTES]
+    return _split(kind, [data])
+
+
+def split_snapshot(records: Sequence[Record]) -> Iterator[bytes]:
+    """Yield the entries for a snapshot. Each is encoded only when it is needed."""
+    return _split(ChangeKind.SNAPSHOT, chain([_ARRAY_32 + len(records).to_bytes(4)], map(msgpack.encode, records)))
+
+
+def _split(kind: ChangeKind, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    flags, rest = _FIRST, bytearray()
+    for piece in pieces:
+        rest += piece
+        while len(rest) > PART_BYTES:
+            yield bytes([kind | flags]) + rest[:PART_BYTES]
+            del rest[:PART_BYTES]
+            flags = 0
+    yield bytes([kind | flags | _LAST]) + rest
 
 
 class ChangeReader:
@@ -65,25 +91,50 @@ class ChangeReader:
             self._parts, self._first = [], index
         elif not self._parts:
             return None
-        self._parts.append(entry[1:])
+        self._parts.append(entry)
         if not entry[0] & _LAST:
             return None
         parts, self._parts = self._parts, []
-        return Change(entry[0] & _KIND, b"".join(parts), self._first, index)
+        return Change(entry[0] & _KIND, parts, self._first, index)
 
 
 def encode_records(records: Iterable[Record]) -> bytes:
     return msgpack.encode(list(records))
 
 
+def journal_in(entries: Iterable[tuple[int, bytes]]) -> list[Change]:
+    """Return the last complete snapshot, if any, and the changes that follow it. This copies no data."""
+    reader, changes = ChangeReader(), list[Change]()
+    for index, entry in entries:
+        if (change := reader.add(index, entry)) is not None:
+            if change.kind == ChangeKind.SNAPSHOT:
+                changes.clear()
+            changes.append(change)
+    return changes
+
+
+def records_in(journal: Iterable[Change]) -> Iterator[Record | None]:
+    """Yield the borrower's records, and None whenever `STEP_BYTES` have been processed."""
+    spent = 0
+    for record, cost in _decode(journal):
+        if record is not None:
+            yield record
+        if (spent := spent + cost) >= STEP_BYTES:
+            spent = 0
+            yield None
+
+
+def _decode(journal: Iterable[Change]) -> Iterator[tuple[Record | None, int]]:
+    for change in journal:
+        if change.kind in (ChangeKind.SNAPSHOT, ChangeKind.RECORDS):
+            data = bytearray()
+            for entry in change.entries:
+                data += memoryview(entry)[1:]
+                yield None, len(entry)
+            for raw in _RAW_RECORDS.decode(data):
+                yield _RECORD.decode(raw), len(raw) + _RECORD_COST
+
+
 def replay_journal(entries: Iterable[tuple[int, bytes]]) -> list[Record]:
     """Return the borrower's records: those of the last complete snapshot, and all that follow it."""
-    reader, changes = ChangeReader(), list[bytes]()
-    for index, entry in entries:
-        if (change := reader.add(index, entry)) is None:
-            continue
-        if change.kind == ChangeKind.SNAPSHOT:
-            changes = [change.data]
-        elif change.kind == ChangeKind.RECORDS:
-            changes.append(change.data)
-    return [record for data in changes for record in _RECORDS.decode(data)]
+    return list(filter(None, records_in(journal_in(entries))))

@@ -24,12 +24,12 @@ _RECORD = msgpack.Decoder(tuple[bytes, list[tuple[bytes, str]]])
 
 
 class FormerLeaders(Service):
-    """Tracks which leaders may have signed each open run. Its record is in every snapshot, which starts each term."""
+    """Tracks which leaders may have signed each open run. Its record is in the first change of each term."""
 
     def __init__(self, context: Context, store: TaskStore) -> None:
         self._context = context
         self._store = store
-        self._previous = b""  # the key of the leader that wrote the restored snapshot
+        self._previous = b""  # the key of the leader that wrote the last restored record
         self._signed: list[tuple[bytes, str]] = []  # keys and runs
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:

@@ -24,7 +24,7 @@ from lending.protocol.shared.archive_io import SharedTaskArchive
 from lending.protocol.shared.borrower import FleetBorrower
 from lending.protocol.shared.clock import FleetClock
 from lending.protocol.shared.directories import FleetFiles, SharedDirectories
-from lending.protocol.shared.entries import ChangeReader, replay_journal
+from lending.protocol.shared.entries import Change, ChangeReader, Record, journal_in, records_in
 from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
 from lending.protocol.shared.replica import ArchiveReplica
@@ -34,6 +34,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -138,7 +139,7 @@ class FleetHost(Service):
     def _is_from_another_leader(self, index: int) -> bool:
         """Whether another node appended this entry in the current term.
 
-        A term's first change is a snapshot, in which a restored leader has already marked the open tasks.
+        A restored leader's first change is a snapshot, in which it has already marked the open tasks.
         """
         leader, term = self._log.leader(), self._log.storage.term_at(index)
         return leader is not None and leader.peer != self._context.me.peer and leader.term == term
@@ -180,7 +181,7 @@ class FleetHost(Service):
         if self._starting != number:
             return
         context, log = self._context, self._log
-        files = FleetFiles(self._files, self.directories, lambda call, then, late: term.run(call, then, late))
+        files = FleetFiles(self._files, self.directories, partial(self._run_in, number))
         try:
             borrower = FleetBorrower(
                 context,
@@ -198,20 +199,41 @@ class FleetHost(Service):
             self._check_archive(now, out)
             context.timers.set("fleet host", now + OPEN_AGAIN, partial(self._serve, number))
             return
-        records = replay_journal((index, log.entry(index)) for index in range(log.base + 1, log.commit + 1))
-        assert records or not log.base, "a trimmed log must contain a snapshot"
-        namespace = next((body for kind, body in records if kind == RecordKind.FLEET_NAMESPACE), b"")
-        borrower.restore(record for record in records if record[0] != RecordKind.FLEET_NAMESPACE)
+        journal = journal_in((index, log.entry(index)) for index in range(log.base + 1, log.commit + 1))
+        assert journal or not log.base, "a trimmed log must contain a snapshot"
+        self._load(number, borrower, journal, records_in(journal), now, out)
+
+    def _load(
+        self,
+        number: int,
+        borrower: FleetBorrower,
+        journal: list[Change],
+        records: Iterator[Record | None],
+        now: Instant,
+        out: Outbox,
+    ) -> None:
+        """Restore the borrower, in several steps if its journal is large, and then begin the term."""
+        if self._starting != number:
+            return
+        context, log = self._context, self._log
+        for record in records:
+            if record is None:
+                context.timers.set("fleet host", now + 1, partial(self._load, number, borrower, journal, records))
+                return
+            borrower.restore([record])
         if self._is_restored:
             borrower.restore([(RecordKind.RESTORED, cbor.encode(True))])
-        hosting = FleetHosting(number, True, namespace or self._first_namespace())
+        hosting = FleetHosting(number, True, borrower.namespace or self._first_namespace())
         term = self._term = Term(context, self._direct, log, borrower, hosting, self._answer)
         self._starting, self.replica.on_applied = None, term.on_applied
-        term.begin(now, out)
-        if self._is_restored:  # the term's first snapshot has marked the open tasks
-            log.barrier(lambda then, late: self._forget_restore(late), now, out)
+        # A restored leader begins with a snapshot, which marks the open tasks.
+        term.begin([] if self._is_restored else journal, lambda then, late: self._forget_restore(late), now, out)
         if self._notifies is not None:
             self._forward(self._notifies, now, out)
+
+    def _run_in(self, number: int, call: Call, now: Instant, out: Outbox) -> None:
+        if self._term is not None and self._term.number == number:
+            self._term.run(call, now, out)
 
     def _first_namespace(self) -> bytes:
         """Return the namespace for a new log. A fleet that has moved to a new federation keeps its old one."""

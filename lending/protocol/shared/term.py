@@ -4,20 +4,30 @@
 
 Every output waits for a barrier, even if nothing was written. A leader that is cut off therefore sends nothing: it
 cannot grant an action, acknowledge a result, or answer from outdated state. One batch is in flight at a time, and the
-next accumulates in the meantime.
+next accumulates in the meantime. A large batch is appended in steps, each of which waits for a barrier, so that no
+voter is too busy for heartbeats.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
 from lending.protocol.archive_io import ArchiveWritten, WriteArchive
 from lending.protocol.shared.borrower import Batch, FleetBorrower
-from lending.protocol.shared.entries import ChangeKind, Record, encode_records, split_change
+from lending.protocol.shared.entries import (
+    STEP_BYTES,
+    Change,
+    ChangeKind,
+    Record,
+    encode_records,
+    split_change,
+    split_snapshot,
+)
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
 from lending.protocol.usage import DAY_MS
 from mesh.protocol.commands import Outcome
@@ -66,17 +76,31 @@ class Term:
         self._write_index = 0  # of the borrower's unanswered `WriteArchive`
         self._logged = 0  # bytes since the last snapshot
         self._snapshot_bytes = 0
+        self._on_release: list[Call] = []
 
     @property
     def number(self) -> int:
         return self._hosting.term
 
-    def begin(self, now: Instant, out: Outbox) -> None:
-        """Start the borrower, and append a snapshot."""
-        for call in self.borrower.begin, self.borrower.request_snapshot, partial(self._announce, FIRST_PAUSE):
+    def begin(self, journal: Sequence[Change], committed: Call, now: Instant, out: Outbox) -> None:
+        """Start the borrower. Call `committed` when a majority has the term's first change.
+
+        That change is a snapshot, unless the term can continue a `journal` that is too large to rewrite quickly.
+        """
+        size = sum(change.size for change in journal)
+        continues = size > self._context.config.shared_log_tail_bytes and journal[0].kind == ChangeKind.SNAPSHOT
+        first = partial(self._continue, journal[0].size, size) if continues else self.borrower.request_snapshot
+        for call in self.borrower.begin, first, partial(self._announce, FIRST_PAUSE):
             self.borrower.step(call, now, out)
+        self._on_release.append(committed)
         self._advance(now, out)
         self.borrower.check_saved_progress(now, out)
+
+    def _continue(self, snapshot_bytes: int, journal_bytes: int, now: Instant, out: Outbox) -> None:
+        self._snapshot_bytes, self._logged = snapshot_bytes, journal_bytes - snapshot_bytes
+        for kind, body in self.borrower.former_leaders.records():
+            out.persist(kind, body)
+        self._after_snapshot(now)
 
     def end(self, now: Instant, out: Outbox) -> None:
         """Drop all pending outputs. The lenders keep the fleet's runs, as they do for any unreachable borrower."""
@@ -101,34 +125,53 @@ class Term:
     def _advance(self, now: Instant, out: Outbox) -> None:
         if self.borrower.has_output and not self._in_flight:
             self._in_flight, batch = True, self.borrower.take_batch(now, out)
-            self._append_batch(batch, now, out)
-            self._log.barrier(partial(self._release, batch), now, out)
+            self._append(batch, self._entries_for(batch, now), now, out)
         self._context.timers.set("fleet borrower", self.borrower.context.timers.next_deadline(), self._tick)
 
-    def _append_batch(self, batch: Batch, now: Instant, out: Outbox) -> None:
+    def _entries_for(self, batch: Batch, now: Instant) -> Iterator[bytes]:
+        """Capture the batch's changes, and return an iterator that encodes their entries."""
+        changes: list[Iterator[bytes]] = []
         if batch.wants_snapshot or self._logged >= max(SNAPSHOT_BYTES, self._snapshot_bytes):
-            self._append_snapshot(now, out)
+            changes.append(self._snapshot(now))
         elif batch.records:
-            self._append(ChangeKind.RECORDS, encode_records(batch.records), now, out)
+            changes.append(self._change(ChangeKind.RECORDS, encode_records(batch.records)))
         files = self.borrower.files
         if files.unlogged:
-            self._append(ChangeKind.DIRECTORIES, b"".join(files.unlogged), now, out)
+            changes.append(self._change(ChangeKind.DIRECTORIES, b"".join(files.unlogged)))
             files.unlogged = []
         if batch.write is not None:
             write = msgpack.encode(self._with_retention(batch.write, now))
-            self._write_index = self._append(ChangeKind.ARCHIVE, write, now, out)
+            changes.append(self._note_write_index(self._change(ChangeKind.ARCHIVE, write)))
+        return chain.from_iterable(changes)
 
-    def _append_snapshot(self, now: Instant, out: Outbox) -> None:
+    def _snapshot(self, now: Instant) -> Iterator[bytes]:
         namespace: Record = int(RecordKind.FLEET_NAMESPACE), self._hosting.namespace
-        data = encode_records([namespace, *self.borrower.snapshot()])
-        self._append(ChangeKind.SNAPSHOT, data, now, out)
-        self._logged, self._snapshot_bytes = 0, len(data)
+        records = [namespace, *self.borrower.snapshot()]
+        self._logged, self._snapshot_bytes = 0, sum(len(body) for _, body in records)
+        self._after_snapshot(now)
+        return split_snapshot(records)
+
+    def _after_snapshot(self, now: Instant) -> None:
         self.borrower.files.unlogged += self.borrower.saved_roots()
         self.borrower.context.timers.set("snapshot", now + SNAPSHOT_EVERY, self.borrower.request_snapshot)
 
-    def _append(self, kind: ChangeKind, data: bytes, now: Instant, out: Outbox) -> int:
+    def _change(self, kind: ChangeKind, data: bytes) -> Iterator[bytes]:
         self._logged += len(data)
-        return max(self._log.append(entry, now, out) for entry in split_change(kind, data))
+        return split_change(kind, data)
+
+    def _note_write_index(self, entries: Iterator[bytes]) -> Iterator[bytes]:
+        for entry in entries:
+            self._write_index = self._log.last + 1
+            yield entry
+
+    def _append(self, batch: Batch, entries: Iterator[bytes], now: Instant, out: Outbox) -> None:
+        appended = 0
+        for entry in entries:
+            self._log.append(entry, now, out)
+            if (appended := appended + len(entry)) >= STEP_BYTES:
+                self._log.barrier(partial(self._append, batch, entries), now, out)
+                return
+        self._log.barrier(partial(self._release, batch), now, out)
 
     def _with_retention(self, write: WriteArchive, now: Instant) -> WriteArchive:
         """Replace the leader's own limits. A sole voter's clock that jumps ahead must not empty the archive."""
@@ -143,6 +186,8 @@ class Term:
     def _release(self, batch: Batch, now: Instant, out: Outbox) -> None:
         if self._is_over:
             return
+        while self._on_release:
+            self._on_release.pop()(now, out)
         for record in batch.measurements:
             record()
         for peer, kind, body in batch.messages:

@@ -39,6 +39,7 @@ from mesh.protocol.peers.dialer import BOOK_FILE, Dialer
 from mesh.protocol.peers.links import Links
 from mesh.protocol.peers.scores import Scores
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, DiskReport, load_doubt
+from mesh.protocol.shared_log.service import SharedLog
 from wire import cbor, keys
 from wire.errors import ConfigError, RemoteError
 from wire.rng import Rng
@@ -156,6 +157,7 @@ def _restore_services(node: Node, recovered: Recovered) -> int:
     """Restore the services from their snapshots, then from the journal. Return the number of bad records."""
     records: list[Any] = []
     skipped = 0
+    node.services.find(SharedLog).load_files(recovered.snapshots)
     for service in node.services:
         rows, lost = _saved(recovered, service.name)
         records += [(service.only_kind, body) for body in rows] if service.only_kind else rows

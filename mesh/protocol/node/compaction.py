@@ -15,11 +15,12 @@ from crdt.snapshot import encode_snapshot
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
-from mesh.protocol.effects import Compact, Persist, SaveFile
+from mesh.protocol.effects import Compact, Persist, RecordKind, SaveFile
 from mesh.protocol.events import DamageFound
 from mesh.protocol.messages import BlockRecord
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import owner_file
+from mesh.protocol.shared_log.service import SharedLog
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.time import Instant
@@ -31,9 +32,10 @@ CHECKPOINT_FILE = "checkpoint"  # the state after most of the blocks: a start re
 class Compaction(Service):
     """Counts the bytes written to the journal, and compacts the journal into snapshots."""
 
-    def __init__(self, context: Context, services: Sequence[Service]) -> None:
+    def __init__(self, context: Context, services: Sequence[Service], log: SharedLog) -> None:
         self._context = context
         self._services = services
+        self._log = log
         self._written = 0
         self._grew = True  # the chain may have a new checkpoint
 
@@ -80,21 +82,27 @@ class Compaction(Service):
         """Rewrite all snapshots from memory, to repair corruption that the background scrub found."""
         out.trace(TraceKind.DAMAGE, path=path, detail=detail)
         self._context.counters["damage_found"] += 1
+        self._log.storage.packs.distrust()
         self._compact(dict.fromkeys(self._context.replica.logs), out)
 
     def _compact(self, authors: Iterable[Author], out: Outbox) -> None:
         replica = self._context.replica
         snapshots = {owner_file(author): encode_snapshot(replica, author) for author in sorted(authors)}
         snapshots[CHAIN_FILE] = encode_chain(self._context)
-        snapshots |= {service.name: _snapshot(service) for service in self._services if service.name}
+        log, pack_bytes = self._log, self._context.config.compact_bytes // 2
+        for service in self._services:
+            if service.name:
+                records = log.storage.compact(pack_bytes, out) if service is log else service.records()
+                snapshots[service.name] = _snapshot(service, records)
         out.add(Compact(snapshots=snapshots))
+        log.storage.packs.empty_unused(out)
         replica.dirty.clear()
         self._written = 0
         self._context.counters["compactions"] += 1
 
 
-def _snapshot(service: Service) -> bytes:
-    return cbor.encode([body if service.only_kind else [int(kind), body] for kind, body in service.records()])
+def _snapshot(service: Service, records: Iterable[tuple[RecordKind, bytes]]) -> bytes:
+    return cbor.encode([body if service.only_kind else [int(kind), body] for kind, body in records])
 
 
 def encode_chain(context: Context) -> bytes:

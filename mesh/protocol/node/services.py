@@ -159,5 +159,5 @@ def make_services(
         polls,  # after all services that change a log
     ]
     status = Status(context, announcing, HealthBook(context, detector), services, added.agent_types)
-    compaction = Compaction(context, services)  # the last one, so that it covers all records of its step
+    compaction = Compaction(context, services, log)  # the last one, so that it covers all records of its step
     return [*services, status, *added.reporters(status), compaction]

@@ -72,6 +72,7 @@ class SharedLog(Service):
         self._replica = LogReplica(context, own_log, self._peers)
         self._nomination = Nomination(context, voting, self._replica, self._peers)
         self.storage = self._replica.storage
+        self._files: Mapping[str, bytes] = {}  # only until the log is restored
         self._recovery: Recovery | None = None
         self._leadership: Leadership | None = None
         self._is_serving = False
@@ -251,15 +252,21 @@ class SharedLog(Service):
     def notices(self) -> Mapping[type, OnNotice]:
         return {LeaderChanged: lambda changed, now, out: self._wake(now)}
 
+    def load_files(self, files: Mapping[str, bytes]) -> None:
+        """Take the node's snapshots by name. Call this before `restore`."""
+        self._files = files
+        self.storage.packs.find(files)
+
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.SHARED_LOG:
-            self.storage.restore(body)
+            self.storage.restore(body, self._files)
         return kind is RecordKind.SHARED_LOG
 
     def records(self) -> list[tuple[RecordKind, bytes]]:
         return self.storage.records()
 
     def begin(self, now: Instant, out: Outbox) -> None:
+        self._files = {}
         if self._is_in_use:
             self._replica.check_disk(out)
 

@@ -6,7 +6,7 @@ after an earlier one was lost.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,10 +14,12 @@ from msgspec.structs import replace
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.messages import MAX_BATCH, LogBase, LogEntry, LogSlice, LogVoters
+from mesh.protocol.shared_log.packs import Pack, Packs
 from wire import cbor
 from wire.errors import ProtocolViolation
 
 _ENTRY_OVERHEAD = 16  # bytes
+_PACKED = cbor.head(4, 3)  # an array of three fields, whereas a `_Change` has at least five
 
 
 class Header(Struct, frozen=True, array_like=True):
@@ -39,6 +41,14 @@ class _Change(Struct, frozen=True, array_like=True):
     is_snapshot: bool = False
 
 
+class _PackedSnapshot(Struct, frozen=True, array_like=True):
+    """The record of a snapshot whose entries are in `packs`. Older nodes reject it, instead of misreading it."""
+
+    number: int
+    header: Header
+    packs: tuple[Pack, ...]
+
+
 def size_of(entry: LogEntry) -> int:
     return len(entry.data) + _ENTRY_OVERHEAD + (64 * len(entry.voters.everyone) * 2 if entry.voters else 0)
 
@@ -49,6 +59,7 @@ class LogStorage:
     def __init__(self) -> None:
         self.header = Header()
         self.commit = 0
+        self.packs = Packs()
         self._entries: list[LogEntry] = []
         self._voter_changes: list[int] = []  # the indexes of the entries that have voters
         self._number = 0
@@ -145,14 +156,44 @@ class LogStorage:
 
     # the journal
 
-    def restore(self, body: bytes) -> None:
-        change = cbor.decode_as(body, _Change, len(body))
+    def restore(self, body: bytes, files: Mapping[str, bytes]) -> None:
+        """Apply a stored record. `files` are the node's snapshots by name, where a large log has its entries."""
+        if body.startswith(_PACKED):
+            packed = cbor.decode_as(body, _PackedSnapshot, len(body))
+            entries = self.packs.read(packed.packs, files)
+            change = _Change(packed.number, packed.header, packed.header.base.index, entries, is_snapshot=True)
+        else:
+            change = cbor.decode_as(body, _Change, len(body))
         if change.is_snapshot or change.number == self._number + 1:
             self._apply(change)
 
     def records(self) -> list[tuple[RecordKind, bytes]]:
         snapshot = _Change(self._number, self.header, self.base, tuple(self._entries), is_snapshot=True)
         return [(RecordKind.SHARED_LOG, cbor.encode_struct(snapshot))] if self._number else []
+
+    def compact(self, pack_bytes: int, out: Outbox) -> list[tuple[RecordKind, bytes]]:
+        """Return the records for a compaction. If the log exceeds `pack_bytes`, first write new entries to packs."""
+        is_large = sum(map(size_of, self._entries)) > pack_bytes
+        self.packs.current = tuple(self._pack(pack_bytes, out)) if is_large else ()
+        if not is_large:
+            return self.records()
+        snapshot = _PackedSnapshot(self._number, self.header, self.packs.current)
+        return [(RecordKind.SHARED_LOG, cbor.encode_struct(snapshot))]
+
+    def _pack(self, pack_bytes: int, out: Outbox) -> Iterator[Pack]:
+        """Yield packs for all entries. An earlier pack is still valid if its last entry has not been replaced."""
+        inside = (pack for pack in self.packs.current if self.base <= pack.after and pack.last <= self.last)
+        valid = {pack.after: pack for pack in inside if self.term_at(pack.last) == pack.last_term}
+        after = self.base
+        while after < self.last:
+            if (pack := valid.get(after)) is None:
+                last, size = after, 0
+                while last < self.last and last not in valid and size < pack_bytes:
+                    last += 1
+                    size += size_of(self.entry(last))
+                pack = self.packs.write(after, self._entries[after - self.base : last - self.base], out)
+            yield pack
+            after = pack.last
 
     def _write(self, header: Header | None, after: int, entries: Sequence[LogEntry], out: Outbox) -> None:
         change = _Change(self._number + 1, header, after, tuple(entries))

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from types import MappingProxyType
+
 import pytest
 
+from mesh.protocol.effects import SaveFile
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.messages import LogBase, LogEntry, LogPromise, LogSlice, LogVoters
 from mesh.protocol.shared_log.recovery import is_fenced
 from mesh.protocol.shared_log.storage import LogStorage
-from wire.errors import ProtocolViolation
+from wire.errors import ProtocolViolation, RemoteError
 
 A, B, C, D = (letter * 52 for letter in "abcd")
 THREE = LogVoters((A, B, C))
@@ -25,10 +28,11 @@ def terms_of(storage: LogStorage) -> list[int]:
     return [storage.term_at(index) for index in range(storage.base + 1, storage.last + 1)]
 
 
-def restored(bodies) -> LogStorage:
+def restored(bodies, files=MappingProxyType({})) -> LogStorage:
     storage = LogStorage()
+    storage.packs.find(files)
     for body in bodies:
-        storage.restore(body)
+        storage.restore(body, files)
     return storage
 
 
@@ -96,3 +100,57 @@ def test_a_slice_is_limited_in_size_but_never_empty_and_names_the_base() -> None
 def test_a_new_leader_needs_a_reliable_majority_of_each_set(voters, reliable, doubtful, expected) -> None:
     promises = {peer: LogPromise(b"", 1, 0, 0, None, peer in doubtful) for peer in reliable + doubtful}
     assert is_fenced(voters, promises) is expected
+
+
+def compact(storage: LogStorage, files: dict[str, bytes], *, crashes: bool = False) -> tuple[list[bytes], int]:
+    """Compact with packs of 2,000 bytes. Return the snapshot's records, and the number of bytes written to packs."""
+    out = Outbox()
+    snapshot = [body for _, body in storage.compact(2_000, out)]
+    if not crashes:
+        storage.packs.empty_unused(out)
+    saved = {effect.name: effect.data for effect in out.effects if isinstance(effect, SaveFile)}
+    files |= saved
+    return snapshot, sum(map(len, saved.values()))
+
+
+def large_log() -> LogStorage:
+    storage = LogStorage()
+    for letter in b"abcdefghij":
+        storage.append(LogEntry(1, bytes([letter]) * 1_000), Outbox())
+    return storage
+
+
+def letters_of(storage: LogStorage) -> bytes:
+    return bytes(storage.entry(index).data[0] for index in range(storage.base + 1, storage.last + 1))
+
+
+def test_a_compaction_of_a_large_log_writes_only_the_new_entries_also_after_a_restart() -> None:
+    files = {}
+    storage = restored(compact(large_log(), files)[0], files)
+    storage.append(LogEntry(1, b"k" * 1_000), Outbox())
+    snapshot, written = compact(storage, files)
+    assert 1_000 < written + len(snapshot[0]) < 1_400
+    assert letters_of(restored(snapshot, files)) == b"abcdefghijk"
+
+
+def test_trimmed_and_replaced_entries_leave_the_packs_but_survive_a_crash_during_the_compaction() -> None:
+    storage, files, out = large_log(), {}, Outbox()
+    old, _ = compact(storage, files)
+    storage.merge(LogSlice(9, 1, (LogEntry(2, b"z" * 1_000),)), out)
+    storage.commit = 3
+    storage.trim(3, 0, out)
+    compact(storage, files, crashes=True)
+    assert letters_of(restored(old, files)) == b"abcdefghij"
+    new, _ = compact(restored([*old, *(effect.body for effect in out.effects)], files), files)
+    assert letters_of(restored(new, files)) == b"defghiz"
+    assert not any(letter * 100 in data for letter in (b"a", b"b", b"c", b"j") for data in files.values())
+
+
+def test_a_lost_pack_invalidates_the_snapshot_and_a_repair_writes_it_again() -> None:
+    storage, files = large_log(), {}
+    snapshot, _ = compact(storage, files)
+    del files[min(files)]
+    with pytest.raises(RemoteError):
+        restored(snapshot, files)
+    storage.packs.distrust()
+    assert letters_of(restored(compact(storage, files)[0], files)) == b"abcdefghij"
