@@ -27,14 +27,12 @@ MAX_FAILOVER_S = 10
 def run(batch: int = BATCH, many: int = MANY, failovers: int = FAILOVERS) -> Iterator[Figure]:
     yield from _rates(batch)
     with tempfile.TemporaryDirectory() as name, Federation(Path(name)) as federation:
-        write_secret(secret := Path(name, "secret"), new_secret())
-        pools = dict.fromkeys("abc", echo_pool(2))
-        homes = federation.form(*pools, agents=pools, secret_file=str(secret))
-        _fill(homes[0], 1)
-        few = [_failover(homes) for _ in range(failovers)]
+        homes = form_fleet(federation)
+        fill(homes[0], 1)
+        few = [time_failover(homes) for _ in range(failovers)]
         yield _failover_figure("failover", few)
-        _fill(homes[0], many)
-        times = [_failover(homes) for _ in range(failovers)]
+        fill(homes[0], many)
+        times = [time_failover(homes) for _ in range(failovers)]
         yield _failover_figure(f"the same with {many:,} finished tasks", times, median(times) / median(few))
 
 
@@ -53,12 +51,20 @@ def _rates(count: int) -> Iterator[Figure]:
         )
 
 
-def _fill(home: Home, count: int) -> None:
+def form_fleet(federation: Federation, agents: int = 2, nap_s: float = 0) -> list[Home]:
+    """Start three voters that each lend a pool of `echo` agents."""
+    federation.directory.mkdir(exist_ok=True)
+    write_secret(secret := federation.directory / "secret", new_secret())
+    pools = dict.fromkeys("abc", echo_pool(agents, nap_s))
+    return federation.form(*pools, agents=pools, secret_file=str(secret))
+
+
+def fill(home: Home, count: int) -> None:
     with zenmesh.connect(home.directory, shared=True) as node:
         assert list(node.map("echo", range(count))) == list(range(count))
 
 
-def _failover(homes: list[Home]) -> float:
+def time_failover(homes: list[Home]) -> float:
     name = homes[0].status()["shared_tasks"]["leader"]
     leader, other = next(one for one in homes if one.name == name), next(one for one in homes if one.name != name)
     with zenmesh.connect(other.directory, shared=True) as node:
