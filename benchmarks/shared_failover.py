@@ -1,7 +1,7 @@
 """The failover time of shared tasks beside that of an earlier release, by default 0.9.
 
-Both fleets run throughout, and their leaders are killed in turn, so that a change in load affects both. Each leader is
-killed at a random phase of its heartbeats.
+Both fleets run throughout, and their leaders are killed in turn, so that a change in load affects both. Each leader
+is killed at a random phase of its heartbeats.
 """
 
 from __future__ import annotations

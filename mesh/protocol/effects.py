@@ -77,6 +77,7 @@ class RecordKind(IntEnum):
     FLEET_RESTORED = 111
     FLEET_RECEIPTS = 112
     FLEET_SIGNERS = 113
+    FLEET_WRITES = 118
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

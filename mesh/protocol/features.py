@@ -106,6 +106,7 @@ class Feature(StrEnum):
     STREAM_RESTARTS = "stream-restarts", "0.10", "removing a failed step's text from a task's stream"
     SHARED_TASKS = "shared-tasks", "0.9", "storing, submitting and running shared tasks"
     LARGE_STEPS = "large-steps", "0.10", "steps whose results exceed 1 MiB"
+    SHARED_MESH = "shared-mesh", "0.10", "`--memory-prefix` and `--topic-prefix` for shared tasks (on every voter)"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -32,11 +32,12 @@ from lending.protocol.shared.calls.receipts import Receipts
 from lending.protocol.shared.directories import FleetFiles
 from lending.protocol.shared.entries import Record
 from lending.protocol.shared.former_leaders import FormerLeaders
+from lending.protocol.shared.mesh_access import MeshAccess
 from lending.protocol.shared.messages import FleetEnvelope, unwrap
-from lending.protocol.shared.restrictions import refusal
+from lending.protocol.shared.restrictions import outdated_voter, refusal
 from lending.protocol.shared.to_lenders import FleetDirect, Message
 from lending.protocol.usage import Ledger
-from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
+from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, TaskWrite
 from mesh.protocol.core.context import Context, WallReading
 from mesh.protocol.core.departures import departures
 from mesh.protocol.core.direct import Direct
@@ -56,6 +57,7 @@ from wire.time import Instant, seconds
 from zenmesh.codes import plain
 
 LOOK_FOR_OFFERS = seconds(0.02)
+RETRY_MESH_CALL = seconds(0.25)
 TOO_LARGE = f"a shared task's result is limited to {MAX_VALUE:,} bytes: store it elsewhere and return a reference"
 
 
@@ -69,6 +71,8 @@ class Batch:
     messages: list[Message] = field(default_factory=list)
     effects: list[Effect] = field(default_factory=list)  # replies, traces and notifications
     measurements: list[Measurement] = field(default_factory=list)
+    mesh_calls: list[tuple[int, Operation]] = field(default_factory=list)  # with their request IDs
+    taken: Instant = 0
 
 
 class FleetBorrower:
@@ -83,7 +87,7 @@ class FleetBorrower:
         lending: Lending,
         files: FleetFiles,
         archive: TaskArchive,
-        memory: Iterable[type],
+        mesh: MeshAccess,
         metrics: TaskMetrics,
         now: Instant,
     ) -> None:
@@ -94,12 +98,13 @@ class FleetBorrower:
         self._node = node
         self.files = files
         self.direct = FleetDirect(context, direct, term)
-        ledger, refusals = Ledger(context), dict.fromkeys(memory, _refuse_memory)
-        borrower = borrower_services(context, self.direct, lending, files, ledger, refusals, archive)
+        self.mesh = mesh
+        ledger, memory = Ledger(context), dict.fromkeys(mesh.operations, self._use_mesh)
+        borrower = borrower_services(context, self.direct, lending, files, ledger, memory, archive)
         self.store = find_service(TaskStore, borrower)
         self._receipts = Receipts(context, self.store, self._execute)
         self.former_leaders = FormerLeaders(context, self.store)
-        self.services = Services((ledger, *borrower, self._receipts, self.former_leaders))
+        self.services = Services((ledger, *borrower, self._receipts, self.former_leaders, mesh))
         self.tasks = find_service(Tasks, borrower)
         self.tasks.metrics, metrics.held = metrics, []
         self.namespace = b""  # as restored from the log
@@ -142,13 +147,15 @@ class FleetBorrower:
     @property
     def has_output(self) -> bool:
         batch, has_messages = self._batch, bool(self.direct.unsent or self.files.unlogged)
-        return has_messages or bool(batch.records or batch.effects or batch.write or batch.wants_snapshot)
+        return has_messages or bool(
+            batch.records or batch.effects or batch.write or batch.wants_snapshot or batch.mesh_calls
+        )
 
     def take_batch(self, now: Instant, out: Outbox) -> Batch:
         """Return everything that has accumulated. Its records cover every change that its outputs can depend on."""
         self.step(self.store.commit, now, out)
         batch, self._batch = self._batch, Batch()
-        batch.messages, self.direct.unsent = self.direct.unsent, []
+        batch.messages, self.direct.unsent, batch.taken = self.direct.unsent, [], now
         batch.measurements, self.tasks.metrics.held = self.tasks.metrics.held or [], []
         return batch
 
@@ -241,8 +248,25 @@ class FleetBorrower:
         if (handle := self.services.commands.get(type(operation))) is None:
             message = "this operation is not available for shared tasks"
             out.reply(request_id, Failure(kind=FailureKind.USAGE, message=message))
+        elif failure := outdated_voter(self._node, operation):
+            out.reply(request_id, failure)
         else:
             handle(request_id, operation, now, out)
+
+    def _use_mesh(self, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
+        # A `TaskWrite` has a receipt in the leader's own log, which its successor might not have.
+        self._batch.mesh_calls.append(
+            (request_id, operation.operation if isinstance(operation, TaskWrite) else operation)
+        )
+
+    def finish_mesh_call(self, request_id: int, outcome: Outcome, now: Instant, out: Outbox) -> None:
+        self.mesh.note_outcome(outcome, out)
+        out.reply(request_id, outcome)
+
+    def postpone_mesh_call(self, request_id: int, now: Instant, out: Outbox) -> None:
+        """Execute a call again later, which also checks that its run is still the task's current one."""
+        again = partial(self._execute_call, self._calls.pop(request_id))
+        self.context.timers.set(("mesh call", request_id), now + RETRY_MESH_CALL, again)
 
     def connect(self, lender: PeerId, now: Instant, out: Outbox) -> None:
         self.direct.lenders.add(lender)
@@ -289,8 +313,3 @@ def _executed(call: ExecuteCall, outcome: Outcome) -> CallExecuted:
         return CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result), enc_hook=plain))
     except (ValueError, OverflowError) as error:  # a stored text can contain a lone surrogate
         return _executed(call, Failure(kind=FailureKind.FAILED, message=f"the response cannot be encoded: {error}"))
-
-
-def _refuse_memory(request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
-    message = "a shared task cannot use shared memory or publish messages"
-    out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))

@@ -32,14 +32,36 @@ class FleetClock(Service):
         self._log = log
         self.reading = WallReading(context.wall.ms, context.wall.at)
         self._is_set = False  # a majority has agreed on the time since this node started
+        self._gives_way = False
 
     @property
     def obstacle(self) -> str:
-        """Why this node does not know the fleet's time, or ""."""
+        """Why this node's clocks keep it from leading, or ""."""
+        if self._gives_way:
+            return "this node's clock differs from those of the other voters: check NTP"
         return "" if self._is_set else "the clocks of a majority of the voters must agree: check NTP on each voter"
 
-    def is_own_clock_ahead(self, now: Instant) -> bool:
-        return self._context.wall_ms(now) > self.reading.now(now) + FUTURE_MS
+    def require_own_clock(self, now: Instant) -> bool:
+        """Return whether this node's wall clock is right. If not, let another voter lead, if one can be chosen."""
+        self._gives_way = self._should_give_way(now)
+        return self._is_own_clock_right(now)
+
+    def _is_own_clock_right(self, now: Instant) -> bool:
+        return abs(self._context.wall_ms(now) - self.reading.now(now)) <= FUTURE_MS
+
+    def _should_give_way(self, now: Instant) -> bool:
+        """Whether this node's clock is wrong, and the voters whose clocks are right form the chain's quorum."""
+        if self._is_own_clock_right(now):
+            return False
+        context, current = self._context, self.reading.now(now)
+        voters = context.chain.validators()
+        times = {
+            one.swarm: self._time_of(context.chain.state.membership.everyone[one.swarm].peer, now)
+            for one in voters.validators
+        }
+        return voters.is_quorum(
+            swarm for swarm, time in times.items() if time and time[0] - FUTURE_MS <= current <= time[1] + FUTURE_MS
+        )
 
     def notices(self) -> Mapping[type, OnNotice]:
         return dict.fromkeys((Probed, WallClock), lambda notice, now, out: self._correct(now))
@@ -54,6 +76,7 @@ class FleetClock(Service):
     def _correct(self, now: Instant) -> None:
         if self._log.secret is None:
             return
+        self._gives_way = self._gives_way and self._should_give_way(now)
         voters = self._log.voters()
         ranges = [found for voter in voters if (found := self._time_of(PeerId(voter), now))]
         if len(ranges) < (majority := len(voters) // 2 + 1):

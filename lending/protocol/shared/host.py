@@ -8,7 +8,7 @@ about each run, and they resend what it has not acknowledged.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import count
 
@@ -26,6 +26,7 @@ from lending.protocol.shared.clock import FleetClock
 from lending.protocol.shared.directories import FleetFiles, SharedDirectories
 from lending.protocol.shared.entries import Change, ChangeReader, Record, journal_in, records_in
 from lending.protocol.shared.lenders import FleetLending
+from lending.protocol.shared.mesh_access import MeshAccess
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
 from lending.protocol.shared.replica import ArchiveReplica
 from lending.protocol.shared.term import Term
@@ -36,6 +37,8 @@ from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.node.application import Core
+from mesh.protocol.node.local_calls import OnOutcome
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.shared_log.interface import Fetched
@@ -50,8 +53,6 @@ from zenmesh.codes import Code, Coded
 
 OPEN_AGAIN = seconds(5)  # after the archive could not be read
 DEPOSED = Failure(kind=FailureKind.NO_QUORUM, message="this node no longer leads the shared tasks", retry_after_s=1.0)
-
-OnOutcome = Callable[[Outcome, Instant, Outbox], None]
 
 
 class FleetHost(Service):
@@ -68,7 +69,7 @@ class FleetHost(Service):
         files: Files,
         lending: Lending,
         fleet_lending: FleetLending,
-        memory: Iterable[type],
+        core: Core,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -77,7 +78,7 @@ class FleetHost(Service):
         self._files = files
         self._lending = lending
         self._fleet_lending = fleet_lending
-        self._memory = memory
+        self._core = core
         self.clock = FleetClock(context, log)
         self.replica = ArchiveReplica(context, log, archive)
         self.copies = ArchiveCopies(context, log, archive, self.replica)
@@ -191,7 +192,7 @@ class FleetHost(Service):
                 self._lending,
                 files,
                 self._archive,
-                self._memory,
+                MeshAccess(context, self._core, self.clock, now),
                 self.metrics,
                 now,
             )

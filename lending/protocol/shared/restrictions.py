@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from lending.protocol.commands import TaskSubmit, TaskSubmitMany
 from mesh.protocol.commands import Failure, FailureKind, Operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.parsing import name_of
 from zenmesh.codes import Code, Coded
 
@@ -22,8 +24,6 @@ _FIELDS = {
     **dict.fromkeys(("repo", "files", "want_files", "attachments", "personal", "made_from"), _FILES),
     **dict.fromkeys(("read_only", "ask", "request_changes", "trial"), _PROJECTS),
     **dict.fromkeys(("after", "merge"), "wait for other tasks"),
-    "memory_prefix": "use the shared memory",
-    "topic_prefix": "publish messages",
     "lease": "run on an agent that this node has leased",
 }
 
@@ -35,6 +35,23 @@ def refusal(operation: Operation) -> Failure | None:
         return None
     message = f"a shared task cannot {what}: use a task without --shared (shared=True in Python)"
     return Failure(kind=FailureKind.USAGE, message=Coded(Code.NOT_SHAREABLE, message))
+
+
+def outdated_voter(context: Context, operation: Operation) -> Failure | None:
+    """Return the failure for a submission that a connected voter could not continue as the leader, or None."""
+    if not isinstance(operation, TaskSubmit | TaskSubmitMany):
+        return None
+    if operation.memory_prefix is None and operation.topic_prefix is None:
+        return None
+    links = (context.links.of_swarm(voter.swarm) for voter in context.chain.validators().validators)
+    old = [context.name_of_peer(link.peer) for link in links if link and Feature.SHARED_MESH not in link.features]
+    if not old:
+        return None
+    message = (
+        f"a shared task with --memory-prefix or --topic-prefix requires {needed_for(Feature.SHARED_MESH)} on every"
+        f" voter: upgrade {', '.join(sorted(old))}"
+    )
+    return Failure(kind=FailureKind.USAGE, message=Coded(Code.NODE_TOO_OLD, message))
 
 
 def _unsupported_option(operation: Operation) -> str:

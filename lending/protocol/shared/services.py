@@ -27,8 +27,6 @@ def shared_services(
     lending, files = find_service(Lending, work), find_service(Transfers, work)
     lender = find_service(Conversations, work), find_service(Runs, work), lending, find_service(Arrivals, work)
     fleet_lending = FleetLending(context, direct, core.log, lending, lender)
-    host = core.log.machine = FleetHost(
-        context, direct, core.log, archive, files, lending, fleet_lending, core.memory
-    )
+    host = core.log.machine = FleetHost(context, direct, core.log, archive, files, lending, fleet_lending, core)
     calls = Forwarding(context, direct, core.log), CallServer(context, direct, core.log, host)
     return [fleet_lending, host, host.clock, host.replica, host.copies, host.directories, *calls]

@@ -48,6 +48,7 @@ SNAPSHOT_BYTES = 1 * MIB  # of changes since the last snapshot, or that snapshot
 SNAPSHOT_EVERY = seconds(600)  # lets the voters delete outdated saved progress
 FIRST_PAUSE = seconds(0.25)  # before FLEET_HOST is repeated to a lender that has not answered; it doubles each time
 ANNOUNCE_EVERY = seconds(10)  # each lender answers with its offers, in case a message was lost
+_SLOW_SNAPSHOT = 16 * MIB  # calls wait for a snapshot, so each multiple of this size adds `SNAPSHOT_EVERY`
 _NO_SIZE_LIMIT = 1 << 62
 
 Answer = Callable[[int, Outcome, Instant, Outbox], None]
@@ -153,7 +154,8 @@ class Term:
 
     def _after_snapshot(self, now: Instant) -> None:
         self.borrower.files.unlogged += self.borrower.saved_roots()
-        self.borrower.context.timers.set("snapshot", now + SNAPSHOT_EVERY, self.borrower.request_snapshot)
+        due = now + SNAPSHOT_EVERY * (1 + self._snapshot_bytes // _SLOW_SNAPSHOT)
+        self.borrower.context.timers.set("snapshot", due, self.borrower.request_snapshot)
 
     def _change(self, kind: ChangeKind, data: bytes) -> Iterator[bytes]:
         self._logged += len(data)
@@ -197,8 +199,15 @@ class Term:
                 self._answer(effect.request_id, effect.outcome, now, out)
             else:
                 out.add(effect)
+        for request_id, operation in batch.mesh_calls:
+            done = partial(self._on_mesh_outcome, request_id)
+            if not self.borrower.mesh.execute(operation, batch.taken, done, now, out):
+                self.run(partial(self.borrower.postpone_mesh_call, request_id), now, out)
         self._in_flight = False
         self._advance(now, out)
+
+    def _on_mesh_outcome(self, request_id: int, outcome: Outcome, now: Instant, out: Outbox) -> None:
+        self.run(partial(self.borrower.finish_mesh_call, request_id, outcome), now, out)
 
     # the lenders
 

@@ -8,10 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from mesh.protocol.commands import Operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.discovery.announcing import Announcing
+from mesh.protocol.node.local_calls import OnOutcome
 from mesh.protocol.node.status import Status, TypesOf
+from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.service import SharedLog
 from wire.time import Instant
 
@@ -22,6 +25,7 @@ class Core:
 
     announcing: Announcing
     memory: Mapping[type, OnCommand]  # the handlers of the shared memory operations, and of publishing
+    call: Callable[[Operation, OnOutcome, Instant, Outbox], None]  # executes one of those operations
     writes_are_paused: Callable[[Instant], bool]
     # Given a start time and the current time: whether a backup may have replaced this queen in between.
     may_be_replaced: Callable[[Instant, Instant], bool]

@@ -53,6 +53,7 @@ from mesh.protocol.members.tickets import Tickets
 from mesh.protocol.node.application import Core, MakeApplication
 from mesh.protocol.node.compaction import Compaction
 from mesh.protocol.node.lifecycle_tracker import LifecycleTracker
+from mesh.protocol.node.local_calls import LocalCalls
 from mesh.protocol.node.penalties import Penalties
 from mesh.protocol.node.readiness import Readiness
 from mesh.protocol.node.status import Status
@@ -93,9 +94,12 @@ def make_services(
     detector = Detector(context, driver, probes)
     tickets, clones = Tickets(context, signing, writer), Clones(context)
     admission = Admission(context, signing, authority, secrets, tickets, relays)
+    memory = {**shared.commands(), **publishing.commands()}
+    calls = LocalCalls(memory)
     core = Core(
         announcing=announcing,
-        memory={**shared.commands(), **publishing.commands()},
+        memory=memory,
+        call=calls.call,
         writes_are_paused=signing.is_paused,
         may_be_replaced=contact.may_be_replaced,
         log=log,
@@ -153,6 +157,7 @@ def make_services(
         Subscriptions(context, polls),
         Watches(context, polls, shared),
         writer,  # after all services that write
+        calls,
         LifecycleTracker(context, signing, sync),
         Readiness(context, signing, sync, clones, log),
         OwnEntries(context, writer, sync),  # after the lifecycle, which it waits for

@@ -23,7 +23,20 @@ pytestmark = pytest.mark.processes
 
 NAMES, PATIENCE_S = ("a", "b", "c"), 90
 WORKER = """
+import asyncio, zenmesh
+
+def report():
+    with zenmesh.connect() as node:
+        node.memory.put("report/state", "done")
+        node.publish("report/done", node.memory.get("report/state"))
+        try:
+            node.memory.incr("report/count")
+        except zenmesh.UsageError as error:
+            return error.error_code
+
 async def work(task):
+    if task.input == "report":
+        return await asyncio.to_thread(report)
     if task.input == "fail":
         raise ValueError("no")
     if task.input == "ask":
@@ -73,6 +86,15 @@ def test_a_key_means_one_task_on_every_machine(mesh):
     with pytest.raises(zenmesh.UsageError) as raised:
         mesh["b"].task(own.id)
     assert raised.value.error_code == "unknown_task"
+
+
+def test_a_shared_task_writes_to_the_memory_and_publishes(mesh):
+    leader, one, other = leader_and_others(mesh)
+    with mesh[other].subscribe("report/", timeout=PATIENCE_S) as messages:
+        task = mesh[one].submit("work", "report", shared=True, memory_prefix="report/", topic_prefix="report/")
+        assert task.result(PATIENCE_S) == "not_shareable"
+        message = next(messages)
+    assert (message.swarm, message.value, mesh[other].memory.get("report/state")) == (leader, "done", "done")
 
 
 def test_one_retry_can_name_both_shared_and_unshared_tasks(mesh):
