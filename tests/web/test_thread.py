@@ -281,7 +281,7 @@ def test_hidden_tab_stops_polling_and_a_reader_cannot_send_messages(scene: Scene
 
 
 ASKING_WORKER = """
-import dataclasses, sys, typing
+import dataclasses, datetime, sys, typing
 from zenmesh.agent import agent
 
 @dataclasses.dataclass
@@ -289,6 +289,9 @@ class Decision:
     approve: bool
     cents: int
     reason: typing.Literal["damaged", "late"]
+    due: datetime.date
+    extras: list[typing.Literal["voucher", "apology"]]
+    limit: int | None
     note: str = ""
 
 agent()(lambda task: task.ask(task.input, answer_type=Decision, timeout=86400)).run()
@@ -305,10 +308,16 @@ def test_answer_a_workers_typed_question_from_the_inbox(scene: Scene) -> None:
     page.get_by_label("Yes").check()
     page.get_by_label("late").check()
     cents = page.get_by_role("group", name="Cents").get_by_role("textbox")
+    due = page.get_by_role("group", name="Due").get_by_role("textbox")
+    due.fill("01/02/2027")
     cents.fill("many")
     cents.press("Enter")
     expect(page.locator("main")).to_contain_text("cents: expected an integer")
     cents.fill("1250")
     cents.press("Enter")
-    assert task.result(60) == {"approve": True, "cents": 1250, "reason": "late", "note": ""}
+    expect(page.locator("main")).to_contain_text("type 2027-01-02 or 2027-02-01")
+    due.fill("1 Feb 2027")
+    due.press("Enter")
+    left_empty = {"extras": [], "limit": None, "note": ""}
+    assert task.result(60) == {"approve": True, "cents": 1250, "reason": "late", "due": "2027-02-01", **left_empty}
     expect(page.get_by_role("region", name="Question")).to_have_count(0)

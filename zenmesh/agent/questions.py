@@ -9,7 +9,7 @@ from typing import Any
 from zenmesh.agent.errors import AnswerTimeout, Failed
 from zenmesh.agent.steps import Answer, StepTask, Wait
 from zenmesh.agent.suspension import ENCLOSING_STEPS
-from zenmesh.agent.values import InvalidValue, from_json, json_schema
+from zenmesh.agent.values import InvalidValue, json_schema, read_answer
 from zenmesh.tracing.spans import span
 
 MAX_TEXT = 8000  # characters; the node allows more, for the note about an invalid answer
@@ -35,7 +35,7 @@ async def ask(task: StepTask, text: str, answer_type: Any, name: str | None, lim
             if stored.get("failed"):
                 break
             try:
-                return (_load_plain if is_plain else from_json)(stored["value"], answer_type)
+                return read_answer(stored["value"], answer_type)
             except InvalidValue as error:  # a schema cannot express every rule, such as a custom validator
                 question = {**question, "text": text + INVALID_NOTE + str(error)[:1000]}
                 step = f"{name} #{next(numbers)}"
@@ -79,11 +79,3 @@ def _hash(parts: list[str]) -> str:
     import hashlib
 
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:16]
-
-
-def _load_plain(value: Any, kind: type) -> Any:
-    if type(value) is kind:
-        return value
-    if type(value) in (int, float) and (kind is float or (kind is int and value.is_integer())):
-        return kind(value)
-    raise InvalidValue(f"expected a value of the type {_PLAIN[kind]}")

@@ -13,8 +13,9 @@ from functools import lru_cache
 from typing import Any
 
 from zenmesh.agent.round_trip import find_change, find_masked_secret, use_validation_names
+from zenmesh.agent.timestamps import find_timestamp, has_digit_string, needs_strict_mode
 
-__all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "to_json"]
+__all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "read_answer", "to_json"]
 
 _MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
 
@@ -54,10 +55,29 @@ def from_json(data: object, annotation: Any = Any) -> Any:
     return data if _is_any(annotation) else _converter(annotation).load(json.dumps(data))
 
 
+def read_answer(data: object, annotation: Any) -> Any:
+    """Like `from_json`, for the answer to a question. A string of digits is never read as seconds since 1970.
+
+    `bool`, `int`, `float` and `str` do not require pydantic.
+    """
+    if annotation not in (bool, int, float, str):
+        return data if _is_any(annotation) else _converter(annotation).load_without_timestamps(data)
+    if type(data) is annotation:
+        return data
+    if annotation is int and type(data) is float and data.is_integer() and abs(data) <= 2**53:
+        return int(data)
+    if annotation is float and type(data) is int:
+        with suppress(OverflowError):
+            return float(data)
+    raise InvalidValue(f"expected a value of the type {annotation.__name__}")
+
+
 def json_schema(annotation: Any, *, mark_decimals: bool = False) -> dict[str, Any]:
     """Return the JSON Schema of the data that `from_json` accepts for `annotation`.
 
-    `mark_decimals` adds the format "decimal" to each `Decimal`, which may otherwise appear to accept any string.
+    `mark_decimals` adds what a borrower needs to read a typed answer: the format "decimal" for each `Decimal`, which
+    may otherwise appear to accept any string, `x-timezone` for a `datetime` that must or must not have a time zone,
+    and `x-enum-varnames` for an enum whose values are not strings.
 
     Raises:
         TypeError: `annotation` is not supported.
@@ -146,9 +166,17 @@ class _Pydantic:
         self._adapter = TypeAdapter(annotation, config={"ser_json_inf_nan": "constants"} if self._is_any else None)
         self._adapter.json_schema()  # fails now if the type refers to an undefined name or has no JSON form
 
-    def load(self, text: str) -> Any:
+    def load(self, text: str, strict: bool | None = None) -> Any:
         with self._naming_fields():
-            return self._adapter.validate_json(text)
+            return self._adapter.validate_json(text, strict=strict)
+
+    def load_without_timestamps(self, data: object) -> Any:
+        schema = self.schema(mark_decimals=True)
+        value = self.load(json.dumps(data), strict=needs_strict_mode(data, schema) or None)
+        if (path := find_timestamp(data, schema, value)) is not None:
+            problem = "expected a date, such as 2027-01-31 or 2027-01-31 15:30, instead of a number"
+            raise InvalidValue(f"{path}: {problem}" if path else problem)
+        return value
 
     def dump(self, value: object, exact: bool, allow_masks: bool) -> Any:
         with self._naming_fields():
@@ -186,6 +214,15 @@ class _Pydantic:
             def decimal_schema(self, schema: Any) -> dict[str, Any]:
                 return {**super().decimal_schema(schema), "format": "decimal"}
 
+            def datetime_schema(self, schema: Any) -> dict[str, Any]:
+                zone = schema.get("tz_constraint")
+                return {**super().datetime_schema(schema), **({"x-timezone": zone} if isinstance(zone, str) else {})}
+
+            def enum_schema(self, schema: Any) -> dict[str, Any]:
+                if all(isinstance(one.value, str) for one in schema["members"]):
+                    return super().enum_schema(schema)
+                return {**super().enum_schema(schema), "x-enum-varnames": [one.name for one in schema["members"]]}
+
         return self._adapter.json_schema(schema_generator=Marking if mark_decimals else GenerateJsonSchema)
 
     @contextmanager
@@ -214,11 +251,14 @@ class _Msgspec:
         self._annotation = annotation
         self.schema()  # fails for an unsupported type
 
-    def load(self, text: str) -> Any:
+    def load(self, text: str, strict: bool = False) -> Any:
         try:
-            return self._msgspec.json.decode(text, type=self._annotation, strict=False)
+            return self._msgspec.json.decode(text, type=self._annotation, strict=strict)
         except self._msgspec.DecodeError as error:
             raise InvalidValue(str(error)) from None
+
+    def load_without_timestamps(self, data: object) -> Any:
+        return self.load(json.dumps(data), strict=has_digit_string(data))  # its schemas do not identify datetimes
 
     def dump(self, value: object, exact: bool, allow_masks: bool) -> Any:
         return self._msgspec.to_builtins(self.load(json.dumps(self._msgspec.to_builtins(value))))

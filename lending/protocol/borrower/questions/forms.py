@@ -7,33 +7,39 @@ any other type gets the single field `answer`.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
+from itertools import chain, repeat
+from typing import NamedTuple
 
 import msgspec
 
-from lending.protocol.borrower.questions.schemas import Schema, Validator, alternatives, member, resolved
-from lending.protocol.task_events import MAX_FIELDS, MAX_OPTIONS, Field, Option
-from zenmesh.common.nesting import check_value_depth
+from lending.protocol.borrower.questions.schemas import (
+    Schema,
+    TooComplex,
+    Validator,
+    listed_values,
+    member,
+    resolved,
+    union_members,
+)
+from lending.protocol.borrower.questions.typed_text import TextReader, kind_of
+from lending.protocol.borrower.questions.typed_text import decode_json as decode_json
+from lending.protocol.task_events import MAX_FIELDS, MAX_OPTIONS, Field, Option, escaped
 
 ANSWER = "answer"
 
 _NAME = re.compile(r"[A-Za-z0-9_.:-]{1,64}")
-_WORDS = {"yes": True, "y": True, "true": True, "no": False, "n": False, "false": False}
+_ALL_VALUES: Mapping[str, list[object]] = {"boolean": [True, False], "null": [None]}
 
 
 class InvalidAnswer(Exception):
     """An answer does not have the type that its question asks for."""
 
 
-def decode_json(text: str | bytes) -> object:
-    """Decode untrusted JSON. Raises ValueError."""
-    try:
-        value = msgspec.json.decode(text)
-    except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(str(error)) from None
-    check_value_depth(value)
-    return value
+class _Choice(NamedTuple):
+    value: object
+    name: str  # of an enum's member
 
 
 class Form:
@@ -42,6 +48,7 @@ class Form:
     def __init__(self, schema: bytes) -> None:
         self._root: Schema = msgspec.json.decode(schema)
         self._validator = Validator(self._root)
+        self._reader = TextReader(self._root, has_decimals=b'"decimal"' in schema)
         top = self._resolved(self._root)
         properties = member(top, "properties", dict)
         self._is_object = 0 < len(properties) <= MAX_FIELDS and all(map(_NAME.fullmatch, properties))
@@ -52,30 +59,30 @@ class Form:
     @property
     def optional(self) -> list[str]:
         """The names of the fields that may be left empty."""
-        return [name for name in self._parts if name not in self._required]
+        return [name for name, part in self._parts.items() if name not in self._required or self._empty_values(part)]
 
     def fields(self) -> tuple[Field, ...]:
         return tuple(self._field(name, part) for name, part in self._parts.items())
 
     def checked(self, value: object) -> object:
         """Return `value` if it is a valid answer. Raises InvalidAnswer."""
-        if problem := self._validator.problem(value, self._root):
-            raise InvalidAnswer(problem)
+        with suppress(TooComplex):
+            if problem := self._validator.problem(value, self._root):
+                raise InvalidAnswer(problem)
         return value
 
     def read(self, answers: Mapping[str, Sequence[str]], text: str | None) -> object:
         """Return the value of the answers by field, or of `text`, which is the whole answer. Raises InvalidAnswer."""
         if text is not None:
-            only = next(iter(self._parts))
-            if not self._is_object or text.lstrip().startswith("{"):
-                return self.checked(self._parse(text, self._resolved(self._root)))
+            if self._is_object and text.lstrip().startswith("{"):
+                return self.checked(self._read_field("", [text], {"type": "object"}))
             if len(self._parts) > 1:
                 raise self._fields_required()
-            answers = {only: [text]}
+            answers = {next(iter(self._parts)): [text]}
         if unknown := sorted(answers.keys() - self._parts.keys()):
             raise InvalidAnswer(f"there is no field {unknown[0]!r}; available fields: {', '.join(self._parts)}")
         values = {
-            name: self._read_field(name, typed)
+            name: self._read_field(name if self._is_object else "", typed, self._parts[name])
             for name, typed in answers.items()
             if name in self._required or any(one.strip() for one in typed)
         }
@@ -96,54 +103,73 @@ class Form:
     def _resolved(self, part: object) -> Schema:
         return resolved(part, self._root)
 
+    def _members(self, part: object) -> list[Schema]:
+        return union_members(self._resolved(part), self._root)
+
+    def _list_in(self, part: Schema) -> Schema | None:
+        """Return the list type that `part` allows, if there is one."""
+        return next((one for one in self._members(part) if kind_of(one) == "array"), None)
+
+    def _empty_values(self, part: Schema) -> list[object]:
+        """Return what a required field can mean if it is left empty: None, or an empty list."""
+        if any(kind_of(one) == "null" or None in listed_values(one) for one in self._members(part)):
+            return [None]
+        return [[]] if (array := self._list_in(part)) and not array.get("minItems") else []
+
     def _field(self, name: str, part: Schema) -> Field:
-        items = self._choices(self._resolved(part.get("items")))
-        labels = map(_label, items or self._choices(part))
+        choices, is_multiple = self._choices(part)
         text = member(part, "description", str) or member(part, "title", str) or name
-        return Field(
-            name=name,
-            text=text[:200] if self._is_object else "",
-            options=tuple(Option(label=label) for label in labels),
-            multiple=bool(items),
-        )
+        options = tuple(Option(label=label, description=choice.name) for label, choice in choices.items())
+        return Field(name=name, text=text[:200] if self._is_object else "", options=options, multiple=is_multiple)
 
-    def _choices(self, part: Schema) -> list[object]:
-        """Return all the values that `part` allows, or an empty list if there are too many to offer."""
-        choices: list[object] = []
-        for one in map(self._resolved, alternatives(part)[: MAX_OPTIONS + 1] or [part]):
-            if one.get("type") == "boolean" and "const" not in one:
-                choices += [True, False]
-            elif one.get("type") == "null":
-                choices.append(None)
-            elif "const" in one or "enum" in one:
-                choices += [one["const"]] if "const" in one else member(one, "enum", list)
-            else:
-                return []
-        return choices if len(choices) <= MAX_OPTIONS else []
+    def _choices(self, part: Schema) -> tuple[dict[str, _Choice], bool]:
+        """Return a field's options by label, and whether several of them can be selected."""
+        members = self._members(part)
+        others = [one for one in members if kind_of(one) != "null"]
+        if len(others) == 1 and kind_of(others[0]) == "array":
+            items = _list_choices(self._members(others[0].get("items")))
+            return items, bool(items)
+        return _list_choices(members), False
 
-    def _read_field(self, name: str, typed: Sequence[str]) -> object:
-        part = self._parts[name]
-        if len(typed) == 1:
-            return self._parse(typed[0], part)
-        return [self._parse(one, self._resolved(part.get("items"))) for one in typed]
-
-    def _parse(self, text: str, part: Schema) -> object:
-        """Return the first reading of `text` that matches `part`. If none does, return the most likely one."""
-        readings: list[object] = [text]
-        with suppress(ValueError):
-            readings.append(decode_json(text))
-        likely = readings[-1]
-        if (word := text.strip().lower()) in _WORDS:
-            readings.append(_WORDS[word])
-        if part.get("type") == "array" and not isinstance(likely, list):
-            item = self._resolved(part.get("items"))
-            likely = [next((one for one in readings if not self._validator.problem(one, item)), likely)]
-        elif part.get("type") == "string":
-            likely = text
-        return next((one for one in readings if not self._validator.problem(one, part)), likely)
+    def _read_field(self, name: str, typed: Sequence[str], part: Schema) -> object:
+        """Return the value of a field. An error begins with `name`, unless that is empty."""
+        choices, is_multiple = self._choices(part)
+        if typed and all(one in choices for one in typed) and (is_multiple or len(typed) == 1):
+            return [choices[one].value for one in typed] if is_multiple else choices[typed[0]].value
+        if not any(one.strip() for one in typed) and (empty := self._empty_values(part)):
+            return empty[0]
+        try:
+            if len(typed) <= 1:
+                return self._reader.read("".join(typed), part)
+            if (array := self._list_in(part)) is not None:
+                return self._reader.read_items(typed, array)
+            if any(not one.keys() & {"type", "enum", "const", "format"} for one in self._members(part)):
+                return list(typed)
+            raise ValueError(f"expected one answer, got {len(typed)}")
+        except ValueError as error:
+            raise InvalidAnswer(f"{name}: {error}" if name else str(error)) from None
+        except TooComplex:
+            raise InvalidAnswer("the answer is too complex to convert from text: pass it as a JSON value") from None
 
 
-def _label(value: object) -> str:
+def _list_choices(members: list[Schema]) -> dict[str, _Choice]:
+    """Return all the values that a union allows, by label. Return none if there are too many to offer."""
+    choices: list[_Choice] = []
+    for one in members:
+        values = _ALL_VALUES.get(kind_of(one)) or listed_values(one)
+        if not values or len(choices) + len(values) > MAX_OPTIONS:
+            return {}
+        names = chain(member(one, "x-enum-varnames", list), repeat(""))
+        choices += [
+            _Choice(value, name if isinstance(name, str) else "") for value, name in zip(values, names, strict=False)
+        ]
+    taken = {_label(one.value) for one in choices if not isinstance(one.value, str)}
+    return {escaped(_label(one.value, taken)): one for one in choices}
+
+
+def _label(value: object, taken: Container[str] = ()) -> str:
+    """Return an option's label. A string is quoted if it is blank, or could be mistaken for another option."""
     if isinstance(value, bool):
         return "Yes" if value else "No"
-    return value if isinstance(value, str) else msgspec.json.encode(value).decode()
+    is_plain = isinstance(value, str) and value.strip() and value not in taken
+    return str(value) if is_plain else msgspec.json.encode(value).decode()
