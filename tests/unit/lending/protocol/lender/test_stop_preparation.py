@@ -25,6 +25,7 @@ from lending.protocol.borrower.store import TaskStore
 from mesh.protocol.events import Notice
 from tests.support.borrower import pool, running, show, sim_of, submit
 from tests.support.lenders import tell
+from tests.support.shared_fleet import shared_fleet
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
@@ -152,3 +153,22 @@ def test_service_managers_and_down_allow_for_the_wait() -> None:
     example = Path(__file__).parents[5] / "examples/zenmesh.service"
     assert f"TimeoutStopSec={service.STOP_S}\n" in example.read_text()
     assert FINISH_ACTIONS_S + 20 <= service.STOP_S <= background.STOP_S
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("stopping", ["leader", "one"])
+def test_a_shared_tasks_action_is_replicated_before_its_lender_stops(stopping: str) -> None:
+    fleet, orders = shared_fleet(), []
+    world, lender, take = fleet.sim.world, getattr(fleet, stopping), fleet.sim.world.instruct
+    world.instruct = lambda host, order: orders.append(order) or isinstance(order, ReadyToStop) or take(host, order)
+    fleet.agents.takes = 1000 * SECOND
+    fleet.start(key="order", swarm=lender)
+    run = fleet.agents.runs[-1].order.run
+    for notice in (EffectAsked(run=run, key="pay"), PrepareStop()):
+        tell(fleet.sim, lender, notice)
+    world.tamper = lambda host, peer, send: None if code_of(send.message) == MessageType.LOG_ACK else send.message
+    tell(fleet.sim, lender, EffectDone(run=run, key="pay"))
+    assert ReadyToStop() not in orders
+    world.tamper = lambda host, peer, send: send.message
+    world.run(3 * SECOND)
+    assert ReadyToStop() in orders
