@@ -10,14 +10,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from chaos.faults.dispatch import perform
-from chaos.scenarios.actions import Pause
 from lending.protocol.agent_io import AnswerCall, RunCall
 from lending.protocol.commands import TaskSubmit
 from mesh.protocol.events import Notice
 from mesh.protocol.features import Feature
 from mesh.protocol.replication.shared import SharedMemory
-from mesh.protocol.shared_log.service import SharedLog
 from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet
 from wire.frame import code_of
 from wire.time import SECOND
@@ -136,16 +133,19 @@ def test_a_successor_waits_for_the_acknowledged_writes_of_its_predecessor(agent:
 
 
 @pytest.mark.long
-def test_a_leader_that_was_paused_after_its_barrier_overwrites_nothing(agent: Agent) -> None:
-    fleet, world = agent.fleet, agent.fleet.sim.world
-    log = fleet.sim.node(fleet.leader).services.find(SharedLog)
+def test_a_leader_does_not_write_on_a_confirmation_so_old_that_it_may_have_a_successor(agent: Agent) -> None:
+    fleet, world, late = agent.fleet, agent.fleet.sim.world, []
+    world.tamper = lambda host, peer, send: (
+        late.append((host, send)) if code_of(send.message) == MessageType.LOG_ACK else send.message
+    )
     number = agent.send("shared/put", key="job/state", value=1)
-    world.run_until(lambda: bool(log._leadership._barriers) and not log._context.timers.when("shared log flush"))
-    perform(world, Pause(at_ms=0, host=fleet.leader, for_ms=20_000))
-    agent.answer(number)
-    assert agent.call("shared/put", key="job/state", value=2)["swarm"] != fleet.leader
-    world.run(30 * SECOND)
-    assert [agent.stored("job/state", name) for name in NAMES] == [2, 2, 2]
+    world.run(2 * SECOND)
+    for host, send in list(late):
+        world.hear(fleet.sim[fleet.leader], host, send.channel, send.message)
+    world.run(SECOND // 2)
+    assert agent.stored("job/state", fleet.leader) is None
+    world.tamper = None
+    assert not agent.answer(number).failure
 
 
 @pytest.mark.long
