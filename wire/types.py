@@ -137,6 +137,8 @@ class MessageType(IntEnum):
     LOG_ENTRIES = 174
     LOG_APPEND = 175
     LOG_ACK = 176
+    LOG_SURVEY = 178
+    LOG_REPORT = 179
     FLEET_HOST = 180
     FROM_FLEET = 181
     TO_FLEET = 182
@@ -284,6 +286,8 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.LOG_ENTRIES: Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True),
     MessageType.LOG_APPEND: Spec((Channel.MESH,), 3 * MIB + 64 * KIB, _SECRET, work=True),
     MessageType.LOG_ACK: Spec((Channel.MESH,), 20 * KIB, _SECRET, work=True),
+    MessageType.LOG_SURVEY: Spec((Channel.MESH,), 128, _SECRET, work=True),
+    MessageType.LOG_REPORT: Spec((Channel.MESH,), 3 * MIB + 128 * KIB, _SECRET, work=True),
     MessageType.FLEET_HOST: Spec((Channel.MESH,), 129 * KIB, _LINK, work=True),
     MessageType.FROM_FLEET: Spec((Channel.MESH,), 1 * MIB + 8 * KIB, _LINK, work=True),
     MessageType.TO_FLEET: Spec((Channel.MESH,), 2 * MIB + 212 * KIB, _LINK, work=True),

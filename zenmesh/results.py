@@ -2240,6 +2240,19 @@ class Invitation(TypedDict):
     """The ticket ID, for `ticket/revoke`. It is not secret."""
 
 
+class SharedSalvage(TypedDict):
+    """The progress of copying the surviving voters' shared tasks."""
+
+    done: bool
+    """Whether this node has the newest copy that it can get."""
+    complete: bool
+    """Whether that copy has every acknowledged change, and the old federation can make no more."""
+    read: list[str]
+    """The nodes whose copies were compared, including this one."""
+    missing: list[str]
+    """The voters that are unreachable, have a different secret, or run a version before 0.10."""
+
+
 class UnusedTicket(TypedDict):
     """A ticket that has not been used yet and is still valid."""
 
@@ -2998,6 +3011,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "peers": (Peers,),
     "members": (Members,),
     "invite": (Invitation,),
+    "federation/salvage": (SharedSalvage,),
     "ticket/list": (UnusedTickets,),
     "ticket/revoke": (TicketRevoked,),
     "reach": (Reachability,),

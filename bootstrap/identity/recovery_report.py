@@ -11,6 +11,7 @@ from contextlib import suppress
 import msgspec
 
 from bootstrap.home.home import Home
+from bootstrap.identity.shared_tasks import SharedImport
 from consensus.chain import Chain
 from consensus.genesis import Genesis
 from crdt.replica import Replica
@@ -41,9 +42,12 @@ class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):
     open_proposals: int
     policies: list[str]
     members: list[FormerMember]
+    shared_tasks: SharedImport | None = None
 
 
-def write_report(home: Home, new: Genesis, chain: Chain, replica: Replica, me: SwarmId) -> None:
+def write_report(
+    home: Home, new: Genesis, chain: Chain, replica: Replica, me: SwarmId, shared_tasks: SharedImport | None
+) -> None:
     """Save the report for the federation `new`. `chain` and `replica` belong to the abandoned federation."""
     kinds = Counter(kind for _, kind in replica.shared.keys())  # noqa: SIM118
     last_writes = {
@@ -69,6 +73,7 @@ def write_report(home: Home, new: Genesis, chain: Chain, replica: Replica, me: S
         open_proposals=len(chain.standing.open),
         policies=sorted(everyone[swarm].name if swarm else "*" for swarm in chain.standing.policies),
         members=members,
+        shared_tasks=shared_tasks,
     )
     replace_file(home.recovery_file, [msgspec.json.encode(report)])
 

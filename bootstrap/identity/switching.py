@@ -16,6 +16,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -26,11 +27,14 @@ from bootstrap.identity.certificates import JOINING, Claims, certificate_of, roo
 from bootstrap.identity.founding import genesis_of
 from bootstrap.identity.identity import intent_fields, load_member
 from bootstrap.identity.recovery_report import write_report
+from bootstrap.identity.shared_tasks import import_shared_tasks
 from consensus.certificates import peek_cert, year_from
 from consensus.chain import Chain
 from consensus.genesis import Genesis, parse_genesis
 from consensus.tickets import Ticket
 from crdt.replica import Replica
+from lending.storage.shared_archive import SharedArchive
+from mesh.protocol.effects import RecordKind
 from mesh.protocol.members.fleet.admitting import with_suffix
 from mesh.protocol.members.fleet.notices import Follow
 from mesh.protocol.members.intent import JoinIntent
@@ -46,10 +50,11 @@ from mesh.protocol.node.leftovers import (
 from mesh.protocol.replication.shared import apply_write_limits, memory_usage
 from mesh.storage.files import POSIX, disk_errors, replace_file
 from mesh.storage.store import Record, Recovered, Store
+from wire import cbor
 from wire.errors import ConfigError, Rejected
-from wire.ids import FederationId, swarm_id_of
+from wire.ids import FederationId, SwarmId, swarm_id_of
 from wire.keys import SigningKey
-from zenmesh.results import MemoryUsage
+from zenmesh.results import MemoryUsage, SharedSalvage
 
 # Fields of the pending join. Older nodes only recognize `leaves`, so they never partially apply other kinds of
 # switch.
@@ -57,6 +62,7 @@ _LEAVES = "leaves"  # the federation to leave, provided that this swarm is still
 _ABANDONS = "abandons"  # the federation to leave unconditionally; the swarm keeps its own entries
 _GENESIS, _CERTIFICATE = "genesis", "certificate"
 _IMPORTS = "imports"  # present if the new federation starts with the shared entries of the old one
+_SALVAGE = "salvage"  # the result of copying the surviving voters' shared tasks, as JSON
 _FOLLOWS = "follows"  # the recovered federation to join with the fleet's secret
 _NEXT, _FORMER = "state.next", "state.former"
 
@@ -73,6 +79,7 @@ class MembershipStatus:
     rules: int  # the federation's current rules version
     memory_usage: MemoryUsage | None = None  # None if the node is too old to report it
     abandons: bool = False  # the owner wants to leave even if there are other members
+    salvage: SharedSalvage | None = None  # None unless a running node has copied the other voters' shared tasks
 
     @property
     def is_alone(self) -> bool:
@@ -152,7 +159,7 @@ def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Gene
     """
     fields = intent_fields(JoinIntent(ticket=to)) if isinstance(to, Ticket) else {_GENESIS: to.raw.hex()}
     if leaving.abandons and isinstance(to, Genesis):
-        fields[_IMPORTS] = "yes"
+        fields |= {_IMPORTS: "yes", _SALVAGE: json.dumps(leaving.salvage)}
     kind = _ABANDONS if carries_entries(leaving, to) else _LEAVES
     home.write_pending_join(fields | {kind: leaving.genesis.federation_id.hex(), _CERTIFICATE: certificate.hex()})
 
@@ -264,7 +271,8 @@ def _prepare(home: Home, genesis: Genesis, directory: Path, pending: Mapping[str
     except Rejected:
         home.clear_pending_join()
         raise
-    chain, found, me = Chain(genesis), _stored(home), load_member(home, genesis.raw).identity.swarm
+    chain, found, identity = Chain(genesis), _stored(home), load_member(home, genesis.raw).identity
+    me = identity.swarm
     load_chain(chain, recovered_of(found))
     replica = _load_replica(chain, found)
     entries = entries_of(replica, me)
@@ -273,14 +281,26 @@ def _prepare(home: Home, genesis: Genesis, directory: Path, pending: Mapping[str
     kept = [record for record in found.records if not is_federation_record(record.kind)]
     added = [*member_records(chain), *(entry_records(replica, me) if abandon else ())]
     if _IMPORTS in pending:
-        added += shared_records(replica)
-        write_report(home, parse_genesis(bytes.fromhex(pending[_GENESIS])), chain, replica, me)
+        new = parse_genesis(bytes.fromhex(pending[_GENESIS]))
+        salvage = json.loads(pending.get(_SALVAGE, "null")) or _own_copy_only(chain, identity.name, me)
+        with closing(SharedArchive.open(home.shared_archive)) as archive:
+            log, tasks = import_shared_tasks(
+                archive, recovered_of(found), identity.peer, chain.federation_id, new.federation_id, salvage
+            )
+        added += [*shared_records(replica), *log]
+        write_report(home, new, chain, replica, me, tasks)
+    added.append((RecordKind.FLEET_RESTORED, cbor.encode(False)))  # an imported log has its own mark
     store, _ = Store.open(directory)
     try:
         store.compact({name: data for name, data in found.snapshots.items() if not is_federation_file(name)})
         store.append([*kept, *(Record(kind, body) for kind, body in added)])
     finally:
         store.close(None)
+
+
+def _own_copy_only(chain: Chain, name: str, me: SwarmId) -> SharedSalvage:
+    others = sorted(member.name for member in chain.members() if member.certified_weight and member.swarm != me)
+    return SharedSalvage(done=True, complete=False, read=[name], missing=others)
 
 
 def _load_replica(chain: Chain, found: Recovered) -> Replica:

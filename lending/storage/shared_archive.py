@@ -90,6 +90,18 @@ class SharedArchive(SqliteArchive):
         with self._errors():
             return _position(self._reader, federation) if self._exists() else 0
 
+    def newest_ms(self) -> int:
+        query = "SELECT max(ended_ms) FROM tasks UNION ALL SELECT max(at_ms) FROM effects"
+        with self._errors():
+            return max(int(at or 0) for (at,) in self._reader.execute(query))
+
+    def transfer(self, old: bytes, new: bytes, position: int) -> None:
+        """Make the tasks of the federation `old` belong to `new` too, at `position`. Raises StoreError."""
+        with self._errors(), self._writer as database:
+            kept = _position(database, old)
+            _advance(database, UpdateSharedArchive(federation=new, position=position), clear=not kept)
+            database.execute("INSERT INTO position VALUES (?, ?)", (old, kept))
+
     def export(self, federation: bytes) -> Export:
         with self._errors():
             export = Export(self._snapshot(), federation, self._errors)

@@ -189,6 +189,16 @@ class Invite(ServiceOperation):
     """Admit the swarm as a member without a vote."""
 
 
+@operation("federation/salvage")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SalvageSharedTasks(ServiceOperation):
+    """Copy the surviving voters' shared tasks to this node, as `federation create --abandon` does.
+
+    Repeat the request until the result is `done`. It permanently stops this node from storing or leading shared
+    tasks in this federation. If a majority of the voters is intact but has no quorum, it stops those voters too.
+    """
+
+
 @operation("ticket/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListTickets(ServiceOperation):

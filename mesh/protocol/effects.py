@@ -78,6 +78,7 @@ class RecordKind(IntEnum):
     FLEET_RECEIPTS = 112
     FLEET_SIGNERS = 113
     FLEET_WRITES = 118
+    FLEET_LAST_RESTORED = 127
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

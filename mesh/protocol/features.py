@@ -107,6 +107,7 @@ class Feature(StrEnum):
     SHARED_TASKS = "shared-tasks", "0.9", "storing, submitting and running shared tasks"
     LARGE_STEPS = "large-steps", "0.10", "steps whose results exceed 1 MiB"
     SHARED_MESH = "shared-mesh", "0.10", "`--memory-prefix` and `--topic-prefix` for shared tasks (on every voter)"
+    SHARED_SALVAGE = "shared-salvage", "0.10", "contributing its shared tasks to the recovery of a fleet"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

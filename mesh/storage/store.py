@@ -53,7 +53,7 @@ from mesh.storage.journal import Record, Scan, Segment, is_segment, scan, segmen
 from mesh.storage.scrub import SealedTarget, SegmentTarget, scrub
 from wire.errors import StoreError
 
-__all__ = ["Damage", "Record", "Recovered", "Store"]
+__all__ = ["Damage", "Record", "Recovered", "Store", "read_store"]
 
 SNAPSHOT = ".snap"
 CACHE = ".cache"
@@ -272,6 +272,18 @@ class Store:
 
 
 _TORN = bytes([Doubt.TAIL, 1])  # the body of a DOUBT record for a write that was never durable, so never sent
+
+
+def read_store(directory: Path, fs: FileSystem = POSIX) -> Recovered:
+    """Return what `Store.open` would recover, without changing any file. Raises StoreError."""
+    recovered = Recovered()
+    with disk_errors(directory):
+        names = fs.names(directory)
+        _load_files(directory, names, fs, recovered)
+        if segments := sorted(filter(is_segment, names), key=segment_number):
+            path = directory / segments[-1]
+            _interpret(directory, scan(fs.read(path), str(path)), recovered)
+    return recovered
 
 
 def _load_files(directory: Path, names: Sequence[str], fs: FileSystem, recovered: Recovered) -> list[Path]:

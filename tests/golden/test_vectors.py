@@ -91,6 +91,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.LOG_ENTRIES: shared_log.LogEntries,
     MessageType.LOG_APPEND: shared_log.LogAppend,
     MessageType.LOG_ACK: shared_log.LogAck,
+    MessageType.LOG_SURVEY: shared_log.LogSurvey,
+    MessageType.LOG_REPORT: shared_log.LogReport,
     MessageType.AGENT_OFFERS: work_messages.AgentOffers,
     MessageType.LEASE_REQUEST: work_messages.LeaseRequest,
     MessageType.LEASE_GRANT: work_messages.LeaseGrant,

@@ -57,6 +57,20 @@ _FormerMember = _object(
     own_entries=(int, "The number of its per-swarm entries, which return only if it joins the new federation."),
     last_write_ms=(int | None, "The time of its last write that reached this node; null if none did."),
 )
+_StoredTasks = _object(
+    "StoredSharedTasks",
+    open=(int, "The number of open shared tasks, including subtasks."),
+    finished=(int | None, "The number of finished shared tasks; null if their archive is missing or damaged."),
+    newest_ms=(int | None, "The time of the newest record; null if there is none."),
+)
+_ImportedTasks = _object(
+    "ImportedSharedTasks",
+    _StoredTasks,
+    complete=(bool, "Whether no change was lost. If false, the open tasks fail with `restored`."),
+    read=(list[str], "The nodes whose copies were compared."),
+    missing=(list[str], "The voters whose copies could not be compared."),
+)
+_STORED_TASKS = _StoredTasks | None, "The home's shared tasks; null if it has no readable copy of them."
 _Recovery = _object(
     "Recovery",
     federation_id=(Hash, "The new federation's ID."),
@@ -68,6 +82,7 @@ _Recovery = _object(
     open_proposals=(int, "The number of open proposals, which were not imported."),
     policies=(list[str], "The swarms whose policies no longer apply; `*` is the default policy."),
     members=(list[_FormerMember], "The other members of the abandoned federation, voters first."),
+    shared_tasks=(_ImportedTasks | None, "The imported shared tasks; null if none were found."),
 )
 _Message = _object("Message", jsonrpc=(Any, "The JSON-RPC version, `2.0`."))
 _LINES = "Each line is one {} Protocol message. --json only affects how a startup error is reported."
@@ -119,6 +134,7 @@ _Recovered = _object(
     waiting=(bool, "Whether an earlier `recover` had already prepared this term."),
     ordered=(bool, "With --alone: whether the term has started."),
     confirmable=(bool, "Whether this home knows another member that can confirm the term."),
+    shared_tasks=_STORED_TASKS,
 )
 _Relay = _object(
     "Relay",
@@ -491,12 +507,14 @@ LOCAL_RESULTS: dict[str, Any] = {
         file=(str, "The path of the archive that was written. It contains keys, so keep it secret."),
         files=(int, "The number of files in the archive."),
         with_root_key=(bool, "Whether the archive includes the root key."),
+        shared_tasks=_STORED_TASKS,
     ),
     "home restore": _object(
         "Restored",
         home=(str, _HOME),
         file=(str, "The path of the archive that was restored."),
         restored=(Literal[True], "Always true. A failure is reported as an error."),
+        shared_tasks=_STORED_TASKS,
     ),
     "federation create": _object(
         "Created",

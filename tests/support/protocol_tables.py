@@ -67,6 +67,8 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.LOG_ENTRIES: "LogEntries",
         MessageType.LOG_APPEND: "LogAppend",
         MessageType.LOG_ACK: "LogAck",
+        MessageType.LOG_SURVEY: "LogSurvey",
+        MessageType.LOG_REPORT: "LogReport",
     },
     "[Calls on shared tasks](shared-calls.md)": {
         MessageType.SHARED_CALL: "SharedCall",

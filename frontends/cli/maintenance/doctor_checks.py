@@ -299,7 +299,7 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
         advice = (
             f"{quorum_remedy(status)}. If voters are permanently lost, have one member run"
             f" {_with_root_key(home, 'federation create --abandon --name NAME')}{others}. Pools, conversations,"
-            " usage, shared values and each remaining swarm's own memory entries are kept"
+            " usage, shared values, shared tasks and each remaining swarm's own memory entries are kept"
         )
         errors = [f"{peer['swarm']}: {peer['error']}" for peer in status["peers"] if peer["swarm"] and peer["error"]]
         found = "; ".join([status["quorum"]["reason"], *errors[:MAX_NAMED]])

@@ -12,6 +12,7 @@ from bootstrap.home.format import home_option
 from frontends.cli.asking import Result, home_of, print_result, typed_ticket, warn
 from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
+from frontends.cli.node.recovery_text import shared_tasks_text, show_restored_tasks
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
 
@@ -133,7 +134,7 @@ def recover(
 
     found = home_of(home)
     term = begin_new_term(found, root_key, clock.wall_ms(), alone=alone)
-    result = {"home": str(found.path), **asdict(term)}
+    result = {"home": str(found.path), **asdict(term), **_shared_tasks_of(found)}
     print_result(result, as_json, _show_recover if term.term else lambda _: _show_adopted(found))
 
 
@@ -150,6 +151,8 @@ def _show_adopted(home: Home) -> None:
 
 
 def _show_recover(result: Result) -> None:
+    if result["shared_tasks"]:
+        say(f"This home keeps {shared_tasks_text(result['shared_tasks'])}")
     term = f"term {result['term']} of {result['swarm']}"
     up = f"`zenmesh up{home_option(Path(result['home']))}`"
     if result["ordered"]:
@@ -193,7 +196,15 @@ def export(
     found = home_of(home)
     names = export_home(found, file, with_root_key=with_root_key)
     result = {"home": str(found.path), "file": str(file), "files": len(names), "with_root_key": with_root_key}
-    print_result(result, as_json, _show_export)
+    print_result(result | _shared_tasks_of(found), as_json, _show_export)
+
+
+def _shared_tasks_of(home: Home) -> dict[str, object]:
+    import msgspec
+
+    from bootstrap.identity.shared_tasks import describe_shared_tasks
+
+    return {"shared_tasks": msgspec.to_builtins(describe_shared_tasks(home))}
 
 
 def _show_export(result: Result) -> None:
@@ -201,6 +212,8 @@ def _show_export(result: Result) -> None:
         f"Exported {result['files']} files from {result['home']} to {result['file']}. It contains keys, so keep it"
         " secret."
     )
+    if result["shared_tasks"]:
+        say(f"It has {shared_tasks_text(result['shared_tasks'])}")
     if not result["with_root_key"]:
         say("The root key is not included.")
 
@@ -218,13 +231,14 @@ def restore(
     if (restored / ARCHIVED_CONFIG).exists():
         warn(f"kept the existing config.toml. The one from the archive was saved as {restored / ARCHIVED_CONFIG}")
     result = {"home": str(restored), "file": str(file), "restored": True}
-    print_result(result, as_json, _show_restore)
+    print_result(result | _shared_tasks_of(Home(restored)), as_json, _show_restore)
 
 
 def _show_restore(result: Result) -> None:
     from bootstrap.home.keyfiles import ROOT, has_key
 
     say(f"Restored {result['home']} from {result['file']}.")
+    show_restored_tasks(result["shared_tasks"])
     home = Path(result["home"])
     recover = "zenmesh recover --new-term"
     if not has_key(home / "keys", ROOT):

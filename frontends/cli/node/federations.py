@@ -94,7 +94,8 @@ def create(
 ) -> None:
     """Create a federation with this swarm as its first member.
 
-    With --abandon, recover from a lost quorum: the new federation imports the shared values, sets and counters.
+    With --abandon, recover from a lost quorum: the new federation imports the shared values, sets, counters and
+    tasks. Keep the node running, so that it can copy the newest shared tasks from the surviving voters.
     Repeating the command with the same name changes nothing.
     """
     import msgspec

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from typing import cast
 
 import msgspec
 
@@ -38,10 +39,13 @@ from mesh.runtime import clock
 from wire.errors import NotRunning, Rejected, Unavailable, ZenmeshError
 from wire.ids import peer_id_of, swarm_id_of
 from wire.keys import SigningKey
+from zenmesh.codes import Code
 from zenmesh.common.policy import payer_text
+from zenmesh.results import SharedSalvage
 
 RESTART_S = 90.0
 _POLL_S = 0.1
+_SALVAGE_POLL_S = 0.5  # each request makes the node repeat its unanswered messages
 _GONE = ("LEFT", "EXPELLED")
 
 
@@ -133,16 +137,17 @@ def announce_switch(home: Home, leaving: MembershipStatus, *, creates: bool = Fa
     if leaving.is_alone:
         warn(
             f"once admitted, this swarm will leave its own federation, {name}, and lose access to that federation's"
-            " memory and decisions"
+            " memory, shared tasks and decisions"
         )
     elif creates and leaving.abandons:
         warn(f"members of the new federation can read the shared entries of {name}, and your swarm's own entries")
     else:
         warn(
-            f"the shared entries, decisions and policies of {name} are not carried over"
+            f"the shared entries, shared tasks, decisions and policies of {name} are not carried over"
             if creates
             else f"if the new federation was created from {name} with `federation create --abandon`, it already has"
-            " the shared entries. Otherwise, they are not carried over. Decisions and policies never are"
+            " the shared entries and shared tasks. Otherwise, they are not carried over. Decisions and policies"
+            " never are"
         )
         warn("members of the new federation can read your swarm's own memory entries")
     if leaving.is_member and leaving.others:
@@ -204,10 +209,35 @@ def create_and_switch(
     check_name("federation", name)
     if leaving.abandons:
         params = _with_room_for_import(params, leaving)
+        leaving = replace(leaving, salvage=_salvage_shared_tasks(home))
     certificate = next_certificate(home, leaving, root, None, year_from(clock.wall_ms()))
     genesis = parse_genesis(make_genesis(name, params, certificate, clock.wall_ms(), root, rules))
     _carry_out(home, leaving, genesis, certificate, tell)
     return genesis
+
+
+def _salvage_shared_tasks(home: Home) -> SharedSalvage | None:
+    """Have the node copy the surviving voters' newest shared tasks. Return None if it is not running."""
+    node = client_of(home)
+    try:
+        status = node.call("status")
+    except NotRunning:
+        return None
+    if "shared_tasks" not in status:
+        return None
+    try:
+        while not (progress := node.call("federation/salvage"))["done"]:
+            time.sleep(_SALVAGE_POLL_S)
+    except ZenmeshError as error:
+        if error.error_code != Code.NODE_TOO_OLD:
+            raise
+        if not status["shared_tasks"]["term"]:
+            return None
+        raise Rejected(
+            "this swarm's node is running an older zenmesh, which would lose the shared tasks: restart the node and"
+            " repeat the command"
+        ) from None
+    return cast("SharedSalvage", progress)
 
 
 def _with_room_for_import(params: Params, leaving: MembershipStatus) -> Params:

@@ -86,6 +86,8 @@ class Grants:
                 if before is Before.UNCONFIRMED:
                     self._fail(task, now, out)
                 return
+        if task.is_uncertain:  # a run that this node has no record of may have performed the action
+            before = before or Before.UNKNOWN
         answer = EffectAnswer(request.run, request.key, request.number, not before, str(before), request.sent_ms)
         self._direct.send(peer, MessageType.EFFECT_ANSWER, answer, now, out)
 

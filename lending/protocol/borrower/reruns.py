@@ -132,7 +132,7 @@ class Reruns(Service):
             raise Refused(FailureKind.REJECTED, why)
         if failed.copied and self._context.backup() is not None:  # the queen would not learn of the retry
             raise Refused(FailureKind.REJECTED, "this node is a backup: retry the task on the queen's node")
-        if failed.restored:  # the records of its later once-only actions are lost
+        if failed.restored and not self._store.is_shared:  # the records of its later once-only actions are lost
             why = "it was restored from an archive of the home, and may have already run: check, and submit it again"
             raise Refused(FailureKind.REJECTED, why)
         if failed.lease is not None and self._tasks.borrowing.find(failed.lease) is None:

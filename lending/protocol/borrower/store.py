@@ -290,6 +290,10 @@ class TaskStore(Service):
         """An upper bound on all task numbers."""
         return self._number
 
+    def skip_numbers(self, last: int) -> None:
+        """Give new tasks higher numbers than `last`, even if the tasks up to it were removed."""
+        self._number = max(self._number, last)
+
     def all_active(self) -> list[Task]:
         return [task for task in self._tasks.values() if not task.ended]
 

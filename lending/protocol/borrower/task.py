@@ -324,6 +324,14 @@ class Task(Struct, array_like=True, kw_only=True):
         self.warning = ""
 
     @property
+    def is_uncertain(self) -> bool:
+        """True if a shared task may have performed once-only actions whose records are lost (`shared/restored.py`).
+
+        The mark is a warning instead of a field, because an older leader would drop an unknown field.
+        """
+        return any(one.code == Code.RESTORED for one in self.noted)
+
+    @property
     def is_open(self) -> bool:
         """True while the task is queued or running, or its change is awaiting review."""
         return not self.ended or self.change.waits

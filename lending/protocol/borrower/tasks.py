@@ -146,6 +146,7 @@ class Tasks(Service):
         self.questions = OpenQuestions()
         self.attendance = AttachedClients()
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
+        self.on_add: Callable[[Task], None] = lambda task: None  # runs before a new task is stored
         # QUEUED tasks whose last run may still be active at an unreachable lender.
         self._cut_off: dict[str, Task] = {}
         # The waits of tasks that were sent to a lender's backlog. They are not final, since the task may be returned.
@@ -287,6 +288,7 @@ class Tasks(Service):
         """Queue a new task. After adding one or more tasks, call `may_begin` to schedule them."""
         TASKS.step(task.id, None, TaskState.QUEUED, out, **identify_task(task, self._store))
         self._context.counters["tasks_submitted"] += 1
+        self.on_add(task)
         self._store.add(task, now)
         self.charge(task, NO_USAGE, now, out)
         if not task.keeper and task.type != CHECKER and not self._offers.are_complete(now):

@@ -34,6 +34,7 @@ from lending.protocol.shared.entries import Record
 from lending.protocol.shared.former_leaders import FormerLeaders
 from lending.protocol.shared.mesh_access import MeshAccess
 from lending.protocol.shared.messages import FleetEnvelope, unwrap
+from lending.protocol.shared.restored import RestoredTasks
 from lending.protocol.shared.restrictions import outdated_voter, refusal
 from lending.protocol.shared.to_lenders import FleetDirect, Message
 from lending.protocol.usage import Ledger
@@ -104,8 +105,9 @@ class FleetBorrower:
         self.store = find_service(TaskStore, borrower)
         self._receipts = Receipts(context, self.store, self._execute)
         self.former_leaders = FormerLeaders(context, self.store)
-        self.services = Services((ledger, *borrower, self._receipts, self.former_leaders, mesh))
         self.tasks = find_service(Tasks, borrower)
+        self._restored = RestoredTasks(self.store, self.tasks)
+        self.services = Services((ledger, self._restored, *borrower, self._receipts, self.former_leaders, mesh))
         self.tasks.metrics, metrics.held = metrics, []
         self.namespace = b""  # as restored from the log
         self._batch = Batch()
@@ -191,6 +193,7 @@ class FleetBorrower:
         self.context.started = now  # restoring may have taken a while
         for service in self.services:
             service.begin(now, out)
+        self._restored.fail_open_tasks(now, out)
         self.chain_grew(now, out)
         out.notices += departures(self._node)  # the previous leader may have missed one
         for member in self._node.chain.members():

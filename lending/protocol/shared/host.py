@@ -222,7 +222,7 @@ class FleetHost(Service):
                 context.timers.set("fleet host", now + 1, partial(self._load, number, borrower, journal, records))
                 return
             borrower.restore([record])
-        if self._is_restored:
+        if self._is_restored and not log.is_from_intact_peers:
             borrower.restore([(RecordKind.RESTORED, cbor.encode(True))])
         hosting = FleetHosting(number, True, borrower.namespace or self._first_namespace())
         term = self._term = Term(context, self._direct, log, borrower, hosting, self._answer)

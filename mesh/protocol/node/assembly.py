@@ -7,6 +7,7 @@ again from other members. The chain is loaded first, because it contains the key
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -40,6 +41,7 @@ from mesh.protocol.peers.links import Links
 from mesh.protocol.peers.scores import Scores
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, DiskReport, load_doubt
 from mesh.protocol.shared_log.service import SharedLog
+from mesh.protocol.shared_log.storage import LogStorage
 from wire import cbor, keys
 from wire.errors import ConfigError, RemoteError
 from wire.rng import Rng
@@ -192,6 +194,15 @@ def _saved(recovered: Recovered, name: str) -> tuple[list[Any], int]:
     except RemoteError:
         return [], 1
     return saved if isinstance(saved, list) else [], 0
+
+
+def load_shared_log(recovered: Recovered) -> LogStorage:
+    """Return the stored log of shared tasks, up to its first invalid record."""
+    log, (records, _) = LogStorage(), _saved(recovered, SharedLog.name)
+    for body in [*records, *(body for kind, body in recovered.records if kind == RecordKind.SHARED_LOG)]:
+        with suppress(RemoteError, ValueError, TypeError):
+            log.restore(body, recovered.snapshots)
+    return log
 
 
 def load_chain(chain: Chain, recovered: Recovered) -> int:

@@ -26,6 +26,7 @@ from mesh.protocol.replication.carried_entries import CarriedEntry
 from mesh.protocol.replication.memory import COLLECTION, parse_json
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE
 from mesh.protocol.replication.shared import MAX_SHOWN
+from mesh.protocol.shared_log.packs import PACK_PREFIX
 from mesh.protocol.shared_log.service import SharedLog
 from wire import cbor
 from wire.ids import SwarmId
@@ -57,7 +58,7 @@ def is_federation_record(kind: int) -> bool:
 
 
 def is_federation_file(name: str) -> bool:
-    return name in _FILES or name.startswith("owner-")
+    return name in _FILES or name.startswith(("owner-", PACK_PREFIX))
 
 
 def member_records(chain: Chain) -> Iterator[tuple[RecordKind, bytes]]:

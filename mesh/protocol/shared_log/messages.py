@@ -10,7 +10,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from consensus.fields import Bytes32, Natural
+from consensus.fields import Bytes16, Bytes32, Natural
 from mesh.protocol.core.shared_leader import PeerList
 from mesh.protocol.shared_log.interface import MAX_ENTRY
 
@@ -126,3 +126,24 @@ class LogAck(Struct, frozen=True, array_like=True):
     matches: bool
     index: Natural
     leaving: PeerList = ()
+
+
+class LogSurvey(Struct, frozen=True, array_like=True):
+    """Asks for the state of a replica, or with `after` for its entries. `seal` identifies the fleet's recovery."""
+
+    proof: Bytes32
+    seal: Bytes16
+    seals: bool = False
+    after: Natural | None = None
+
+
+class LogReport(Struct, frozen=True, array_like=True):
+    """The response to LOG_SURVEY. `counts` is set if the sender is intact, and has the seal or would accept it."""
+
+    proof: Bytes32
+    seals: bool
+    last: Natural
+    last_term: Natural
+    voters: LogVoters | None
+    counts: bool = False
+    part: LogSlice | None = None

@@ -19,7 +19,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.messages import LogEntry
 from wire import cbor
 
-_PREFIX = "shared-log-pack-"
+PACK_PREFIX = "shared-log-pack-"
 
 
 class Pack(Struct, frozen=True, array_like=True):
@@ -48,7 +48,7 @@ class Packs:
 
     def find(self, files: Mapping[str, bytes]) -> None:
         """Note which of the node's stored files are packs, including those that a crash has left behind."""
-        self._names = {name for name in files if name.startswith(_PREFIX)}
+        self._names = {name for name in files if name.startswith(PACK_PREFIX)}
         self._occupied = {name for name in self._names if files[name]}
 
     def read(self, packs: tuple[Pack, ...], files: Mapping[str, bytes]) -> tuple[LogEntry, ...]:
@@ -63,7 +63,7 @@ class Packs:
         return tuple(entries)
 
     def write(self, after: int, entries: Sequence[LogEntry], out: Outbox) -> Pack:
-        name = next(name for number in count() if (name := f"{_PREFIX}{number}") not in self._occupied)
+        name = next(name for number in count() if (name := f"{PACK_PREFIX}{number}") not in self._occupied)
         pack = Pack(name, after, after + len(entries), entries[-1].term)
         out.add(SaveFile(name=name, data=cbor.encode_struct(_Contents(pack, tuple(entries)))))
         self._names.add(name)

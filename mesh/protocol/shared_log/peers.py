@@ -27,6 +27,8 @@ _TYPES: dict[type[Struct], MessageType] = {
     messages.LogEntries: MessageType.LOG_ENTRIES,
     messages.LogAppend: MessageType.LOG_APPEND,
     messages.LogAck: MessageType.LOG_ACK,
+    messages.LogSurvey: MessageType.LOG_SURVEY,
+    messages.LogReport: MessageType.LOG_REPORT,
 }
 
 Handler = Callable[[PeerId, Any, Instant, Outbox], None]
@@ -68,9 +70,9 @@ class LogPeers:
         secret = self.secret()
         return secret is not None and secret.proves(self._proofs.get(peer, b""), peer, self._context.me.peer)
 
-    def is_linked(self, peer: str) -> bool:
+    def is_linked(self, peer: str, feature: Feature = Feature.SHARED_TASKS) -> bool:
         link = self._context.links.get(PeerId(peer))
-        return link is not None and link.established and Feature.SHARED_TASKS in link.features
+        return link is not None and link.established and feature in link.features
 
     def chain_voters(self) -> tuple[str, ...]:
         """Return the peer IDs of the federation's voters, sorted."""

@@ -57,6 +57,14 @@ class Recovery:
         return is_fenced(self.voters, self._all_promises())
 
     @property
+    def is_from_intact_peers(self) -> bool:
+        """Whether this node is doubtful, but every majority includes a reliable replica that has responded."""
+        promises = self._all_promises()
+        doubted = {peer for peer in self.voters.everyone if peer not in promises or promises[peer].is_doubtful}
+        is_hidden = any(LogVoters(one).have_majority(doubted) for one in self.voters.sets)
+        return self._leader.peer in doubted and not is_hidden
+
+    @property
     def is_working(self) -> bool:
         """Whether the recovery only needs time, so that naming another leader would not help."""
         return self.has_majority and not self._replica.fetch_failures

@@ -20,9 +20,10 @@ from consensus.governance.actions import Expel, SetWeight, read_details
 from consensus.governance.proposals import ProposalBody
 from consensus.governance.state import CUSTOM_ACTIONS
 from consensus.secret import Secret
+from mesh.protocol.commands import Outcome, SalvageSharedTasks, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import reach
-from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.core.shared_leader import Leader, named_leader
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import RecordKind
@@ -40,12 +41,15 @@ from mesh.protocol.shared_log.messages import (
     LogFetch,
     LogPrepare,
     LogPromise,
+    LogReport,
+    LogSurvey,
     LogWanted,
 )
 from mesh.protocol.shared_log.nomination import Nomination
 from mesh.protocol.shared_log.peers import LogPeers
 from mesh.protocol.shared_log.recovery import Recovery
 from mesh.protocol.shared_log.replica import LogReplica
+from mesh.protocol.shared_log.salvage import Salvage
 from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
@@ -56,6 +60,10 @@ _TICK, _FLUSH = "shared log", "shared log flush"
 _HEARTBEATS_PER_PROBE = 2
 _WANTED_FOR = seconds(15)
 _LEAVING_FOR = seconds(20)  # a voter that is still on the chain after this time returns to the log
+_SEALED = (
+    "they were moved to a new federation by `zenmesh federation create --abandon`. Join that federation, or repeat"
+    " the command if it was interrupted"
+)
 
 
 class SharedLog(Service):
@@ -71,8 +79,10 @@ class SharedLog(Service):
         self._peers = LogPeers(context, secret)
         self._replica = LogReplica(context, own_log, self._peers)
         self._nomination = Nomination(context, voting, self._replica, self._peers)
+        self._salvage = Salvage(context, self._replica, self._peers)
         self.storage = self._replica.storage
         self._files: Mapping[str, bytes] = {}  # only until the log is restored
+        self.is_from_intact_peers = False  # see `Recovery`; it applies to the term that this node leads
         self._recovery: Recovery | None = None
         self._leadership: Leadership | None = None
         self._is_serving = False
@@ -177,6 +187,8 @@ class SharedLog(Service):
 
     def waiting_reason(self, now: Instant) -> str:
         """Explain why no leader may be serving at the moment."""
+        if self.storage.header.seal:
+            return _SEALED
         recovery, own = self._recovery, self.storage.voters
         is_voter = self._context.me.peer in self._peers.chain_voters()  # a worker does not know every node's version
         if is_voter and not self._is_in_use and (obstacle := self._nomination.obstacle()):
@@ -246,8 +258,13 @@ class SharedLog(Service):
                 LogEntries: self._on_entries,
                 LogAppend: self._replica.on_append,
                 LogAck: self._on_ack,
+                LogSurvey: self._on_survey,
+                LogReport: self._salvage.on_report,
             }
         )
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {SalvageSharedTasks: reply_immediately(self._poll_salvage)}
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {LeaderChanged: lambda changed, now, out: self._wake(now)}
@@ -276,6 +293,7 @@ class SharedLog(Service):
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._peers.forget(link.peer)
+        self._salvage.forget(link.peer)
         if self._recovery is not None:
             self._recovery.forget(link.peer)
         if self._leadership is not None:
@@ -303,6 +321,19 @@ class SharedLog(Service):
         heard_at = self._replica.heard_at
         if now > max(self._since, heard_at or self._since) + 2 * context.config.profile.contact_window:
             yield Coded(Code.VOTERS_MISSING, f"shared tasks are unavailable: {self.waiting_reason(now)}")
+        elif warning := self._failover_warning(leader, now):
+            yield Coded(Code.VOTERS_MISSING, warning)
+
+    def _failover_warning(self, leader: Leader, now: Instant) -> str:
+        """Warn if absent voters would keep the others from replacing a leader that is working."""
+        context, seen = self._context, reach(self._context, now)
+        others = [swarm for swarm in seen.able if swarm != leader.swarm]
+        if not seen.away or context.fleet_host is None or context.chain.validators().is_quorum(others):
+            return ""
+        return (
+            f"shared tasks cannot fail over: if {context.name_of(leader.swarm)} stops, too few voters remain to"
+            f" choose another leader. Waiting for {', '.join(seen.away)}"
+        )
 
     # steps
 
@@ -342,6 +373,8 @@ class SharedLog(Service):
         self._nomination.act(is_candidate, is_working, now, out)
 
     def _own_obstacle(self) -> str:
+        if self.storage.header.seal:
+            return _SEALED
         return "" if self.machine is None else self.machine.obstacle()
 
     def _recover(self, leader: Leader, now: Instant, out: Outbox) -> None:
@@ -356,6 +389,7 @@ class SharedLog(Service):
         recovery = self._recovery
         if recovery is None or not recovery.is_complete:
             return
+        self.is_from_intact_peers = recovery.is_from_intact_peers
         self.storage.update(out, is_doubtful=False)
         term = self.storage.header.promised
         self._leadership = Leadership(self._context, term, recovery.voters, self._replica, self._peers, out)
@@ -409,6 +443,17 @@ class SharedLog(Service):
         elif not wanted.as_standby and not self._is_in_use:
             self._wanted_until = now + _WANTED_FOR
             self._wake(now)
+
+    def _on_survey(self, peer: PeerId, survey: LogSurvey, now: Instant, out: Outbox) -> None:
+        self._salvage.on_survey(peer, survey, now, out)
+        if self.storage.header.seal:
+            self._step_down(_SEALED, now, out)
+
+    def _poll_salvage(self, operation: SalvageSharedTasks, now: Instant, out: Outbox) -> Outcome:
+        progress = self._salvage.poll(now, out)
+        if self.storage.header.seal:
+            self._step_down(_SEALED, now, out)
+        return Success(result=progress)
 
     def _on_promise(self, peer: PeerId, promise: LogPromise, now: Instant, out: Outbox) -> None:
         if self._recovery is not None:

@@ -6,7 +6,7 @@ after an earlier one was lost.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,6 +20,7 @@ from wire.errors import ProtocolViolation
 
 _ENTRY_OVERHEAD = 16  # bytes
 _PACKED = cbor.head(4, 3)  # an array of three fields, whereas a `_Change` has at least five
+_LAST_TERM = (1 << 63) - 1
 
 
 class Header(Struct, frozen=True, array_like=True):
@@ -29,6 +30,8 @@ class Header(Struct, frozen=True, array_like=True):
     base: LogBase = LogBase()
     is_doubtful: bool = False  # the disk may have lost entries that this replica acknowledged
     queen_term: int = 1  # of the node that wrote this; a new term usually follows the loss of a disk
+    seal: bytes = b""  # the recovery that has closed this replica (see `salvage.py`)
+    is_sealed_by_peer: bool = False
 
 
 class _Change(Struct, frozen=True, array_like=True):
@@ -124,6 +127,12 @@ class LogStorage:
         if (header := replace(self.header, **fields)) != self.header:
             self._write(header, self.last, (), out)
 
+    def seal(self, seal: bytes, out: Outbox, *, by_peer: bool) -> None:
+        """Refuse every term from now on. The first seal is final."""
+        if not self.header.seal:
+            header = replace(self.header, promised=_LAST_TERM, seal=seal, is_sealed_by_peer=by_peer)
+            self._write(header, self.last, (), out)
+
     def append(self, entry: LogEntry, out: Outbox) -> int:
         self._write(None, self.last, (entry,), out)
         return self.last
@@ -149,6 +158,16 @@ class LogStorage:
         if index > self.base:
             base = LogBase(index, self.term_at(index), self.voters_at(index))
             self._write(replace(self.header, base=base), self.last, (), out)
+
+    def for_new_federation(self, founder: str, more: Iterable[bytes]) -> list[tuple[RecordKind, bytes]]:
+        """Return the records of a copy that has `more` entries, and `founder` as its only voter.
+
+        Terms are block heights, which start again in a new federation, so all entries have the term 0.
+        """
+        changes = [_Change(1, Header(base=LogBase(self.base, 0, LogVoters((founder,)))), self.base, ())]
+        for number, data in enumerate([*(entry.data for entry in self._entries), *more]):
+            changes.append(_Change(number + 2, None, self.base + number, (LogEntry(0, data),)))
+        return [(RecordKind.SHARED_LOG, cbor.encode_struct(change)) for change in changes]
 
     def _check_replaceable(self, index: int) -> None:
         if index <= self.commit:

@@ -474,6 +474,8 @@ def _shared_log_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.LOG_ENTRIES: [shared_log.LogEntries(proof, 12, from_base)],
         MessageType.LOG_APPEND: [shared_log.LogAppend(proof, 9, 5, shared_log.LogSlice(40, 7, entries), 40, 42)],
         MessageType.LOG_ACK: [shared_log.LogAck(proof, 9, 5, True, 42)],
+        MessageType.LOG_SURVEY: [shared_log.LogSurvey(proof, bytes(range(16)), True, 3)],
+        MessageType.LOG_REPORT: [shared_log.LogReport(proof, True, 42, 9, voters, True, from_base)],
     }
 
 

@@ -82,6 +82,7 @@ def test_the_next_term_has_its_own_key_and_certificate(alpha: Machine) -> None:
         "waiting": False,
         "ordered": False,
         "confirmable": False,
+        "shared_tasks": None,
     }
     assert term_of(alpha.home) == 2
     assert read_key(alpha.home.keys, queen(2)).public != old

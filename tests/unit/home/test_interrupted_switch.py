@@ -58,7 +58,7 @@ def test_a_kill_at_any_step_loses_nothing(admitted: Home, ticket: Ticket, tmp_pa
         finish_switch(home)
         store, found = Store.open(home.state, expected=True)
         store.close(None)
-        assert (found.records[:-1], found.snapshots, found.damage) == (WORK, {"tasks": b"older tasks"}, []), last
+        assert (found.records[:-2], found.snapshots, found.damage) == (WORK, {"tasks": b"older tasks"}, []), last
         applicant = load_membership(home, lambda: NOW_MS)
         assert isinstance(applicant, Outsider)
         assert applicant.intent is not None
@@ -115,7 +115,7 @@ def test_switch_survives_killing_the_founder_at_any_step(admitted: Home, tmp_pat
         store, found = Store.open(home.state, expected=True)
         store.close(None)
         name = load_membership(home, lambda: NOW_MS).genesis.name
-        assert (name, found.records[:-1], home.pending_join()) == ("anew", WORK, None), last
+        assert (name, found.records[:-2], home.pending_join()) == ("anew", WORK, None), last
         if not killed:
             break
 

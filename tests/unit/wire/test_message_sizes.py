@@ -62,6 +62,7 @@ BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.LOG_PREPARE: shared_log.LogPrepare,
     MessageType.LOG_PROMISE: shared_log.LogPromise,
     MessageType.LOG_FETCH: shared_log.LogFetch,
+    MessageType.LOG_SURVEY: shared_log.LogSurvey,
     MessageType.LOG_ACK: shared_log.LogAck,
     MessageType.RELAYS: RelayList,
     MessageType.PROBE_REQUEST: ProbeRequest,

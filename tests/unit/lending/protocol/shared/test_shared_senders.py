@@ -12,7 +12,7 @@ from lending.protocol.senders import SENDERS
 from lending.protocol.shared.host import FleetHost
 from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.shared.messages import FROM_FLEET
-from mesh.protocol.commands import Resign
+from mesh.protocol.commands import Resign, SalvageSharedTasks
 from mesh.protocol.events import Notice
 from mesh.protocol.members.fleet.notices import SecretChanged
 from mesh.protocol.outbox import Outbox
@@ -44,6 +44,7 @@ def state_of(node) -> str:
         (
             (log.commit, log.last, log._wanted_until, log._replica.heard_at),
             leadership and (leadership._followers, leadership._standbys),
+            log._salvage._attempt,
             recovery and (recovery._promises, recovery._after),
             (node.context.fleet_host, host.copies._incoming, list(host.copies._outgoing), host.directories._awaited),
         )
@@ -121,4 +122,6 @@ def test_no_message_has_an_effect_when_another_member_sends_it_first(monkeypatch
     sim.world.start(sim[behind])
     assert fleet.serving() == behind
     assert fleet.show(last)["state"] == "DONE"
+    ask(sim, leader, SalvageSharedTasks())
+    sim.world.run(SECOND)
     assert copied == kinds

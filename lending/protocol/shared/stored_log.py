@@ -1,0 +1,80 @@
+"""Reads the shared tasks of a stopped node, and converts its log for a recovered federation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec import msgpack
+
+from lending.protocol.archive_io import Search, WriteArchive
+from lending.protocol.borrower.store import Archived
+from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.shared.archive_io import SharedTaskArchive
+from lending.protocol.shared.entries import ChangeKind, ChangeReader, encode_records, replay_journal, split_change
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.shared_log.storage import LogStorage
+from wire import cbor
+from wire.errors import StoreError
+from wire.ids import PeerId
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SharedSummary:
+    """The shared tasks in a home, including subtasks."""
+
+    open: int
+    finished: int | None  # None if the archive of finished tasks is missing or damaged
+    newest_ms: int | None  # None if there are no records
+
+
+def summarize_tasks(log: LogStorage, archive: SharedTaskArchive, federation: bytes) -> SharedSummary:
+    """Count the tasks in a log and its archive. Raises RemoteError if a record of the log is invalid."""
+    tasks, times = dict[str, Task](), [0]
+    for kind, body in replay_journal(_entries(log)):
+        if kind == RecordKind.TASK:
+            task = cbor.decode_as(body, Task, len(body))
+            tasks[task.id] = task
+            times.append(max(task.submitted_ms, task.asked_ms, task.ended_ms, *(a.started_ms for a in task.attempts)))
+        elif kind == RecordKind.EFFECT and (step := cbor.decode_as(body, Effect).step):
+            times.append(step.at_ms)
+        elif kind == RecordKind.ARCHIVED:
+            for id_ in cbor.decode_as(body, Archived, len(body)).tasks:
+                tasks.pop(id_, None)
+    ended, finished = {task.id for task in tasks.values() if task.ended}, None
+    with suppress(StoreError):
+        position = archive.position(federation)
+        for write in _writes_after(log, position):
+            ended.update(task.id for task in write.tasks)
+            times += [*(task.ended_ms for task in write.tasks), *(effect.at_ms for effect in write.effects)]
+        if position and position >= log.base:
+            times.append(archive.newest_ms())
+            unarchived = sum(not archive.heads(Search(prefix=id_), 1) for id_ in ended)
+            finished = sum(archive.totals().tasks.values()) + unarchived
+        elif not log.base:
+            finished = len(ended)
+    return SharedSummary(open=len(tasks.keys() - ended), finished=finished, newest_ms=max(times) or None)
+
+
+def imported_log(
+    log: LogStorage, founder: PeerId, position: int, *, is_complete: bool
+) -> list[tuple[RecordKind, bytes]]:
+    """Return the records of the log with which `founder` starts a new federation.
+
+    Its archive is at `position`. Unless the log is complete, it ends with a RESTORED record, for its first leader.
+    """
+    padding = [b""] * (position - log.last)  # a damaged log can be shorter than its archive
+    restored = split_change(ChangeKind.RECORDS, encode_records([(int(RecordKind.RESTORED), cbor.encode(True))]))
+    return log.for_new_federation(founder, [*padding, *(() if is_complete else restored)])
+
+
+def _entries(log: LogStorage) -> Iterator[tuple[int, bytes]]:
+    return ((index, log.entry(index).data) for index in range(log.base + 1, log.last + 1))
+
+
+def _writes_after(log: LogStorage, position: int) -> Iterator[WriteArchive]:
+    reader = ChangeReader()
+    for index, entry in _entries(log):
+        if (change := reader.add(index, entry)) and change.kind == ChangeKind.ARCHIVE and index > position:
+            yield msgpack.decode(change.data, type=WriteArchive)

@@ -1,0 +1,355 @@
+"""A recovered federation continues from the survivors' best log, and repeats no action if that log is outdated."""
+
+from __future__ import annotations
+
+from copy import copy
+from typing import Any
+
+import msgspec
+import pytest
+
+from bootstrap.identity.shared_tasks import SharedImport, import_shared_tasks
+from chaos.scenarios.actions import Ask, Workflow
+from consensus.genesis import Params, parse_genesis
+from lending.protocol.agent_io import RunCall
+from lending.protocol.borrower.reruns import TaskRetry
+from lending.protocol.commands import TaskAnswer, TaskList, TaskRemove
+from lending.protocol.config import NodeConfig
+from lending.storage.shared_archive import MemorySharedArchive
+from mesh.protocol.commands import GetStatus, SalvageSharedTasks
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.shared_log.service import SharedLog
+from tests.support import images
+from tests.support.lenders import Row, ask, pool, tell
+from tests.support.shared_fleet import SECRET, SharedFleet, shared_fleet
+from tests.support.simulated_agents import SimulatedAgents
+from tests.support.small_swarms import SimFederation
+from wire import cbor
+from wire.time import SECOND
+
+pytestmark = pytest.mark.long
+
+FIVE = "alpha", "beta", "gamma", "delta", "epsilon"
+ASKING = msgspec.json.encode(Ask(at_ms=0, host="alpha"))
+UNKNOWN, GRANTED = ("pay", False, "unknown"), ("pay", True, "")
+
+
+def unformed(*names: str, invites: int) -> SharedFleet:
+    """The same names have the same keys. `invites` makes the federations differ."""
+    config = NodeConfig(secret=SECRET, shared_log_tail_bytes=0)
+    sim = SimFederation(*names, config=config, params=Params(max_unvouched_per_inviter=invites))
+    return SharedFleet(sim, SimulatedAgents(sim, dict.fromkeys(names, (pool(count=2),))), "", names[0], names[0])
+
+
+@images.cached
+def five_voters() -> SharedFleet:
+    fleet = unformed(*FIVE, invites=5)
+    fleet.sim.form()
+    fleet.ask(TaskList())
+    fleet.sim.world.run(SECOND)
+    fleet.leader = fleet.serving()
+    fleet.one, fleet.other = followers(fleet)[:2]
+    return fleet
+
+
+def followers(fleet: SharedFleet) -> list[str]:
+    return [name for name in fleet.sim.hosts if name != fleet.leader]
+
+
+def lose(fleet: SharedFleet, *names: str) -> None:
+    for name in names:
+        fleet.sim.world.crash(fleet.sim[name])
+    fleet.sim.world.run(12 * SECOND)
+
+
+def salvage(fleet: SharedFleet, name: str) -> Any:
+    for _ in range(100):
+        if (progress := ask(fleet.sim, name, SalvageSharedTasks()))["done"]:
+            return progress
+        fleet.sim.world.run(SECOND // 2)
+    raise AssertionError("the salvage has not finished")
+
+
+def recover(old: SharedFleet, name: str, invites: int = 10) -> tuple[SharedFleet, SharedImport]:
+    """Recover on `name`, as `federation create --abandon` does. The other machines join with empty disks."""
+    progress, host, federation = salvage(old, name), old.sim[name], old.sim.federation
+    old.sim.world.stop(host)
+    new = unformed(name, *[one for one in old.sim.hosts if one != name][:2], invites=invites)
+    founder, genesis = new.sim[name], parse_genesis(new.sim.swarms[name].genesis)
+    founder.shared_archive = copy(host.shared_archive)
+    founder.records, report = import_shared_tasks(
+        founder.shared_archive, host._stored(), host.peer, federation, genesis.federation_id, progress
+    )
+    new.sim.world.start(founder)
+    new.leader = new.serving(name)
+    return new, report
+
+
+def export(fleet: SharedFleet, name: str) -> tuple[Any, ...]:
+    host = fleet.sim[name]
+    fleet.sim.world.stop(host)
+    archive = host.records, host.files, copy(host.shared_archive)
+    fleet.sim.world.start(host)
+    fleet.sim.world.run(15 * SECOND)
+    return archive
+
+
+def restore(fleet: SharedFleet, archives: dict[str, tuple[Any, ...]]) -> None:
+    sim, federation = fleet.sim, fleet.sim.federation
+    for name in archives:
+        sim.world.stop(sim[name])
+    for name, archive in archives.items():
+        sim[name].records, sim[name].files, sim[name].shared_archive = *archive[:2], copy(archive[2])
+        sim.swarms[name].term += 1
+        sim.swarms[name].certify(federation)
+        sim.world.start(sim[name])
+    sim.world.run(12 * SECOND)
+
+
+def finish(fleet: SharedFleet, key: str) -> Row:
+    task = fleet.wait(fleet.submit(key=key))
+    fleet.sim.world.run(2 * SECOND)
+    return task
+
+
+def trim_log(fleet: SharedFleet) -> None:
+    """Leave the finished tasks only in the archive."""
+    log = fleet.sim.node(fleet.one).services.find(SharedLog)
+    last = log.last
+    fleet.host(fleet.leader).borrower.request_snapshot(fleet.sim.world.now, Outbox())
+    fleet.ask(TaskList())
+    fleet.sim.world.run_until(lambda: log.base >= last)
+
+
+def waiting_task(fleet: SharedFleet) -> Row:
+    task = fleet.submit(input=ASKING, key="waiting")
+    fleet.sim.world.run(5 * SECOND)
+    return fleet.show(task)
+
+
+def retry(fleet: SharedFleet, task: Row) -> Row:
+    """Retry a task, and wait until an agent is running it."""
+    before, (row,) = len(fleet.agents.runs), fleet.ask(TaskRetry(tasks=(task["id"],)))["tasks"]
+    assert row["started"], row
+    fleet.sim.world.run_until(lambda: len(fleet.agents.runs) > before)
+    return {"id": row["retried_as"]}
+
+
+def alone(fleet: SharedFleet) -> SharedFleet:
+    """Recover a fleet of three from its only survivor."""
+    fleet.sim.world.run(SECOND)
+    lose(fleet, fleet.leader, fleet.one)
+    new, report = recover(fleet, fleet.other)
+    assert not report.complete
+    return new
+
+
+def warnings(fleet: SharedFleet, name: str) -> str:
+    return " ".join(ask(fleet.sim, name, GetStatus())["warnings"])
+
+
+# an intact majority
+
+
+def test_a_survivor_that_is_behind_imports_the_best_log_and_continues_its_tasks() -> None:
+    fleet = five_voters()
+    behind, lost = followers(fleet)[2:]
+    fleet.sim.world.stop(fleet.sim[behind])
+    done = finish(fleet, "done")
+    trim_log(fleet)
+    waiting = waiting_task(fleet)
+    lose(fleet, fleet.leader, lost)
+    fleet.sim.world.start(fleet.sim[behind])
+
+    new, report = recover(fleet, behind)
+    assert (report.open, report.finished, report.complete) == (1, 1, True)
+    assert report.missing == sorted([fleet.leader, lost])
+    assert report.newest_ms >= waiting["submitted_ms"]
+    for name in followers(new):
+        new.sim.join(name, new.sim.ticket(behind))
+    new.sim.settle()
+    new.sim.world.run(10 * SECOND)
+    new.other = new.kill_leader()
+    assert new.submit(key="done")["id"] == done["id"]
+    new.ask(TaskAnswer(task=waiting["id"], id=waiting["question"]["id"], value=b"7"))
+    assert new.wait(waiting)["state"] == "DONE"
+
+
+@pytest.mark.parametrize("leader_survives", [False, True])
+def test_the_old_federation_runs_nothing_when_its_lost_voters_return(leader_survives: bool) -> None:
+    fleet = five_voters()
+    lost = followers(fleet)[2:] if leader_survives else [fleet.leader, followers(fleet)[3]]
+    waiting = waiting_task(fleet)
+    lose(fleet, *lost)
+    assert recover(fleet, fleet.one)[1].complete
+    for name in lost:
+        fleet.sim.world.start(fleet.sim[name])
+    fleet.sim.restart(fleet.other)
+    fleet.sim.world.run(40 * SECOND)
+    assert "decide" in ask(fleet.sim, fleet.other, GetStatus())["quorum"]["can"]
+    fleet.refused(TaskAnswer(task=waiting["id"], id=waiting["question"]["id"], value=b"7"), at=lost[0])
+    assert "moved to a new federation" in warnings(fleet, fleet.other)
+
+
+def test_only_one_recovery_is_complete_and_it_can_be_repeated() -> None:
+    fleet = five_voters()
+    finish(fleet, "done")
+    lose(fleet, fleet.leader, lost := followers(fleet)[3])
+    assert salvage(fleet, fleet.one)["complete"]
+    fleet.sim.restart(fleet.one)
+    assert salvage(fleet, fleet.one)["complete"]
+    lose(fleet, fleet.one)
+    fleet.sim.world.start(fleet.sim[lost])
+    assert [salvage(fleet, name)["complete"] for name in (fleet.other, lost)] == [False, False]
+
+
+def test_voters_with_a_quorum_keep_serving_when_one_member_abandons_them() -> None:
+    fleet = five_voters()
+    waiting = waiting_task(fleet)
+    new, report = recover(fleet, fleet.one)
+    assert (report.complete, new.show(waiting)["error_code"]) == (False, "restored")
+    assert finish(fleet, "later")["state"] == "DONE"
+
+
+def test_status_warns_while_the_leader_cannot_be_replaced() -> None:
+    fleet = five_voters()
+    assert "fail over" not in warnings(fleet, fleet.other)
+    lose(fleet, fleet.one)
+    for name in fleet.leader, fleet.other:
+        assert f"cannot fail over: if {fleet.leader} stops" in warnings(fleet, name)
+    fleet.sim.world.start(fleet.sim[fleet.one])
+    fleet.sim.world.run_until(lambda: "fail over" not in warnings(fleet, fleet.other))
+
+
+# an outdated log
+
+
+def test_the_newest_archive_is_imported_each_time_that_the_fleet_is_restored() -> None:
+    fleet = shared_fleet()
+    first, archives = finish(fleet, "first"), {fleet.one: export(fleet, fleet.one)}
+    second, waiting = finish(fleet, "second"), waiting_task(fleet)
+    archives |= {name: export(fleet, name) for name in (fleet.other, fleet.leader)}
+    finish(fleet, "after the export")
+    for invites in 10, 11:
+        restore(fleet, archives)
+        new, report = recover(fleet, fleet.one, invites)
+        assert (report.open, report.finished, report.complete, report.missing) == (1, 2, False, [])
+        assert [new.submit(key=key)["id"] for key in ("first", "second")] == [first["id"], second["id"]]
+        assert (new.show(waiting)["error_code"], new.agents.runs) == ("restored", [])
+
+
+def test_a_voter_that_was_not_restored_supplies_the_tasks_that_the_archives_lack() -> None:
+    fleet = shared_fleet()
+    archives = {name: export(fleet, name) for name in fleet.sim.hosts}
+    del archives[next(name for name in archives if name != fleet.serving())]
+    later = finish(fleet, "later")
+    restore(fleet, archives)
+    new, report = recover(fleet, min(archives))
+    assert (report.complete, new.submit(key="later")["id"]) == (False, later["id"])
+
+
+def test_a_retry_keeps_the_steps_and_answers() -> None:
+    fleet = shared_fleet()
+    fleet.agents.takes = 100 * SECOND
+    working = fleet.start(input=msgspec.json.encode(Workflow(at_ms=0, host="alpha", steps=4, step_ms=3000)))
+    asking = waiting_task(fleet)
+    fleet.sim.world.run(2 * SECOND)
+    for name in fleet.sim.hosts:
+        fleet.configure(name)  # so that neither task can finish
+    fleet.ask(TaskAnswer(task=asking["id"], id=asking["question"]["id"], value=b"7"))
+    for name in fleet.sim.hosts:
+        fleet.sim.world.crash(fleet.sim[name])
+    fleet.sim.world.start(fleet.sim[fleet.leader])
+    new, _ = recover(fleet, fleet.leader)
+    assert [new.show(task)["error_code"] for task in (working, asking)] == ["restored"] * 2
+    assert new.wait(retry(new, working))["state"] == "DONE"
+    assert new.agents.runs[-1].ended - new.agents.runs[-1].began < 7 * SECOND, "two steps were already stored"
+    assert new.wait(retry(new, asking))["state"] == "DONE"
+
+
+def test_an_action_that_the_log_does_not_show_is_unknown_in_every_rerun_and_subtask() -> None:
+    fleet = shared_fleet()
+    fleet.agents.takes = 1000 * SECOND
+    task = fleet.start(key="refund", subtask_depth=1)
+    new = alone(fleet)
+    sim, agents = new.sim, new.agents
+    agents.fails, agents.takes = lambda run: "no paper", SECOND
+    second = new.wait(retry(new, task))
+    sim.world.run(SECOND)
+    new.ask(TaskRemove(tasks=(task["id"],)))
+    sim.restart(new.leader)
+    new.serving()
+    agents.fails, agents.takes, agents.effects = lambda run: "", 10 * SECOND, ("pay",)
+    third = new.start(key="refund", subtask_depth=1)
+    body = msgspec.json.encode({"type": "indexer", "key": "child"})
+    agents.takes = SECOND
+    tell(sim, new.leader, RunCall(run=agents.runs[-1].order.run, call=1, operation="task/submit", body=body))
+    assert (second["state"], new.wait(third)["warning_codes"]) == ("FAILED", ["restored"])
+    finish(new, "new key")
+    assert [run.granted for run in agents.runs[1:]] == [[UNKNOWN], [UNKNOWN], [GRANTED]]
+
+
+def test_a_task_that_had_failed_in_the_log_may_have_been_retried_since() -> None:
+    fleet = shared_fleet()
+    fleet.agents.fails, fleet.agents.effects = lambda run: "no paper", ("reserve",)
+    failed = finish(fleet, "refund")
+    new = alone(fleet)
+    new.sim.restart(new.leader)
+    new.serving()
+    new.agents.effects = "reserve", "pay"
+    new.wait(retry(new, failed))
+    assert new.agents.runs[0].granted == [("reserve", False, "done"), UNKNOWN]
+
+
+def test_tasks_that_are_newer_than_the_recovery_survive_the_next_term() -> None:
+    fleet = shared_fleet()
+    waiting_task(fleet)
+    new = alone(fleet)
+    new.agents.takes = 100 * SECOND
+    task = new.start()
+    new.agents.takes = SECOND
+    new.sim.restart(new.leader)
+    new.serving()
+    assert new.wait(task)["state"] == "DONE"
+
+
+def test_a_restored_voter_that_leads_intact_voters_fails_no_task() -> None:
+    fleet = shared_fleet()
+    sim, (records, files, archive) = fleet.sim, export(fleet, fleet.one)
+    waiting = waiting_task(fleet)
+    sim.world.stop(sim[fleet.one])
+    for name in fleet.leader, fleet.other:
+        fleet.host(name).obstacle = lambda: "it leaves the leadership to another voter"
+    sim.world.run(5 * SECOND)
+    host = sim[fleet.one]
+    host.records, host.files, host.shared_archive = (
+        [*records, (RecordKind.RESTORED, cbor.encode(True))],
+        files,
+        archive,
+    )
+    sim.world.start(host)
+    sim.begin_term(fleet.one)
+    fleet.serving(fleet.one)
+    assert not fleet.show(waiting)["error_code"]
+
+
+def test_a_log_that_exceeds_one_record_of_the_journal_is_imported() -> None:
+    fleet = shared_fleet()
+    fleet.agents.takes = 1000 * SECOND
+    for _ in range(19):
+        fleet.submit(input=msgspec.json.encode("x" * 900_000))
+    assert len(alone(fleet).ask(TaskList())["tasks"]) == 19
+
+
+def test_open_tasks_are_imported_without_a_lost_archive_of_finished_tasks() -> None:
+    fleet = shared_fleet(shared_log_tail_bytes=0)
+    finish(fleet, "done")
+    trim_log(fleet)
+    waiting = waiting_task(fleet)
+    lose(fleet, *fleet.sim.hosts)
+    fleet.sim[fleet.one].shared_archive = MemorySharedArchive()
+    fleet.sim.world.start(fleet.sim[fleet.one])
+    new, report = recover(fleet, fleet.one)
+    assert (report.open, report.finished, new.show(waiting)["error_code"]) == (1, None, "restored")
+    assert finish(new, "later")["state"] == "DONE"
