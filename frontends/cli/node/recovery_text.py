@@ -18,7 +18,7 @@ def shared_tasks_text(tasks: Result) -> str:
     newest = f" The newest record is from {time_text(at)}." if (at := tasks["newest_ms"]) else ""
     if tasks["finished"] is None:
         return f"{counted(tasks['open'], 'open shared task')}. The finished ones are missing or damaged.{newest}"
-    return f"{tasks['open']:,} open and {counted(tasks['finished'], 'finished shared task')}.{newest}"
+    return f"{tasks['open']:,} open and {tasks['finished']:,} finished shared tasks.{newest}"
 
 
 def show_restored_tasks(tasks: Result | None) -> None:

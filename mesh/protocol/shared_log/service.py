@@ -61,8 +61,8 @@ _HEARTBEATS_PER_PROBE = 2
 _WANTED_FOR = seconds(15)
 _LEAVING_FOR = seconds(20)  # a voter that is still on the chain after this time returns to the log
 _SEALED = (
-    "they were moved to a new federation by `zenmesh federation create --abandon`. Join that federation, or repeat"
-    " the command if it was interrupted"
+    "they were moved to a new federation by `zenmesh federation create --abandon`. Install its recovery secret on"
+    " this machine, or repeat that command if it was interrupted"
 )
 
 
