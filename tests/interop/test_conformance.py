@@ -23,6 +23,7 @@ from tests.interop.okapi import agent as okapi_agent
 from tests.interop.okapi import preset as okapi_preset
 from tests.support import npm
 from tests.support.agent_scripts import SCRIPTS, Script, chosen, repeat_result, use
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, typed, wait_for_file, wait_idle
 from tests.support.earlier import Earlier
 from tests.support.processes import Federation
@@ -298,6 +299,9 @@ def is_interrupted(talk):
 
 CHAPTERS = (plans_alone, talks_and_works, is_cancelled, is_interrupted)
 UNINTERRUPTED = CHAPTERS[:-1]
+SMOKE = CHAPTERS[:2]
+FULL_IN_CI = "claude"  # CI plays only `SMOKE` with the other presets
+OTHERS = [name for name in PRESETS if name != FULL_IN_CI]
 
 
 def conform(nodes, model, directory, name, script, path, chapters=CHAPTERS):
@@ -346,9 +350,14 @@ def nodes(shared_nodes):
     alice.cli("drain", "--undo")
 
 
-@pytest.mark.parametrize("name", PRESETS)
+@pytest.mark.parametrize("name", [FULL_IN_CI, *in_soak(*OTHERS)])
 def test_preset_behaves_as_documented(nodes, model, tmp_path, name):
     conform(nodes, model, tmp_path, name, SCRIPTS[name], npm.coding_agents())
+
+
+@pytest.mark.parametrize("name", OTHERS)
+def test_preset_plans_and_changes_files(nodes, model, tmp_path, name):
+    conform(nodes, model, tmp_path, name, SCRIPTS[name], npm.coding_agents(), SMOKE)
 
 
 def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path, monkeypatch):

@@ -22,6 +22,7 @@ def open_proposal(node: zenmesh.Client, action: str) -> dict[str, Any]:
     return next(row for row in rows if row["action"] == action)
 
 
+@pytest.mark.soak  # in CI: test_deferred_proposals.py
 def test_an_old_voter_approves_the_rules_and_then_the_action(
     tmp_path: Path, release: Callable[[str], Earlier]
 ) -> None:

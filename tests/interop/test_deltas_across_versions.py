@@ -14,6 +14,7 @@ from tests.support.processes import Federation
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 
+@pytest.mark.soak  # in CI: test_lending_across_versions.py, whose old node has no deltas either
 def test_turns_work_in_both_directions_with_an_old_node(tmp_path: Path, release: Callable[[str], Earlier]) -> None:
     earlier = release(BEFORE_LAUNCHER)
     with Federation(tmp_path) as federation:

@@ -16,7 +16,8 @@ from tests.support.coding import TURN_S, repository, submit, typed
 from tests.support.earlier import BEFORE_CHECKPOINTS, Earlier
 from tests.support.processes import QUICK, Federation, Home
 
-pytestmark = [pytest.mark.processes, pytest.mark.history]
+# In CI, test_homes_with_conversation.py and test_earlier_fields.py cover the same release.
+pytestmark = [pytest.mark.processes, pytest.mark.history, pytest.mark.soak]
 
 
 @pytest.fixture(scope="module")
