@@ -69,7 +69,7 @@ def decided(home: Home) -> list[str]:
     return [row["proposal"] for row in home.call("decisions")["decisions"] if row["status"] == "APPROVED"]
 
 
-@pytest.mark.parametrize("commit", [SUPPORTED[-1], *in_soak(SUPPORTED[-2], COMMIT)])
+@pytest.mark.parametrize("commit", [*SUPPORTED[-2:], *in_soak(SUPPORTED[-3], COMMIT)])
 def test_four_nodes_are_upgraded_one_by_one_under_writes(
     tmp_path: Path, release: Callable[[str], Earlier], commit: str
 ) -> None:

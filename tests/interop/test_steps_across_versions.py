@@ -1,0 +1,60 @@
+"""Steps, calls and questions work between today's nodes and those of 0.9. A large step names the node to upgrade."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import zenmesh
+from tests.support.coding import TURN_S, typed
+from tests.support.earlier import BEFORE_LARGE_STEPS, Earlier
+from tests.support.processes import Federation
+from tests.support.waiting_tasks import open_question
+
+pytestmark = [pytest.mark.processes, pytest.mark.history]
+
+WORKER = """
+import os
+
+def work(task):
+    if task.input == "large":
+        return len(task.step("image", lambda: "x" * 2_000_000))
+    if task.input == "echo":
+        return task.input
+    token = task.step("token", lambda: os.urandom(8).hex())
+    receipt = task.step("pay", lambda: os.urandom(8).hex(), once=True)
+    echoed = task.call_sync(task.input, "echo")
+    return [echoed, task.ask("Approve?", answer_type=bool), token, receipt]
+"""
+
+
+def test_steps_work_in_both_directions_with_an_old_node(
+    tmp_path: Path, release: Callable[[str], Earlier], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    earlier = release(BEFORE_LARGE_STEPS)
+    monkeypatch.chdir(tmp_path)
+    for directory in tmp_path, earlier.place:  # where the commands of each version run
+        (directory / "stepping.py").write_text(WORKER)
+    with Federation(tmp_path) as federation:
+        old, new = federation.home("old", earlier.launch), federation.home("new").init()
+        typed(old, "init", "--swarm", "old", "--project", "demo")
+        typed(old, "federation", "create", "--name", "test")
+        old.run().wait_ready(TURN_S)
+        new.join(old.invite())
+        new.run().wait_ready(TURN_S)
+        for home in old, new:
+            typed(home, "lend", home.name, "--open", "--", "stepping:work")
+        refusals = {"old": "exceeds the limit of 1 MiB", "new": "0.10 or newer: upgrade the borrower old"}
+        for borrower, lender in (old, new), (new, old):
+            borrower.wait_offered(lender.name)
+            with zenmesh.connect(borrower.directory) as node:
+                task = node.submit(lender.name, borrower.name, subtask_depth=1)
+                task.answer(open_question(node, task, "Approve?")[1], value=True)
+                result = task.result(TURN_S)
+                entries = node.call("task/tree", {"task": task.id})["entries"]
+                stored = [entry["result"].strip('"') for entry in entries if entry["kind"] in ("step", "once")]
+                assert result == ["echo", True, *stored]
+                assert refusals[lender.name] in node.submit(lender.name, "large").wait(TURN_S)["error"]
+        assert "offence" not in old.log_path.read_text() + new.log_path.read_text()
