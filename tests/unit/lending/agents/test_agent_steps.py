@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.agent_io import AnswerStep, FreezeRun, RunCopied, RunProgress, StepAsked, StepResult, StopRun
+from lending.agents.run.dialogue import Dialogue
+from lending.protocol.agent_io import AnswerStep, FreezeRun, RunCopied, RunOutput, StepAsked, StepResult, StopRun
 from tests.support.agents import working
 from tests.unit.lending.agents.test_agent_helper import helped
 
@@ -73,14 +74,14 @@ async def test_the_node_refuses_invalid_requests(tmp_path: Path) -> None:
 )
 async def test_a_step_that_ends_during_a_move_is_stored_unless_it_was_interrupted(tmp_path, wait, stored) -> None:
     body = f"""def slow():
-        task.progress(0.5)
+        task.say("started")  # unlike `progress`, this cannot raise Interrupted
         with suppress(Interrupted): {wait}
         return 7
     task.step("a", slow); task.step("b", list)"""
     async with working(tmp_path, helped(body, prelude="from contextlib import suppress")) as driver:
         run = await driver.start("test-1")
         await answer(driver, run, 1)
-        await driver.heard(RunProgress)
+        await driver.heard(RunOutput)
         driver.order(FreezeRun(run=run))
         await driver.heard(RunCopied, final=True, error="")
     assert [one.result.value for one in driver.history if isinstance(one, StepAsked) and one.result] == stored
@@ -102,3 +103,12 @@ async def test_only_the_workers_own_cancellation_cancels_a_subtask(tmp_path: Pat
         await driver.ended(run)
     actions = [one.subtask.action for one in driver.history if isinstance(one, StepAsked) and one.subtask]
     assert actions == ["start", "wait", *([] if is_stopped else ["cancel"])]
+
+
+@pytest.mark.long
+async def test_a_large_result_is_not_sent_to_an_old_lender(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    say = Dialogue.say
+    monkeypatch.setattr(Dialogue, "say", lambda self, op, large_steps=False, **members: say(self, op, **members))
+    async with working(tmp_path, helped("task.step('a', lambda: 'x' * (1 << 20))")) as driver:
+        await answer(driver, run := await driver.start("test-1"), 1)
+        assert "0.10 or newer: upgrade the lender's node" in (await driver.ended(run)).error
