@@ -449,8 +449,8 @@ class Daemon:
     def _member(self, member: Member) -> _NewMachine:
         now = clock.now()
         self._names, self._warnings = names_of(member, self._config)
-        for damage in filter(None, (self._archive.damage, self._shared_archive.damage)):
-            self._warnings.append(Coded(Code.ARCHIVE_TROUBLE, damage))
+        if self._archive.damage:
+            self._warnings.append(Coded(Code.ARCHIVE_TROUBLE, self._archive.damage))
         for warning in self._warnings:
             LOGGER.warning("%s", warning)
         found = self._recovered

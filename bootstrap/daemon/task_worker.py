@@ -20,7 +20,7 @@ from lending.protocol.archive_io import WriteArchive
 from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from lending.protocol.check_io import MeasureResult, ResultMeasured, Size
 from lending.protocol.chunk_io import CombineResults, FindUnresolved, ResultsCombined, UnresolvedFound
-from lending.protocol.shared.archive_io import UpdateSharedArchive
+from lending.protocol.shared.archive_io import CheckSharedArchive, UpdateSharedArchive
 from lending.storage.shared_archive import SharedArchive
 from lending.storage.task_archive import SqliteArchive
 from mesh.api.routes import BadRequest, parse
@@ -35,7 +35,15 @@ from zenmesh.files import Chunks
 NAMED_TESTS = 20
 NAMED_UNREADABLE = 5
 
-Order = WriteArchive | UpdateSharedArchive | ExecuteCall | CombineResults | MeasureResult | FindUnresolved
+Order = (
+    WriteArchive
+    | UpdateSharedArchive
+    | CheckSharedArchive
+    | ExecuteCall
+    | CombineResults
+    | MeasureResult
+    | FindUnresolved
+)
 
 
 class TaskWorker:
@@ -70,6 +78,8 @@ class TaskWorker:
                     nursery.start_soon(self._write, order)
                 elif isinstance(order, UpdateSharedArchive):
                     nursery.start_soon(self._update_shared, order)
+                elif isinstance(order, CheckSharedArchive):
+                    nursery.start_soon(self._check_shared)
                 elif isinstance(order, CombineResults):
                     failed = partial(ResultsCombined, task=order.task)
                     nursery.start_soon(self._read_results, order.task, partial(_combined, order), failed)
@@ -88,6 +98,11 @@ class TaskWorker:
     async def _update_shared(self, order: UpdateSharedArchive) -> None:
         assert self._shared_archive is not None, "an archive is required to store shared tasks"
         self._report(await trio.to_thread.run_sync(self._shared_archive.update, order))
+
+    async def _check_shared(self) -> None:
+        assert self._shared_archive is not None, "an archive is required to store shared tasks"
+        # A check can take a minute, and must not delay a shutdown. Closing the archive interrupts it.
+        self._report(await trio.to_thread.run_sync(self._shared_archive.check, abandon_on_cancel=True))  # type: ignore[call-arg]
 
     async def _read_results(
         self, task: str, work: Callable[[Chunks], msgspec.Struct], failed: Callable[..., msgspec.Struct]

@@ -66,6 +66,7 @@ class Host:
     archive_image: MemoryArchive | None = None  # the archive at the last start
     shared_archive: MemorySharedArchive = field(default_factory=MemorySharedArchive)
     shared_archive_image: MemorySharedArchive | None = None
+    intact_archive: MemorySharedArchive | None = None  # the shared archive before it was last damaged
     workspaces: Workspaces = field(default_factory=Workspaces)
     asked: dict[int, str] = field(default_factory=dict)
     replies: dict[int, Outcome] = field(default_factory=dict)

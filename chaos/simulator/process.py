@@ -34,7 +34,7 @@ from lending.protocol.application import lending_application
 from lending.protocol.archive_io import ArchiveWritten, WriteArchive
 from lending.protocol.call_io import ExecuteCall
 from lending.protocol.config import NodeConfig, config_of
-from lending.protocol.shared.archive_io import SharedArchiveUpdated, UpdateSharedArchive
+from lending.protocol.shared.archive_io import CheckSharedArchive, SharedArchiveUpdated, UpdateSharedArchive
 from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.config import PROFILES, VotingPolicy
 from mesh.protocol.effects import (
@@ -73,6 +73,7 @@ STATE = Path("/state")
 MAX_INBOX = 8_192  # events
 _ENDS = (Crash, StoreError, AssertionError)  # a planned crash, a disk failure, or a broken invariant
 _ARCHIVE_STEP = 50_000  # microseconds
+_CHECK_STEP = 2_000_000
 _CALL_STEP = 1_000
 _WALL_PERIOD = 1_000_000  # the daemon reads its wall clock once a second
 
@@ -382,6 +383,10 @@ class Process:
                 world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self._archive(write)))
             case Instruct(order=UpdateSharedArchive() as update):
                 world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self._update_shared(update)))
+            case Instruct(order=CheckSharedArchive()):
+                world.later(
+                    _CHECK_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=host.shared_archive.check())))
+                )
             case Instruct(order=UseRelays() as use):
                 if world.relay is not None:
                     world.relay.use(self, use)

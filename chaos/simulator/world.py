@@ -176,6 +176,7 @@ class World(Simulation):
             return
         host.image, host.archive_image = host.disk.image(), copy(host.archive)
         host.shared_archive_image = copy(host.shared_archive)
+        host.shared_archive.recover()
         host.disk.crash_at = None
         try:
             process = self.processes.boot(self, host)

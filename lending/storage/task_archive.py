@@ -200,7 +200,7 @@ class SqliteArchive:
     # reading
 
     def heads(self, search: Search, limit: int) -> list[bytes]:
-        where, values = _where(search)
+        where, values = where_clause(search)
         source = _source(search, values.keys())
         query = f"SELECT id, head FROM {source} {where} ORDER BY number DESC LIMIT :limit"
         return self._checked(query, {**values, "limit": limit})
@@ -244,7 +244,7 @@ class SqliteArchive:
         with self._errors():
             rows = self._reader.execute(query, values).fetchall()
         for task, value in rows:
-            if not isinstance(value, bytes) or _with_checksum(value[4:]) != value:
+            if not is_intact(value):
                 raise CorruptLog(self._path, f"task {task} is damaged: remove it with `zenmesh task rm`")
         return [value[4:] for _, value in rows]
 
@@ -278,8 +278,13 @@ class SqliteArchive:
         return written
 
     def _free_space(self) -> None:
-        with suppress(sqlite3.Error):  # on failure, SQLite's next checkpoint frees the space
-            self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        with suppress(StoreError):  # on failure, SQLite's next checkpoint frees the space
+            self._truncate_log()
+
+    def _truncate_log(self) -> bool:
+        """Checkpoint and empty the write-ahead log. Return False if a reader still needs it."""
+        with self._errors():
+            return not self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
 
     def _erase(self) -> None:
         """Purge deleted data from the database file and its write-ahead log.
@@ -294,7 +299,7 @@ class SqliteArchive:
             if size <= REWRITE_BYTES:
                 with suppress(sqlite3.DatabaseError):  # the disk has no room for the copy, or other tasks are damaged
                     database.execute("VACUUM")
-            if database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]:
+            if not self._truncate_log():
                 raise StoreError(
                     self._path, "another program is reading it, so its write-ahead log cannot be truncated"
                 )
@@ -325,7 +330,12 @@ def _with_checksum(value: bytes) -> bytes:
     return zlib.crc32(value).to_bytes(4, "big") + value
 
 
-def _where(search: Search) -> tuple[str, dict[str, object]]:
+def is_intact(value: object) -> bool:
+    """Return True if a stored head, body or record matches its checksum."""
+    return isinstance(value, bytes) and _with_checksum(value[4:]) == value
+
+
+def where_clause(search: Search) -> tuple[str, dict[str, object]]:
     values = {name: value for name in _CONDITIONS if (value := getattr(search, name)) is not None}
     return " AND ".join(_CONDITIONS[name] for name in values) or "TRUE", values
 
@@ -348,7 +358,10 @@ def _source(search: Search, conditions: Set[str]) -> str:
 def _totals(database: sqlite3.Connection) -> Totals:
     tasks: Counter[str] = Counter()
     sizes: Counter[int] = Counter()
-    for state, retention, count, size in database.execute("SELECT * FROM totals"):
+    query = (
+        "SELECT state, retention, coalesce(tasks + 0, 0), coalesce(size + 0, 0) FROM totals"  # numbers, if damaged
+    )
+    for state, retention, count, size in database.execute(query):
         tasks[state] += count
         sizes[retention] += size
     (last,) = database.execute("SELECT max(number) FROM tasks").fetchone()
@@ -378,13 +391,18 @@ def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
     )
 
 
+def _deletion(table: str, where: str) -> str:
+    """Return a DELETE statement that tests each row itself, because a damaged index can point to any row."""
+    return f"DELETE FROM {table} NOT INDEXED WHERE rowid IN (SELECT rowid FROM {table} WHERE {where}) AND {where}"
+
+
 def _remove(database: sqlite3.Connection, search: Search, busy_keys: Sequence[str]) -> None:
-    where, values = _where(search)
+    where, values = where_clause(search)
     selected = f"SELECT key FROM tasks WHERE {where}"
     database.execute(f"INSERT OR IGNORE INTO removed_subtasks {selected} AND parent IS NOT NULL", values)
     query = f"{selected} AND parent IS NULL AND EXISTS (SELECT 1 FROM effects WHERE task_key = tasks.key)"
     keys = {key for (key,) in database.execute(query, values)}
-    database.execute(f"DELETE FROM tasks WHERE {where}", values)
+    database.execute(_deletion("tasks", where), values)
     _forget_effects(database, keys.difference(busy_keys))
 
 
@@ -414,7 +432,8 @@ def _repeatable_keys(database: sqlite3.Connection, busy_keys: Sequence[str]) -> 
 
 def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
     for retention in Retention:
-        database.execute("DELETE FROM tasks WHERE retention = ? AND ended_ms < ?", (retention, order.oldest_ms))
+        values = {"retention": retention, "oldest": order.oldest_ms}
+        database.execute(_deletion("tasks", "retention = :retention AND ended_ms < :oldest"), values)
     query = """
         SELECT task_key FROM effects AS old WHERE at_ms < :oldest
         AND NOT EXISTS (SELECT 1 FROM effects WHERE task_key = old.task_key AND at_ms >= :oldest)
@@ -428,9 +447,7 @@ def _forget_effects(database: sqlite3.Connection, keys: set[str], which: str = "
 
     Several tasks can share a key. A key's records are kept as long as any task in the archive still has that key.
     """
-    query = f"""
-        DELETE FROM effects WHERE task_key = :key AND {which} AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)
-    """
+    query = _deletion("effects", f"task_key = :key AND {which} AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)")
     database.executemany(query, ({"key": key} for key in sorted(keys)))
 
 

@@ -21,7 +21,7 @@ from chaos.simulator.clocks import WALL_START_MS, Clocks
 from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.process import STATE
 from lending.protocol.archive_io import WriteArchive
-from lending.protocol.shared.archive_io import UpdateSharedArchive
+from lending.protocol.shared.archive_io import CheckSharedArchive, UpdateSharedArchive
 from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import Operation, Outcome
@@ -141,7 +141,9 @@ class Process(chaos.simulator.process.Process):
                 host.concluded.append(proposal_id)
             case Joined():
                 self._become_member(effect)
-            case Instruct(order=order) if not isinstance(order, WriteArchive | UpdateSharedArchive):
+            case Instruct(order=order) if not isinstance(
+                order, WriteArchive | UpdateSharedArchive | CheckSharedArchive
+            ):
                 world.instruct(host, order)
             case Halt(reason=reason):
                 assert host.may_halt, f"{host.name} halted: {reason}"

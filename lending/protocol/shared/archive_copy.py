@@ -1,4 +1,4 @@
-"""Copies the archive of finished shared tasks to a voter that needs entries which the log has already trimmed.
+"""Copies the archive of finished shared tasks to a voter that needs trimmed entries, or whose own is damaged.
 
 The receiver asks for one page at a time, and stores it before asking for the next. Its own archive stays intact until
 the last page arrives. The sender reads from a snapshot, so it keeps applying the log in the meantime.
@@ -27,6 +27,7 @@ from wire.types import Channel, MessageType
 
 ASK_AGAIN = seconds(2)
 MAX_ASKS = 8  # for one page
+MAX_FIRST_ASKS = 2  # in a repair, before the next voter is asked: one whose archive is damaged does not answer
 KEEP_EXPORT = seconds(30)  # after the last request
 
 
@@ -43,6 +44,7 @@ class _Incoming:
     done: Fetched
     asked: ArchiveRequest
     is_storing: bool = False
+    has_stored: bool = False
 
 
 class ArchiveCopies(Service):
@@ -55,6 +57,7 @@ class ArchiveCopies(Service):
         self._replica = replica
         self._outgoing: dict[PeerId, _Outgoing] = {}
         self._incoming: _Incoming | None = None
+        self.stored_at: Instant | None = None  # when a page was last stored
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {
@@ -73,14 +76,25 @@ class ArchiveCopies(Service):
 
     # receiving
 
+    @property
+    def is_fetching(self) -> bool:
+        return self._incoming is not None
+
     def fetch(self, peer: PeerId, position: int, done: Fetched, now: Instant, out: Outbox) -> None:
-        """Copy the archive of `peer`. Later, tell `done` whether this node's archive has reached `position`."""
+        """Copy the archive of `peer`. Later, tell `done` whether this node has an intact archive at `position`."""
         self._finish(now, out)
-        self._incoming = _Incoming(peer, position, done, ArchiveRequest(self._context.rng.bytes(16), 0))
-        self._context.timers.set("archive copy", now + 1, partial(self._ask, self._incoming, MAX_ASKS))
+        self._incoming = _Incoming(peer, position, done, self._first_request())
+        asks = MAX_FIRST_ASKS if self._archive.damage else MAX_ASKS
+        self._context.timers.set("archive copy", now + 1, partial(self._ask, self._incoming, asks))
+
+    def _first_request(self) -> ArchiveRequest:
+        return ArchiveRequest(self._context.rng.bytes(16), 0)
+
+    def _has(self, position: int) -> bool:
+        return self._replica.position >= position and not self._archive.damage
 
     def _ask(self, incoming: _Incoming, asks_left: int, now: Instant, out: Outbox) -> None:
-        if not asks_left or self._replica.position >= incoming.position:
+        if not asks_left or self._has(incoming.position):
             self._finish(now, out)
             return
         out.send(incoming.peer, Channel.MESH, MessageType.ARCHIVE_REQUEST, incoming.asked)
@@ -92,13 +106,19 @@ class ArchiveCopies(Service):
             return
         if ArchiveRequest(page.copy, page.page) != incoming.asked or page.position < incoming.position:
             return
+        if self._archive.damage:
+            self._replica.pause()
+            if self._replica.is_beyond(page.position):  # the sender will have caught up by the next request
+                incoming.asked = self._first_request()
+                return
 
         def stored(written: ArchiveWritten, then: Instant, late: Outbox) -> None:
             if incoming is self._incoming:
                 incoming.asked, incoming.is_storing = ArchiveRequest(page.copy, page.page + 1), False
+                self.stored_at = self.stored_at if written.error else then
                 self._ask(incoming, 0 if is_last or written.error else MAX_ASKS, then, late)
 
-        incoming.is_storing = True
+        incoming.is_storing = incoming.has_stored = True
         self._context.timers.cancel("archive copy")
         copied = CopiedPage(number=page.page, data=page.data, is_last=is_last)
         self._replica.store_page(page.position, copied, stored, now, out)
@@ -106,13 +126,17 @@ class ArchiveCopies(Service):
     def _finish(self, now: Instant, out: Outbox) -> None:
         incoming, self._incoming = self._incoming, None
         self._context.timers.cancel("archive copy")
-        if incoming is not None:
-            incoming.done(self._replica.position >= incoming.position, now, out)
+        if incoming is None:
+            return
+        if incoming.has_stored:  # an abandoned copy must not preserve tasks that are removed later
+            self._replica.discard_copy(now, out)
+        self._replica.resume(now, out)
+        incoming.done(self._has(incoming.position), now, out)
 
     # sending
 
     def _on_request(self, link: Link, request: ArchiveRequest, now: Instant, out: Outbox) -> None:
-        if not (self._log.is_replica(link) and self._replica.position):
+        if not (self._log.is_replica(link) and self._replica.position) or self._archive.damage:
             return
         try:
             page = self._read_page(link.peer, request)

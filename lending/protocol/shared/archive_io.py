@@ -16,7 +16,7 @@ from lending.protocol.archive_io import ArchiveWritten, TaskArchive, WriteArchiv
 class CopiedPage(Struct, frozen=True, kw_only=True):
     """A page of another voter's archive. The last page replaces this archive with the complete copy."""
 
-    number: int  # page 0 discards any incomplete copy
+    number: int  # page 0 discards any incomplete copy, and does nothing else if it is empty and not the last
     data: bytes
     is_last: bool
 
@@ -37,6 +37,15 @@ class SharedArchiveUpdated(Struct, frozen=True, kw_only=True):
     """The response to `UpdateSharedArchive`."""
 
     written: ArchiveWritten
+    is_erasure_due: bool = False  # the files still contain removed tasks, which a later update must erase
+
+
+class CheckSharedArchive(Struct, frozen=True, kw_only=True):
+    """Verify the whole archive, and set or clear its `damage`. Updates continue in the meantime."""
+
+
+class SharedArchiveChecked(Struct, frozen=True, kw_only=True):
+    """The response to `CheckSharedArchive`."""
 
 
 class ArchiveExport(Protocol):
@@ -52,7 +61,13 @@ class ArchiveExport(Protocol):
 
 
 class SharedTaskArchive(TaskArchive, Protocol):
-    """Read access to the archive of shared tasks. Every method may raise StoreError."""
+    """Read access to the archive of shared tasks. Every method may raise StoreError.
+
+    A read that depends on a damaged part of the archive raises CorruptLog. It never returns less than was stored.
+    """
+
+    damage: str  # what a read, an update or a check has found, until a copy replaces the archive
+    failed_reads: int  # the number of reads that have raised CorruptLog
 
     def position(self, federation: bytes) -> int:
         """Return the archive's position, or 0 if it is empty or belongs to another federation."""

@@ -21,6 +21,7 @@ from lending.protocol.lender.lending import Lending
 from lending.protocol.notify_io import NotifyConfigured
 from lending.protocol.shared.archive_copy import ArchiveCopies
 from lending.protocol.shared.archive_io import SharedTaskArchive
+from lending.protocol.shared.archive_repair import ArchiveRepair
 from lending.protocol.shared.borrower import FleetBorrower
 from lending.protocol.shared.clock import FleetClock
 from lending.protocol.shared.directories import FleetFiles, SharedDirectories
@@ -82,6 +83,7 @@ class FleetHost(Service):
         self.clock = FleetClock(context, log)
         self.replica = ArchiveReplica(context, log, archive)
         self.copies = ArchiveCopies(context, log, archive, self.replica)
+        self.repair = ArchiveRepair(context, log, archive, self.replica, self.copies)
         self.directories = SharedDirectories(context, log, files)
         self.metrics = TaskMetrics()  # of all terms that this node has led
         self._reader = ChangeReader()
@@ -146,6 +148,10 @@ class FleetHost(Service):
         return leader is not None and leader.peer != self._context.me.peer and leader.term == term
 
     def obstacle(self) -> str:
+        if self._term is not None and self._term.is_halted:
+            return "the archive of shared tasks is damaged"
+        if self._term is None and self.repair.is_expected:
+            return "this voter is repairing its archive of shared tasks"
         is_tolerated = self.is_serving and not self.replica.keeps_failing
         return self._read_error or ("" if is_tolerated else self.replica.obstacle) or self.clock.obstacle
 
@@ -225,7 +231,9 @@ class FleetHost(Service):
         if self._is_restored and not log.is_from_intact_peers:
             borrower.restore([(RecordKind.RESTORED, cbor.encode(True))])
         hosting = FleetHosting(number, True, borrower.namespace or self._first_namespace())
-        term = self._term = Term(context, self._direct, log, borrower, hosting, self._answer)
+        term = self._term = Term(
+            context, self._direct, log, borrower, hosting, self._answer, self.repair.watch_reads()
+        )
         self._starting, self.replica.on_applied = None, term.on_applied
         # A restored leader begins with a snapshot, which marks the open tasks.
         term.begin([] if self._is_restored else journal, lambda then, late: self._forget_restore(late), now, out)
@@ -299,7 +307,7 @@ class FleetHost(Service):
         return {"shared_tasks": shown}
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        if self._read_error:
+        if self._read_error and not self._archive.damage:
             yield Coded(Code.ARCHIVE_TROUBLE, self._read_error)
         if self._term is not None:
             yield from self._term.borrower.store.warnings(now)

@@ -7,9 +7,11 @@ already has them, and reads only the log.
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from msgspec import Struct, msgpack
@@ -37,6 +39,9 @@ Written = Callable[[ArchiveWritten, Instant, Outbox], None]
 
 MAX_FAILURES = 3  # consecutive failed updates, after which the fault no longer counts as brief
 FIRST_TIMEOUT = seconds(10)  # for one update
+ERASE_AGAIN = seconds(10)  # while a reader keeps removed tasks in the file
+WARN_OF_ERASURE_AFTER = seconds(60)
+_REPLACED = ArchiveWritten(error="a copy from another voter has replaced the archive: try again")
 
 _WRITE = msgpack.Decoder(WriteArchive)
 
@@ -52,6 +57,7 @@ class ArchiveReplica(Service):
     def __init__(self, context: Context, log: SharedLog, archive: SharedTaskArchive) -> None:
         self._context = context
         self._log = log
+        self._archive = archive
         self.position = 0
         with suppress(StoreError):  # the log then fetches a copy
             self.position = archive.position(context.federation)
@@ -64,6 +70,8 @@ class ArchiveReplica(Service):
         self._failures = 0
         self._timeout = FIRST_TIMEOUT
         self._has_erased = False  # the log may still contain removed tasks
+        self._erasure_due_since: Instant | None = None
+        self._is_paused = False
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {SharedArchiveUpdated: self._on_updated}
@@ -79,8 +87,24 @@ class ArchiveReplica(Service):
         return self._failures >= MAX_FAILURES
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        if self._error:
+        if self._error and not self._archive.damage:  # `ArchiveRepair` reports damage
             yield Coded(Code.ARCHIVE_TROUBLE, f"cannot write the archive of shared tasks: {self._error}")
+        if self._erasure_due_since is not None and now >= self._erasure_due_since + WARN_OF_ERASURE_AFTER:
+            why = "removed shared tasks will be erased from shared.db when nothing else is reading the file"
+            yield Coded(Code.ARCHIVE_TROUBLE, why)
+
+    def is_beyond(self, position: int) -> bool:
+        """Whether a copy at `position` lacks writes that the archive has, or will have after the current update."""
+        current = self._current
+        return position < max(self.position, current.order.position if current and not current.order.page else 0)
+
+    def pause(self) -> None:
+        """Hold back the log's writes, so that the archive does not get ahead of the copy that will replace it."""
+        self._is_paused = True
+
+    def resume(self, now: Instant, out: Outbox) -> None:
+        self._is_paused = False
+        self._start_next(now, out)
 
     def apply(self, change: Change, now: Instant, out: Outbox) -> None:
         """Take the next committed change."""
@@ -111,24 +135,38 @@ class ArchiveReplica(Service):
         self._pages.append(_Update(order, done))
         self._start_next(now, out)
 
+    def discard_copy(self, now: Instant, out: Outbox) -> None:
+        """Delete the pages of an incomplete copy."""
+        self.store_page(sys.maxsize, CopiedPage(number=0, data=b"", is_last=False), lambda *_: None, now, out)
+
     def _enqueue(self, position: int, write: WriteArchive | None, done: Written, now: Instant, out: Outbox) -> None:
         order = UpdateSharedArchive(federation=self._context.federation, position=position, write=write)
         self._writes.append(_Update(order, done))
         self._start_next(now, out)
 
     def _start_next(self, now: Instant, out: Outbox) -> None:
+        while self._current is None and (obsolete := self._pop_obsolete()) is not None:
+            self._has_erased |= obsolete.order.write is not None and obsolete.order.write.erase
+            obsolete.done(_REPLACED, now, out)
         if self._current is not None:
             return
-        while self._writes and self._writes[0].order.write and self._writes[0].order.position <= self.position:
-            self._writes.popleft()  # a copy from another voter includes it
+        is_held = self._is_paused or self._context.timers.when("shared archive") is not None
         if self._pages:
             self._current = self._pages.popleft()
-        elif self._writes and self.position >= self._log.base and self._context.timers.when("shared archive") is None:
+        elif self._writes and self.position >= self._log.base and not is_held:
             self._current = self._writes.popleft()
         else:
             return
         out.add(Instruct(order=self._current.order))
         self._context.timers.set("shared archive timeout", now + self._timeout, self._on_timeout)
+
+    def _pop_obsolete(self) -> _Update | None:
+        """Take a write that a copy from another voter includes, or the page of a copy that would undo writes."""
+        if self._writes and self._writes[0].order.write and self._writes[0].order.position <= self.position:
+            return self._writes.popleft()
+        if self._pages and self.is_beyond(self._pages[0].order.position):
+            return self._pages.popleft()
+        return None
 
     def _on_timeout(self, now: Instant, out: Outbox) -> None:
         """Count the update as failing until it returns.
@@ -151,5 +189,14 @@ class ArchiveReplica(Service):
             if not self._error and (order.page is None or order.page.is_last):
                 self.position = max(self.position, order.position)
             self._has_erased |= order.write is not None and order.write.erase
+            if order.page is None:
+                self._plan_erasure(updated.is_erasure_due, now)
+            elif order.page.is_last and not self._error:
+                self._context.timers.cancel("shared archive")  # the writes that failed on the old file can resume
             update.done(updated.written, now, out)
         self._start_next(now, out)
+
+    def _plan_erasure(self, is_due: bool, now: Instant) -> None:
+        self._erasure_due_since = (self._erasure_due_since or now) if is_due else None
+        again = partial(self.advance, self.position, lambda *_: None)
+        self._context.timers.set("erase shared tasks", now + ERASE_AGAIN if is_due else None, again)

@@ -65,6 +65,7 @@ class Term:
         borrower: FleetBorrower,
         hosting: FleetHosting,
         answer: Answer,
+        must_halt: Callable[[], bool],
     ) -> None:
         self._context = context
         self._direct = direct
@@ -72,6 +73,8 @@ class Term:
         self.borrower = borrower
         self._hosting = hosting
         self._answer = answer
+        self._must_halt = must_halt
+        self.is_halted = False  # the borrower has read damage, so nothing that it does from then on may take effect
         self._is_over = False
         self._in_flight = False
         self._write_index = 0  # of the borrower's unanswered `WriteArchive`
@@ -124,8 +127,10 @@ class Term:
         self._advance(now, out)
 
     def _advance(self, now: Instant, out: Outbox) -> None:
-        if self.borrower.has_output and not self._in_flight:
-            self._in_flight, batch = True, self.borrower.take_batch(now, out)
+        batch = self.borrower.take_batch(now, out) if self.borrower.has_output and not self._in_flight else None
+        self.is_halted = self.is_halted or self._must_halt()
+        if batch is not None and not self.is_halted:
+            self._in_flight = True
             self._append(batch, self._entries_for(batch, now), now, out)
         self._context.timers.set("fleet borrower", self.borrower.context.timers.next_deadline(), self._tick)
 

@@ -139,6 +139,13 @@ class SharedLog(Service):
         """Whether the peer has proven, in a message of the log on this link, that it knows the current secret."""
         return self._peers.is_proven(link.peer)
 
+    def other_voters(self) -> list[PeerId]:
+        return [PeerId(peer) for peer in self._peers.chain_voters() if peer != self._context.me.peer]
+
+    def prove_secret(self, peer: PeerId, out: Outbox) -> None:
+        """Make `is_replica` true for this node at another voter. Once there is a log, this has no other effect."""
+        self._peers.send(peer, LogWanted, out=out)
+
     def followers(self) -> list[PeerId]:
         """Return the connected nodes to which this leader replicates the log, including standbys."""
         return list(filter(self._peers.is_proven, self._leadership.followers)) if self._leadership else []
