@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from chaos.canaries.answers import AnswerNotPersisted
+from chaos.canaries.archive_repair import RepairLosesRecords
 from chaos.canaries.autopilot import ReplacesOnHearsay
 from chaos.canaries.booking import BookedAgentLent, BookedTwice
 from chaos.canaries.departures import ReviewOutlivesMembership
@@ -229,6 +230,7 @@ class Canary:
     fleet: bool = False  # use the `founding` scenario instead of random faults
     autopilot: bool = False  # use the `rollout` scenario instead of random faults
     shared: bool = False  # use the `shared` scenario instead of random faults
+    damage: bool = False  # use the `damage` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario that tests this bug with the given seed, or None if the seed is unusable.
@@ -236,6 +238,8 @@ class Canary:
         The hosts in `self.core` must converge at the end of the run, so a seed that makes one of them hostile is
         unusable.
         """
+        if self.damage:
+            return replace(shared_tasks.damaged_archives(seed, self.swarms), canary=self.name)
         if self.shared:
             return replace(shared_tasks.shared_tasks(seed, self.swarms), canary=self.name)
         if self.autopilot:
@@ -717,6 +721,13 @@ CANARIES: dict[str, Canary] = {
             what="a new leader of the shared tasks continues from its own log",
             rules=SuccessorTrustsOwnLog,
             shared=True,
+        ),
+        Canary(
+            name="repair-loses-records",
+            what="the repair of a voter's archive restores the tasks, but not their once-only records",
+            rules=RepairLosesRecords,
+            swarms=3,
+            damage=True,
         ),
         Canary(
             name="one-staging-area",

@@ -12,6 +12,7 @@ from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.effects import ChargedOnce
 from chaos.checkers.expiry import NothingExpiresEarly
 from chaos.checkers.steps import StepsKept
+from chaos.faults.archive_damage import is_harmed
 from chaos.simulator.customers import row_in
 from chaos.simulator.fleet_world import FleetWorld, member_node
 from chaos.simulator.host import Host, Running
@@ -125,6 +126,34 @@ class LogKept(Checker):
             yield f"the leader of term {storage.header.promised} lacks the committed entry {self._commit}"
 
 
+def unrepaired(world: World) -> Iterator[str]:
+    """Yield the names of the hosts whose archive was damaged, and has not been repaired yet."""
+    for host in world.hosts.values():
+        if host.intact_archive is not None and (host.shared_archive.damage or is_harmed(host)):
+            yield host.name
+
+
+class ArchivesRepaired(Checker):
+    """Checks that a damaged archive is repaired, and then has all that it had before and that the others have."""
+
+    name = "archives-repaired"
+
+    def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
+        if names := list(unrepaired(world)):
+            yield f"the archive of {names[0]} was not repaired"
+            return
+        for host in world.hosts.values():
+            if host.intact_archive is None:
+                continue
+            own = host.shared_archive
+            others = (one.shared_archive for one in world.hosts.values() if one.shared_archive.entry() <= own.entry())
+            if (
+                missing := host.intact_archive.identities().union(*(one.identities() for one in others))
+                - own.identities()
+            ):
+                yield f"the repaired archive of {host.name} lacks {len(missing)} tasks, steps or once-only records"
+
+
 SHARED_CHECKERS: tuple[type[Checker], ...] = (
     OneTaskPerKey,
     GrantedOnce,
@@ -132,4 +161,5 @@ SHARED_CHECKERS: tuple[type[Checker], ...] = (
     ChargedOnce,
     StepsKept,
     NothingExpiresEarly,
+    ArchivesRepaired,
 )

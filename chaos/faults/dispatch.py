@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from chaos.faults.archive_damage import damage_archive, is_needed
 from chaos.faults.hostile import HOSTILITY
 from chaos.faults.network import LINK_FAULTS, MILLISECOND, restore, sides
 from chaos.scenarios.actions import (
@@ -116,6 +117,8 @@ def heal(world: World, core: Sequence[Host]) -> None:
         host.disk.capacity = host.disk.crash_at = None
         if host.process is not None:
             host.process.fuse = None
+            if host.intact_archive is not None:  # instead of waiting an hour for the node's own check
+                host.shared_archive.check()
         for other in core:
             if other is not host:
                 restore(world, host, other)
@@ -203,6 +206,10 @@ def _disk(world: World, action: Disk) -> None:
         case DiskFault.BIT_ROT:
             rng = world.rng.split(f"rot/{action.host}/{action.at_ms}")
             host.rotten = host.disk.rot(rng) is not None or host.rotten
+        case DiskFault.SHARED_ARCHIVE if is_needed(world, host):
+            world.summary.skip(action, "too few other voters have an intact archive")
+        case DiskFault.SHARED_ARCHIVE:
+            damage_archive(world, host, world.rng.split(f"archive/{action.host}/{action.at_ms}"))
         case DiskFault.LOST if host.process is None:
             host.disk, host.robbed = SimulatedDisk(rng=host.disk.rng), True
             host.archive, host.shared_archive = MemoryArchive(), MemorySharedArchive()

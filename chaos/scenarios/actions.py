@@ -135,6 +135,7 @@ class DiskFault(StrEnum):
     BIT_ROT = "bit-rot"
     LOST = "lost"
     ROLLBACK = "rollback"
+    SHARED_ARCHIVE = "shared-archive"
 
 
 class Disk(Action, frozen=True, kw_only=True, tag="disk"):

@@ -91,6 +91,8 @@ def named(
         drawn = rollout.rollout(seed, count, faults_s)
     elif name == shared_tasks.NAME:
         drawn = shared_tasks.shared_tasks(seed, count, faults_s)
+    elif name == shared_tasks.DAMAGE:
+        drawn = shared_tasks.damaged_archives(seed, count, faults_s)
     elif name == ANSWERS:
         drawn = msgspec.structs.replace(
             with_answers(generate(seed, count, faults_s=faults_s, agents=True)), name=name
@@ -284,6 +286,12 @@ NAMED: dict[str, Named] = {
     shared_tasks.NAME: Named(
         what="customers repeat shared tasks on a fleet, despite random faults and the replacement of its voters",
         swarms=4,
+        faults_s=shared_tasks.FAULTS_S,
+    ),
+    shared_tasks.DAMAGE: Named(
+        what="like `shared`, but every swarm votes, and the voters' archives of finished tasks are damaged",
+        swarms=3,
+        least=3,
         faults_s=shared_tasks.FAULTS_S,
     ),
     ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4),

@@ -30,7 +30,7 @@ LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real pr
 # These fields are saved only if they are set, because older versions reject them.
 _NEWER = (
     *("projects", "agents_each", "writes_per_minute", "tasks_per_minute", "gossip_writes", *LIVE_ONLY),
-    *("autopilot", "rollout", "liar", "shared_per_minute"),
+    *("autopilot", "rollout", "liar", "shared_per_minute", "keeps_shared_log"),
 )
 _LISTED = 16  # an error message lists up to this many hosts
 _ACTIONS = {kind.__struct_config__.tag: kind for kind in get_args(AnyAction)}
@@ -104,6 +104,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     rollout: tuple[RolloutOrder, ...] = ()  # with `autopilot`: each entry replaces all voters once, in that order
     liar: str | None = None  # with `rollout`: the host that proposes to remove healthy members
     shared_per_minute: Count = 0  # with `expect`: a steady load of shared tasks, each repeated on random hosts
+    keeps_shared_log: bool = False  # the voters keep as many old entries as real ones do, instead of 1 KiB
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:

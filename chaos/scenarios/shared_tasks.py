@@ -2,16 +2,20 @@
 
 In half of the seeds, autopilot also replaces every voter. The other seeds have between one and five fixed voters.
 Half of the faults are aimed at the leader of the shared tasks. With three or more voters, one clock also jumps.
+
+The `damage` scenario adds damaged archives of finished tasks. In it, every swarm is a fixed voter.
 """
 
 from __future__ import annotations
+
+from msgspec.structs import replace
 
 from chaos.scenarios.actions import AnyAction, Clock, Crash, Cut, Disk, DiskFault, Left, Link, Pause
 from chaos.scenarios.roles import LEADER, OTHERS
 from chaos.scenarios.scenario import RolloutOrder, Scenario
 from wire.rng import Rng
 
-NAME = "shared"
+NAME, DAMAGE = "shared", "damage"
 FAULTS_S = 40
 SETTLE_S = 900  # an action whose lender was destroyed keeps its task waiting for several minutes
 TASKS_PER_MINUTE = 60
@@ -20,11 +24,13 @@ _FAULT_EVERY_S = 6
 _JUMPS_MS = 600_000, 7_200_000, 40 * 86_400_000  # beyond a question's timeout, a deadline, and the retention of keys
 
 
-def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
+def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S, *, all_vote: bool = False) -> Scenario:
     rng = Rng(seed).split(NAME)
     hosts, length = [f"s{number}" for number in range(1, swarms + 1)], faults_s * 1_000
     rollout = (rng.choice(list(RolloutOrder)),) if swarms > 3 and rng.randbelow(2) else ()
     expect = 3 if rollout else rng.choice([count for count in (1, 2, 3, 3, 3, 4, 5) if count <= swarms])
+    if all_vote:
+        rollout, expect = (), swarms
     actions: list[AnyAction] = []
     for _ in range(faults_s // _FAULT_EVERY_S):
         actions += _faults(rng, hosts, _FOUNDING_MS + rng.randbelow(max(1, length - _FOUNDING_MS)))
@@ -45,6 +51,20 @@ def shared_tasks(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
         shared_per_minute=TASKS_PER_MINUTE,
         actions=tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms)),
     )
+
+
+def damaged_archives(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
+    rng, scenario = Rng(seed).split(DAMAGE), shared_tasks(seed, swarms, faults_s, all_vote=True)
+    actions, length = list(scenario.actions), faults_s * 1_000
+    for _ in range(faults_s // _FAULT_EVERY_S):
+        at_ms = _FOUNDING_MS + rng.randbelow(max(1, length - _FOUNDING_MS))
+        for host in rng.sample([LEADER, *scenario.hosts, LEADER], 1 + rng.randbelow(2)):
+            actions.append(Disk(at_ms=at_ms, host=host, fault=DiskFault.SHARED_ARCHIVE))
+            if not rng.randbelow(3):  # the crash may interrupt the repair, and the restart checks the archive
+                later, for_ms = at_ms + rng.randbelow(1_500), 200 + rng.randbelow(3_000)
+                actions.append(Crash(at_ms=later, host=host, for_ms=for_ms, leaves=rng.choice(list(Left))))
+    ordered = tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms))
+    return replace(scenario, name=DAMAGE, keeps_shared_log=bool(rng.randbelow(2)), actions=ordered)
 
 
 def _clock_jump(rng: Rng, voters: list[str], length_ms: int) -> list[AnyAction]:

@@ -182,7 +182,8 @@ class FleetProcess(Process):
         if not world.scenario.shared_per_minute:
             return config
         # With small limits, a short run trims the shared log, copies snapshots and compacts the journal.
-        return replace(config, shared_log_tail_bytes=KIB, shared_log_catch_up_bytes=32 * KIB, compact_bytes=64 * KIB)
+        tail = config.shared_log_tail_bytes if world.scenario.keeps_shared_log else KIB
+        return replace(config, shared_log_tail_bytes=tail, shared_log_catch_up_bytes=32 * KIB, compact_bytes=64 * KIB)
 
     def _now(self) -> int:
         return self.host.clocks.monotonic(self.world.now)

@@ -30,7 +30,7 @@ from chaos.checkers.progress import calm
 from chaos.checkers.requests import disagreements
 from chaos.checkers.reviews import undecided
 from chaos.checkers.rollout import SafeRollout, unfinished_rollout
-from chaos.checkers.shared_tasks import SHARED_CHECKERS
+from chaos.checkers.shared_tasks import SHARED_CHECKERS, unrepaired
 from chaos.checkers.statements import promised
 from chaos.checkers.succession import awaited
 from chaos.checkers.takeovers import unsettled
@@ -246,7 +246,8 @@ def _is_fleet_settled(world: FleetWorld) -> bool:
 
 def _is_settled(world: World, core: list[Host]) -> bool:
     if isinstance(world, FleetWorld):
-        return _is_fleet_settled(world) and not (world.customers and world.customers.audit())
+        is_served = _is_fleet_settled(world) and not (world.customers and world.customers.audit())
+        return is_served and not any(unrepaired(world))
     return (
         converged(world, core)
         and calm(world, core)

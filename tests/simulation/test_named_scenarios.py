@@ -26,13 +26,14 @@ SIZES: dict[str, dict[int, int]] = {
     "founding": {1: 20, 3: 20, 7: 20},
     "rollout": {5: 20},
     "shared": {1: 10, 4: 15},
+    "damage": {3: 15, 5: 15},
     "projects": {3: 20},
     "decisions": {1: 10},
     "messages": {3: 15},
     "answers": {4: 15},
     "random": {1: 30, 2: 30},
 }
-REPEATS = {("partition", 7), ("founding", 7)}  # `make soak` runs these larger federations
+REPEATS = {("partition", 7), ("founding", 7), ("damage", 5)}  # `make soak` runs these larger federations
 
 
 @pytest.mark.parametrize(

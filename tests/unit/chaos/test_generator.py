@@ -52,6 +52,7 @@ from chaos.scenarios.fault_schedule import successions
 from chaos.scenarios.generator import AMONG, KINDS, MEMOLESS, few, generate
 from chaos.scenarios.governance_schedule import MOTIONS, motions
 from chaos.scenarios.scenario import Policy, Scenario, dump, hosts_of, load, spares_of
+from chaos.scenarios.shared_tasks import damaged_archives
 from chaos.simulator.runner import core_of
 from chaos.simulator.world import World
 from wire.errors import UsageError
@@ -119,7 +120,8 @@ def _lies_as_lender(scenario, action) -> bool:
 
 
 def test_every_disk_fault_is_generated() -> None:
-    faults = {action.fault for scenario in scenarios() for action in scenario.actions if isinstance(action, Disk)}
+    drawn = *scenarios(), damaged_archives(1, 3)
+    faults = {action.fault for scenario in drawn for action in scenario.actions if isinstance(action, Disk)}
     assert faults == set(DiskFault)
 
 
