@@ -6,6 +6,7 @@ import random
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
+from itertools import combinations_with_replacement
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from lending.protocol.archive_io import ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
 from lending.protocol.shared.archive_io import CopiedPage, SharedArchiveUpdated, UpdateSharedArchive
 from lending.storage.shared_archive import MemorySharedArchive, SharedArchive
+from lending.storage.task_archive import MemoryArchive
 from wire.errors import CorruptLog
 
 FEDERATION, PAGE, TASKS = b"f" * 32, 4000, 12
@@ -296,3 +298,21 @@ def test_another_program_that_reads_the_file_delays_only_the_erasure(path: Path)
         reader.rollback()
         assert not archive.update(UpdateSharedArchive(federation=FEDERATION, position=0)).is_erasure_due
         assert not any(b"order-7" in one.read_bytes() for one in path.parent.iterdir())
+
+
+def test_verified_searches_find_the_same_tasks_as_those_of_an_unshared_archive() -> None:
+    archive = filled(MemorySharedArchive())
+    plain = MemoryArchive(archive.image())
+    values = {"prefix": "0", "key": "order-4", "type": "pay", "state": "FAILED", "swarm": "", "parent": id_of(1)}
+    values |= {"conversation": "c", "before": 9, "ended_by_ms": 8, "retention": Retention.UNFETCHED, "origin": "o"}
+    values |= {
+        "last_turn": True,
+        "key_prefix": "order-1",
+        "ended_since_ms": 3,
+        "top_level": True,
+        "last_of_key": True,
+    }
+    assert set(values) == set(Search.__struct_fields__)
+    for names in combinations_with_replacement(values, 2):
+        search = Search(**{name: values[name] for name in names})
+        assert archive.heads(search, 5) == plain.heads(search, 5), names
