@@ -67,7 +67,7 @@ _LOOKUPS = {
 
 
 def position(database: sqlite3.Connection, federation: bytes) -> int:
-    query = "SELECT federation, entry FROM position {}"
+    query = "SELECT federation, entry FROM position {} ORDER BY 1, 2"
     rows = _agreed(database, query.format("NOT INDEXED"), query.format("INDEXED BY twin_position"), ())
     return next((int(entry) for owner, entry in rows if owner == federation), 0)
 

@@ -316,3 +316,11 @@ def test_verified_searches_find_the_same_tasks_as_those_of_an_unshared_archive()
     for names in combinations_with_replacement(values, 2):
         search = Search(**{name: values[name] for name in names})
         assert archive.heads(search, 5) == plain.heads(search, 5), names
+
+
+@pytest.mark.parametrize("new", [b"a" * 32, b"z" * 32])
+def test_the_positions_of_two_federations_are_not_mistaken_for_damage(new: bytes) -> None:
+    archive = MemorySharedArchive()
+    add(archive, 3)
+    archive.transfer(FEDERATION, new, 5)
+    assert (archive.position(FEDERATION), archive.position(new)) == (3, 5)
