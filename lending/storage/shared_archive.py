@@ -216,6 +216,8 @@ class SharedArchive(SqliteArchive):
         """Convert errors to StoreError, and note damage unless it is in the file of an earlier `generation`."""
         try:
             yield
+        except UnicodeEncodeError as error:  # the fault is in the request, not in the file
+            raise StoreError(self._path, "a key or filter contains invalid Unicode") from error
         except (sqlite3.Error, Mismatch, *_WRONG_TYPE) as error:
             if isinstance(error, sqlite3.Error) and not self._is_damage(error):
                 raise StoreError(self._path, str(error)) from error

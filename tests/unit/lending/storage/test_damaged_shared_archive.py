@@ -15,7 +15,7 @@ from lending.protocol.archive_io import ArchivedEffect, ArchivedTask, Retention,
 from lending.protocol.shared.archive_io import CopiedPage, SharedArchiveUpdated, UpdateSharedArchive
 from lending.storage.shared_archive import MemorySharedArchive, SharedArchive
 from lending.storage.task_archive import MemoryArchive
-from wire.errors import CorruptLog
+from wire.errors import CorruptLog, StoreError
 
 FEDERATION, PAGE, TASKS = b"f" * 32, 4000, 12
 
@@ -139,6 +139,13 @@ def test_a_table_whose_name_is_damaged_is_not_left_out_of_a_copy() -> None:
     )
     with pytest.raises(CorruptLog):
         copy_into(MemorySharedArchive(), archive)
+
+
+def test_an_invalid_key_is_not_mistaken_for_damage() -> None:
+    add(archive := MemorySharedArchive(), 1)
+    with pytest.raises(StoreError, match="invalid Unicode"):
+        archive.heads(Search(key="\ud800"), 1)
+    assert (archive.damage, archive.failed_reads) == ("", 0)
 
 
 def test_a_lost_record_is_not_mistaken_for_the_one_that_reuses_its_row(path: Path) -> None:
