@@ -45,6 +45,7 @@ class Code(StrEnum):
     # why a task ended
     RUN_FAILED = auto()
     INVALID_INPUT = auto()
+    FAILED_PERMANENTLY = auto()
     INVALID_RESULT = auto()
     CHECK_FAILED = auto()
     POOL_UNFIT = auto()
@@ -70,6 +71,7 @@ class Code(StrEnum):
     PLAN_CANCELLED = auto()
     QUEEN_REPLACED = auto()
     RESTORED = auto()
+    CLEANED_UP = auto()
     NO_SANDBOX = auto()
 
     # task warnings
@@ -87,6 +89,7 @@ class Code(StrEnum):
     KEY_REUSED = auto()
     BLOCKED_LENDER = auto()
     UNCHECKED = auto()
+    CLEANUP_STARTED = auto()
 
     # client warnings
     LEFT_OUT = auto()
@@ -139,6 +142,7 @@ class Code(StrEnum):
     WAITS_FOR_TASK = auto()
     WAITS_FOR_REVIEW = auto()
     WAITS_FOR_ANSWER = auto()
+    SLEEPING = auto()
     SUSPENDED = auto()
     NOT_ACCEPTED = auto()
     FETCHING_FILES = auto()

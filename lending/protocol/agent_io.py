@@ -525,6 +525,8 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     )
     was_here: bool = False  # the last attempt ran on this node, so its local state is newer than `progress`
     subtask_depth: int = 0  # greater than that of any of the task's subtasks; always 0 from a borrower before 0.9
+    cleanup: bool = False  # this and the next field are as in `TaskOrder`
+    has_history: bool = False
     restarts_stream: bool = False  # the borrower lets the agent start its stream again within the run
     trace: RunTrace | None = None
 
@@ -689,6 +691,7 @@ class AnswerStep(msgspec.Struct, frozen=True, kw_only=True):
     count: int = 0
     error: str = ""
     subtask: str | None = None  # only in the response to a `SubtaskRequest`
+    history: bool = False  # the borrower sends a task that has a history only to lenders that replay it
 
 
 class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
@@ -917,6 +920,7 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
     error_type: str = ""  # as the agent reported it
     invalid_input: bool = False  # the agent rejected the input, so a retry would fail too
+    is_permanent: bool = False  # the agent asked for the task not to be retried
     lost: bool = False  # the agent died, or its machine stopped it: another attempt may succeed
     files: bytes | None = None  # chunk store root of the files that the agent produced
     log: str = ""  # the end of its output, without protocol messages

@@ -457,6 +457,8 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     state: Bytes32 | None = None  # root of the state that a program saved in the previous turn
     subtask_depth: Annotated[int, Meta(ge=0, le=255)] = 0  # how many levels of subtasks the task may start
     trace: RunTrace | None = None
+    cleanup: bool = False  # `task` was cancelled, and the agent must only run its cancellation handlers
+    has_history: bool = False  # an earlier attempt has stored the first page of a history
 
     EARLIER_FIELDS = 18
 
@@ -526,6 +528,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.CHATS: self.chat is not None and self.chat.checks == "only",
             Feature.PROJECTS: self.read_only,
             Feature.SAVED_STATE: self.state is not None and not self.resumes,
+            Feature.REPLAY: self.cleanup or self.has_history,
         }
         features = [feature for feature, needed in used.items() if needed]
         if self.choices is not None:
@@ -609,7 +612,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     @property
     def is_retryable(self) -> bool:
         """Whether the run failed with an error that another attempt might avoid."""
-        return bool(self.error) and self.error_code != Code.INVALID_INPUT
+        return bool(self.error) and self.error_code not in (Code.INVALID_INPUT, Code.FAILED_PERMANENTLY)
 
 
 class TaskAck(Struct, frozen=True, array_like=True):

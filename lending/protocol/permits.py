@@ -177,7 +177,8 @@ def _digest(order: TaskOrder) -> bytes:
     choices = None if order.choices is None else _signed_choices(order.choices)
     after = None if order.after is None else {"after": list(map(msgspec.structs.astuple, order.after.earlier))}
     personal = None if order.personal is None else {"personal": order.personal}
-    later = (one for one in (order.max_micro_usd, choices, after, personal) if one is not None)
+    cleanup = {"cleanup": True} if order.cleanup else None
+    later = (one for one in (order.max_micro_usd, choices, after, personal, cleanup) if one is not None)
     return sha256(cbor.encode([*work, *later]))
 
 

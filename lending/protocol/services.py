@@ -16,6 +16,7 @@ from lending.protocol.backups.receiver import Receiver
 from lending.protocol.backups.takeovers import Takeovers
 from lending.protocol.borrower.answers import Answers
 from lending.protocol.borrower.borrowing import Borrowing
+from lending.protocol.borrower.cleanups import Cleanups
 from lending.protocol.borrower.coding.consents import Consents
 from lending.protocol.borrower.coding.request_reports import RequestReports
 from lending.protocol.borrower.coding.reviews import AskedReviews
@@ -230,6 +231,7 @@ def borrower_services(
         calls,
         steps,
         questions,
+        Cleanups(context, store, tasks, steps),
         Reruns(context, store, tasks, answers, submission),
         asking,
         requesting,

@@ -12,8 +12,8 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from zenmesh.agent.stream import MAX_STREAM as MAX_STREAM
-from zenmesh.agent.stream import MAX_WRITE as MAX_WRITE
+from zenmesh.agent_contract import MAX_STREAM as MAX_STREAM
+from zenmesh.agent_contract import MAX_WRITE as MAX_WRITE
 from zenmesh.common.nesting import check_nesting
 
 StreamData = Annotated[bytes, Meta(max_length=MAX_STREAM)]

@@ -108,6 +108,11 @@ class Feature(StrEnum):
     LARGE_STEPS = "large-steps", "0.10", "steps whose results exceed 1 MiB"
     SHARED_MESH = "shared-mesh", "0.10", "`--memory-prefix` and `--topic-prefix` for shared tasks (on every voter)"
     SHARED_SALVAGE = "shared-salvage", "0.10", "contributing its shared tasks to the recovery of a fleet"
+    REPLAY = (
+        "replay",
+        "0.10",
+        "replaying exceptions and their order, strict agents, named sleeps and `task.on_cancel`",
+    )
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -18,6 +18,7 @@ const SEARCHED = 200; // running tasks, for their questions
 const MAX_QUESTIONS = 20;
 const MAX_FAILURES = 200; // counted
 const SLOW_MS = 10_000; // refresh interval for expensive queries
+const RESTING = ["waits_for_answer", "sleeping"]; // reason codes of tasks that need no agent yet
 const LEFT = {
     not_applied: ["queued", "to apply"],
     failed: ["failed", "failed"],
@@ -63,7 +64,7 @@ export async function home({ status, memo, redraw }) {
             .map(voteItem),
         ...[...(status.pairings ?? []), ...applicants].map(requestItem),
     ];
-    const queued = newest.filter((task) => task.state === "QUEUED" && task.reason_code !== "waits_for_answer");
+    const queued = newest.filter((task) => task.state === "QUEUED" && !RESTING.includes(task.reason_code));
     const own = [...running.toReversed(), ...queued].slice(0, MAX_RUNNING);
     const lent = runs.filter((run) => run.state === "running" && run.borrower !== status.swarm).slice(-MAX_RUNNING);
     const ended = newest

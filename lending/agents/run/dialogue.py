@@ -221,8 +221,8 @@ class Dialogue:
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
         more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key, "caller": order.caller}
         more |= {"steps": True, "large_steps": True}
-        if order.restarts_stream:
-            more["restarts_stream"] = True
+        flags = {"cleanup": order.cleanup, "has_history": order.has_history, "restarts_stream": order.restarts_stream}
+        more |= {name: True for name, is_set in flags.items() if is_set}
         if order.trace is not None:
             more["trace"] = order.trace.for_agent(is_first_start=not run.was_given and order.checkpoint is None)
         run.was_given = True
@@ -557,8 +557,12 @@ class Dialogue:
             message = _text(said.message) or "the agent reported a failure without a message"
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
             if run.outcome is not None and not run.reason:
-                is_invalid = said.code == Code.INVALID_INPUT
-                run.outcome = replace(run.outcome, error_type=valid_type(said.type), invalid_input=is_invalid)
+                run.outcome = replace(
+                    run.outcome,
+                    error_type=valid_type(said.type),
+                    invalid_input=said.code == Code.INVALID_INPUT,
+                    is_permanent=said.code == Code.FAILED_PERMANENTLY,
+                )
 
     def _on_suspend(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is None:

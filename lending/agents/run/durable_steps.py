@@ -10,7 +10,7 @@
 `call`, `wait_call` and `cancel_call` control a subtask whose outcome the borrower stores as the step's result.
 
 A `get_step` message can carry a `question`. If the step has no result, the borrower asks its user, and stores the
-answer as the result.
+answer as the result. A question with a timer's name is shown to nobody, and `cancel_timer` withdraws it.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ _ACTIONS: dict[str, Literal["start", "wait", "cancel"]] = {
     "call": "start",
     "wait_call": "wait",
     "cancel_call": "cancel",
+    "cancel_timer": "cancel",
 }
 OPS = ("get_step", "put_step", *_ACTIONS)
 FIELDS = ("name", "once", "arguments", "failed", "duration_ms", "options", "question")  # besides `kind` and `value`
@@ -131,7 +132,8 @@ class DurableSteps:
             self._reply(waiting, error=answer.error)
         elif answer.result is None:
             subtask = {} if answer.subtask is None else {"subtask": answer.subtask}
-            self._reply(waiting, found=False, count=answer.count, **subtask)
+            history = {"history": True} if answer.history else {}
+            self._reply(waiting, found=False, count=answer.count, **subtask, **history)
         elif not _is_usable(answer.result.value):  # another lender stored it
             self._reply(waiting, error="the stored result is not valid JSON")
         else:

@@ -221,7 +221,8 @@ class Run:
     def use_state(self, version: str, uses_state: bool) -> None:
         """Record whether the agent, which has this `version`, can resume the run from its saved state."""
         self.uses_state = uses_state
-        if uses_state and not self.returns_changes:  # changes in `task` are kept only in checkpoints
+        # Changes in `task` are kept only in checkpoints. A cleanup must not skip the code that registers handlers.
+        if uses_state and not (self.returns_changes or self.order.cleanup):
             self.attempt = attempt_name(self.order, self._context.pool.type, version)
 
     # lifecycle

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 
 from lending.protocol.streams import MAX_STREAM, Written, check_lines
-from zenmesh.agent.stream import exceeded_limit
+from zenmesh.agent_contract import exceeded_limit
 
 
 class RunStream:

@@ -191,11 +191,11 @@ class Answers:
 
     def _question_row(self, task: Task) -> TaskEvent | None:
         if (asked := self._store.question(task)) is None:
-            return next(map(question_row, self._tasks.questions.under(task.id)), None)
+            return next(map(question_row, self._tasks.questions.answerable(task.id)), None)
         return next(event_rows([Line(self._store.live(task).question_seq, *encode(asked))]))
 
     def has_durable_question(self, task: Task) -> bool:
-        return bool(self._tasks.questions.of(task.id))
+        return not all(question.is_timer for question in self._tasks.questions.of(task.id))
 
     def reason(self, task: Task) -> str | None:
         """Return why the task is waiting, and what ended its previous attempt."""
@@ -206,8 +206,10 @@ class Answers:
         if task.comparison:
             return task.comparison.progress
         if task.is_suspended:
-            if self._tasks.questions.under(task.id):
+            if self._tasks.questions.answerable(task.id):
                 return Coded(Code.WAITS_FOR_ANSWER, "it waits for an answer")
+            if self._tasks.questions.of(task.id):
+                return Coded(Code.SLEEPING, "it is sleeping")
             return Coded(Code.WAITS_FOR_TASK, "it waits for a subtask")
         if task.state is TaskState.QUEUED and task.budget.is_all_reserved:
             return Coded(

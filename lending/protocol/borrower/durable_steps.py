@@ -6,6 +6,9 @@ other input does not. A once-only step is instead stored in the record of its ef
 
 The first result that is stored under a name is final. A failed call and a question that timed out are final only for
 their task, so that a task that reruns it tries them again.
+
+A Python worker keeps its history of exceptions and their order in steps with reserved names (see
+`zenmesh/agent/history_store.py`). This node does not read them.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from msgspec.structs import replace
 from lending.protocol.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.archive_io import STEP_PREFIX
 from lending.protocol.borrower.attempt import task_of
+from lending.protocol.borrower.notices import HandlersRegistered
 from lending.protocol.borrower.step_parts import StepParts
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Effect, Task
@@ -34,9 +38,11 @@ from wire.errors import CorruptLog, StoreError, ZenmeshError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MIB, MessageType
+from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, TIMER
 
 MAX_STEPS = 10_000  # per task
 MAX_STEP_BYTES = 128 * MIB  # of all the results of a task
+MAX_PAGES = 50_000  # of a task's history, which has a size limit of its own
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
 
 OnSubtask = Callable[[Task, StepRequest, SubtaskRequest, Instant, Outbox], StepAnswer | None]
@@ -53,6 +59,8 @@ class _Tally:
     repeatable: int  # the steps that are not once-only
     records: int
     size: int
+    pages: int
+    history_size: int
 
 
 class Steps(Service):
@@ -65,8 +73,8 @@ class Steps(Service):
         self._store = store
         self._parts = StepParts(context, direct, store)
         self._tallies: dict[tuple[str, str], _Tally] = {}  # by task ID and run
-        # Opens the question for a step that has no result. It raises StepLimit.
-        self.on_question: Callable[[Task, str, StepQuestion, Instant, Outbox], None] = lambda *_: None
+        # Opens the question for a step that has no result, or withdraws it. It raises StepLimit.
+        self.on_question: Callable[[Task, str, StepQuestion | None, Instant, Outbox], None] = lambda *_: None
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -141,15 +149,21 @@ class Steps(Service):
             return StepAnswer(request.run, request.number, error="only the borrower can answer a question")
         if request.once:
             stored = self._complete_effect(task, peer, request, holds_task, now, out)
+        elif request.name == HAS_HANDLERS and request.result is not None and task.run == request.run:
+            self.put(task, request.name, request.result, now, out)  # even if the task has just been cancelled
+            out.notify(HandlersRegistered(task))
         if not holds_task:
             if not is_current:
                 self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=request.run), now, out)
             return StepAnswer(request.run, request.number, refused=True)
+        if request.subtask is not None and request.name.startswith(TIMER):
+            self.on_question(task, request.name, None, now, out)
+            return StepAnswer(request.run, request.number, count=self._tally(task).repeatable)
         if request.subtask is not None:
             answer = self.on_subtask(task, request, request.subtask, now, out)
             return None if answer is None else replace(answer, count=self._tally(task).repeatable)
         if not request.once and request.result is None:
-            stored = (self.get if request.question is None else self.outcome)(task, request.name)
+            stored = (self.get if request.name.startswith(HISTORY) else self.outcome)(task, request.name)
             if stored is None and request.question is not None:
                 self.on_question(task, request.name, request.question, now, out)
         elif not request.once and request.result is not None:
@@ -199,28 +213,49 @@ class Steps(Service):
 
     def _save(self, task: Task, effect: Effect, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
         tally = self._tally(task)
-        if tally.records >= MAX_STEPS:
-            raise StepLimit(f"a task can store at most {MAX_STEPS:,} steps: split the work into subtasks")
-        if error := _check_size(tally, result.value):
+        is_history = effect.key.startswith(task.step_prefix + HISTORY)
+        if error := _check_history(tally, result.value) if is_history else _check_room(tally, result.value):
             raise StepLimit(error)
         stored = StoredStep(result, tally.repeatable, self._context.wall_ms(now))
         task.lost = 0  # the task is making progress, so it did not cause its lost attempts
         self._store.save_effect(effect := replace(effect, done=True, step=stored), now, out)
-        tally.size += effect.size
-        tally.records += 1
+        if is_history:
+            tally.history_size += effect.size
+            tally.pages += 1
+        else:
+            tally.size += effect.size
+            tally.records += 1
         return stored
 
     def _tally(self, task: Task) -> _Tally:
         if (tally := self._tallies.get((task.id, task.run))) is None:
             sizes, prefix = self._store.effect_sizes(task.key), task.step_prefix
             parts = [sizes.pop(key) for key in list(sizes) if is_part(key, prefix)]
+            pages = [sizes.pop(key) for key in list(sizes) if key.startswith(prefix + HISTORY)]
             steps = [size for key, size in sizes.items() if key.startswith(prefix)]
             effects = [size for key, size in sizes.items() if not key.startswith(STEP_PREFIX)]
-            tally = _Tally(len(steps), len(steps) + len(effects), sum(steps) + sum(effects) + sum(parts))
+            size = sum(steps) + sum(effects) + sum(parts)
+            tally = _Tally(len(steps) + len(pages), len(steps) + len(effects), size, len(pages), sum(pages))
             if len(self._tallies) >= MAX_TALLIES:
                 del self._tallies[next(iter(self._tallies))]
             self._tallies[task.id, task.run] = tally
         return tally
+
+
+def _check_room(tally: _Tally, value: bytes) -> str:
+    """Return an error if a task has no room for another step, or else ""."""
+    if tally.records >= MAX_STEPS:
+        return f"a task can store at most {MAX_STEPS:,} steps: split the work into subtasks"
+    return _check_size(tally, value)
+
+
+def _check_history(tally: _Tally, page: bytes) -> str:
+    if tally.pages < MAX_PAGES and tally.history_size + len(page) <= MAX_STEP_BYTES:
+        return ""
+    return (
+        f"a task's history of exceptions and concurrent steps is limited to {MAX_PAGES:,} writes and"
+        f" {MAX_STEP_BYTES // MIB} MiB: split the work into subtasks, or catch repeated errors inside one step"
+    )
 
 
 def _check_size(tally: _Tally, value: bytes) -> str:
@@ -235,4 +270,4 @@ def _check_size(tally: _Tally, value: bytes) -> str:
 
 def _failure_name(task: Task, name: str) -> str:
     """Return the name under which a failure is stored, which other tasks with the same key do not share."""
-    return f"{name}\x1e{task.id}"
+    return f"{name}\x1e{task.cleans_up or task.id}"

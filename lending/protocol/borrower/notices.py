@@ -80,6 +80,12 @@ class TaskAsks(Struct, frozen=True):
     task: Task
 
 
+class HandlersRegistered(Struct, frozen=True):
+    """A task's worker has reported that it has `on_cancel` handlers. The task may have ended already."""
+
+    task: Task
+
+
 class TaskSuspended(Struct, frozen=True):
     """A task has given up its slot. `questions` holds the names of the questions that it is waiting for."""
 

@@ -12,6 +12,7 @@ from zenmesh.codes import Code, Coded
 from zenmesh.common.old_sentences import recognise
 
 OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the error codes that a lender may set on a task
+OF_AGENTS = (Code.INVALID_INPUT, Code.FAILED_PERMANENTLY)
 
 
 def keep_result(task: Task, result: TaskResult) -> None:
@@ -58,4 +59,4 @@ def error_of(task: Task, result: TaskResult) -> str:
         return Coded(Code.POOL_UNFIT, result.error)
     if result.check is not None and result.check.exit_status:
         return Coded(Code.CHECK_FAILED, result.error)
-    return with_type(code if code == Code.INVALID_INPUT else Code.RUN_FAILED, result.error, result.error_type)
+    return with_type(code if code in OF_AGENTS else Code.RUN_FAILED, result.error, result.error_type)

@@ -47,11 +47,13 @@ from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import CorruptLog, StoreError
 from wire.time import Instant, seconds
 from wire.types import MIB
+from zenmesh.agent_contract import page_name
 from zenmesh.codes import Code, Coded
 
 SAVE_WITHIN = seconds(0.05)  # the longest delay before saving a change that has not been reported
@@ -355,21 +357,18 @@ class TaskStore(Service):
         archived = {} if self._archive is None else self._archive.effect_sizes(task_key)
         return archived | {one.key: one.size for one in self._effects.values() if one.task_key == task_key}
 
-    def has_steps(self, task: Task) -> bool:
-        """Return True if an earlier attempt has stored a repeatable step for the task."""
+    def step_features(self, task: Task) -> list[Feature]:
+        """Return the features that a lender needs to read the repeatable steps that earlier attempts have stored."""
         with suppress(StoreError):
             if task.attempts or task.reuses_key:
-                prefix = task.step_prefix
-                return any(key.startswith(prefix) for key in self.effect_sizes(task.key))
-        return False
-
-    def has_large_steps(self, task: Task) -> bool:
-        """Return True if the task may read a step that is stored in parts."""
-        with suppress(StoreError):
-            if task.attempts or task.reuses_key:
-                prefix = task.step_prefix
-                return any(is_part(key, prefix) for key in self.effect_sizes(task.key))
-        return False
+                prefix, keys = task.step_prefix, self.effect_sizes(task.key)
+                used = {
+                    Feature.STEPS: any(key.startswith(prefix) or is_part(key, prefix) for key in keys),
+                    Feature.LARGE_STEPS: any(is_part(key, prefix) for key in keys),
+                    Feature.REPLAY: prefix + page_name(0) in keys,
+                }
+                return [feature for feature, is_used in used.items() if is_used]
+        return []
 
     def archived_steps(self, task_key: str) -> Iterator[bytes]:
         """Yield the records of the archived repeatable steps of a task key. Each is read only when it is needed."""

@@ -76,7 +76,8 @@ class SubtaskSteps:
             return answer(stored)
         key = call_key(task, request.name, call.arguments)
         subtask = self._store.with_key(subtask_key(task, key))
-        if subtask is not None and _has_outcome(subtask, task) and (whole := self._store.whole(subtask)):
+        ended = self._store.get(subtask.cleans_up) if subtask is not None and subtask.cleans_up else subtask
+        if ended is not None and _has_outcome(ended, task) and (whole := self._store.whole(ended)):
             return answer(self._store_outcome(task, request, call, whole, now, out))
         if call.action == "start":
             try:
@@ -84,10 +85,10 @@ class SubtaskSteps:
             except Refused as refused:
                 is_busy = refused.failure.kind is FailureKind.BUSY  # the lender resends the request
                 return None if is_busy else answer(error=refused.failure.message[:512])
-        elif subtask is not None and call.action == "cancel":
+        elif subtask is not None and call.action == "cancel" and not subtask.cleans_up:
             why = Coded(Code.CALL_CANCELLED, "the task that called it stopped waiting for its result")
             self._tasks.terminate(subtask, TaskState.CANCELLED, why, now, out)
-        elif subtask is not None and not subtask.ended and not self._is_waiting(subtask):
+        elif call.action == "wait" and subtask is not None and not subtask.ended and not self._is_waiting(subtask):
             self._wait(task, subtask, request, now, out)
             return None
         self._store.commit(now, out)

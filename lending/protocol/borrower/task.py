@@ -42,6 +42,7 @@ from zenmesh.common.old_sentences import frozen, recognise
 
 MAX_ATTEMPTS = 20  # the maximum number of attempts that a task records
 SUMMARY = 200  # characters
+CLEANUP_S = 300  # the time limit of one attempt at a cleanup task
 YEAR_S = 366 * 24 * 3600
 REPLACED = Coded(
     Code.QUEEN_REPLACED, "another node took over as queen, and goes on with this task if she has a copy: ask there"
@@ -256,6 +257,7 @@ class Task(Struct, array_like=True, kw_only=True):
     retries_used: Natural = 0
 
     trace_context: tuple[str, str] | None = None  # the W3C `traceparent` and `tracestate` of its submitter
+    cleans_up: str = ""  # the cancelled task whose `on_cancel` handlers it runs
 
     @property
     def budget(self) -> Budget:
@@ -547,10 +549,11 @@ class Task(Struct, array_like=True, kw_only=True):
         return TaskOrder(
             lease=self.on or b"",
             run=self.run,
-            task=self.id,
+            task=self.cleans_up or self.id,
             key=self.key,
             input=self.input + self.news,
-            duration_s=left_s,  # rounded up, so that the borrower's deadline expires first
+            # Rounded up, so that the borrower's deadline expires first.
+            duration_s=CLEANUP_S if self.cleans_up else left_s,
             files=self.files,
             want_files=self.want_files,
             raw=self.raw,
@@ -579,6 +582,7 @@ class Task(Struct, array_like=True, kw_only=True):
             read_only=self.read_only,
             revisions=self._revisions,
             follows=self.change.bases[-MAX_FOLLOWS:] if is_follow_up else (),
+            cleanup=bool(self.cleans_up),
         )
 
 

@@ -333,10 +333,9 @@ class Tasks(Service):
             return
         self._context.timers.cancel(("queue", task.id))
         task.not_before_ms, want = 0, requirements_of(task, picky=picky)
-        if any(map(_needs_steps, task.attempts)) or self._store.has_steps(task):
-            want = want._replace(needs=(*want.needs, Feature.STEPS))
-        if self._store.has_large_steps(task):
-            want = want._replace(needs=(*want.needs, Feature.LARGE_STEPS))
+        needs = self._store.step_features(task) or ([Feature.STEPS] if any(map(_needs_steps, task.attempts)) else [])
+        if needs:
+            want = want._replace(needs=tuple(dict.fromkeys((*want.needs, *needs))))
         has_waited_otherwise = task.attempts or task.after or task.in_plan
         self.queue.put(task, want, self._context.wall_ms(now) if has_waited_otherwise else task.submitted_ms)
         if want.failed or want.prefers:
@@ -765,6 +764,8 @@ class Tasks(Service):
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
         order = task.order(context.wall_ms(now), ahead=bool(borrowed.run))
+        if (group := self.queue.group_of(task)) is not None and Feature.REPLAY in group.want.needs:
+            order = replace(order, has_history=True)
         if task.change.is_later_request:
             order = self._for_later_request(task, order, borrowed.lender)
         if order.follows and not self._direct.knows(borrowed.lender, Feature.REQUESTS):
@@ -1053,6 +1054,13 @@ class Tasks(Service):
         task.value_only = not self._direct.knows(PeerId(attempt.lender), Feature.BYTES)
         if not result.is_good:
             self._end(task, TaskState.FAILED, error_of(task, result), now, out)
+            return
+        if task.cleans_up:
+            why = Coded(
+                Code.CLEANED_UP, f"task {task.cleans_up[:8]} was cancelled, and its on_cancel handlers have run"
+            )
+            task.value = None
+            self._end(task, TaskState.CANCELLED, why, now, out, why)
             return
         if task.works_on and result.proposal is not None:
             task.change.propose(attempt.lender, result.proposal)

@@ -35,6 +35,7 @@ from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 from wire.types import MIB
 from zenmesh import results
+from zenmesh.agent_contract import HISTORY
 from zenmesh.results import TreeEntry
 
 # The node handles nothing else while it builds a tree.
@@ -133,6 +134,8 @@ class _Builder:
         for key, size in self._store.effect_sizes(task.key).items() if task.attempts or task.reuses_key else ():
             if key.startswith(STEP_PREFIX) and not key.startswith(prefix):
                 continue  # it belongs to a task with other input
+            if key.startswith(prefix + HISTORY):
+                continue
             if is_part(key, prefix):
                 continue
             if not self._steps_left or size > self._bytes_left:

@@ -14,6 +14,7 @@ from lending.protocol.commands import TaskState
 from lending.protocol.spending import NO_USAGE, Usage
 from lending.protocol.task_events import escaped
 from wire.text import shortened
+from zenmesh.agent_contract import TIMER
 from zenmesh.codes import Code
 from zenmesh.results import EntryKind, EntryState, ModelCost, TreeEntry
 
@@ -73,7 +74,9 @@ def _attempt_state(task: Task, index: int) -> EntryState:
 
 
 def question_entry(question: AskedQuestion) -> TreeEntry:
-    return _entry("question", question.task, question.text, "waiting", question.asked_ms, None)
+    return _entry(
+        "step" if question.is_timer else "question", question.task, question.text, "waiting", question.asked_ms, None
+    )
 
 
 def effect_entry(task: Task, effect: Effect, run: str) -> TreeEntry:
@@ -88,7 +91,9 @@ def effect_entry(task: Task, effect: Effect, run: str) -> TreeEntry:
         return {**_entry(kind, task.id, name, state, None, None), "reused": not run}
     result, at_ms = effect.step.result, effect.step.at_ms
     state = "failed" if result.failed else "done"
-    if result.kind == "ask":
+    if result.kind == "ask" and name.startswith(TIMER):
+        name = effect.question
+    elif result.kind == "ask":
         kind, name, state = "question", effect.question or name, "timed_out" if result.failed else "done"
     entry = _entry(kind, task.id, name, state, max(0, at_ms - result.duration_ms), at_ms)
     return {**entry, "reused": not run, "result": None if result.failed else _preview(result)}

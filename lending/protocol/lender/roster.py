@@ -165,6 +165,7 @@ class Run:
     is_stopping: bool = False  # its borrower has cancelled it, or its lease is over
     uses_steps: bool = False  # it can migrate only to a node that relays steps
     uses_large_steps: bool = False
+    has_history: bool = False  # an older lender would not replay it
     preface: int = 0  # bytes of instructions for the agent that this node has put before the input
     release: str = ""  # that of its agent, once it has started
 

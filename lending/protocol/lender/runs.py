@@ -358,6 +358,8 @@ class Runs(Service):
             chat=_chat_for(run),
             read_only=order.read_only,
             trace=order.trace,
+            cleanup=order.cleanup,
+            has_history=order.has_history,
             restarts_stream=self._direct.knows(run.borrower, Feature.STREAM_RESTARTS),
             idempotency_key=sha256(namespace + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
         )
@@ -838,7 +840,7 @@ class Runs(Service):
             result,
             value=ended.value,
             error=str(error),
-            error_code=code_in(error) or _error_code(run, ended),
+            error_code=code_in(error) or _error_code(run, ended, self._direct.knows(run.borrower, Feature.REPLAY)),
             error_type=ended.error_type,
             lost=ended.lost and not ended.out_of_tokens,
             trouble=ended.interrupted and ended.lost,
@@ -903,8 +905,10 @@ class Runs(Service):
             out.add(Instruct(order=expected))
 
 
-def _error_code(run: Run, ended: RunEnded) -> str:
-    if ended.invalid_input:
+def _error_code(run: Run, ended: RunEnded, knows_permanent: bool) -> str:
+    if ended.is_permanent and knows_permanent:
+        return Code.FAILED_PERMANENTLY.value
+    if ended.invalid_input or ended.is_permanent:  # the only failure that an older borrower does not retry
         return Code.INVALID_INPUT.value
     return Code.CANCELLED.value if ended.error and run.is_stopping else ""
 

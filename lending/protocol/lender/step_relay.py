@@ -28,6 +28,7 @@ from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import KIB, MIB, MessageType
+from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, page_name
 
 AGAIN = seconds(2)  # the delay before a request is resent, plus the same again for each 128 KiB of its size
 MAX_LEFT_OVER = 16 * MIB  # bytes of once-only results whose runs have ended; the oldest are dropped
@@ -54,6 +55,11 @@ class _Open(NamedTuple):
     @property
     def completes_effect(self) -> bool:
         return self.request.once and (self.request.result is not None or self.call == _OWN_CALL)
+
+    @property
+    def outlives_run(self) -> bool:
+        """Whether the borrower needs the request even if the run has been cancelled."""
+        return self.completes_effect or (self.request.name == HAS_HANDLERS and self.request.result is not None)
 
 
 @dataclass(slots=True)
@@ -87,7 +93,7 @@ class StepRelay:
         )
         entry = _Open(request, asked.call, run, start_upload(request))
         had_grant = entry.completes_effect and self._grants.discard(asked.run, asked.name)
-        if run is None and not had_grant:
+        if run is None and not (had_grant if entry.completes_effect else entry.outlives_run):
             return
         if asked.subtask is not None:
             self._drop_earlier(asked, now, out)
@@ -96,6 +102,7 @@ class StepRelay:
             self._keep(asked.run, entry, now)
         else:
             run.uses_steps = True
+            run.has_history |= asked.name.startswith(HISTORY) and (asked.name != page_name(0) or bool(asked.result))
         self._send(asked.run, entry, now, out)
 
     def confirm_done(self, name: str, key: str, now: Instant, out: Outbox) -> None:
@@ -143,6 +150,7 @@ class StepRelay:
                 count=answer.count,
                 error=answer.error,
                 subtask=answer.subtask if entry.request.subtask else None,
+                history=entry.request.name.startswith(HISTORY) and self._direct.knows(peer, Feature.REPLAY),
             )
             out.add(Instruct(order=order))
 
@@ -153,9 +161,9 @@ class StepRelay:
                 self._send(name, entry, now, out)
 
     def close(self, name: str, now: Instant) -> None:
-        """Drop the requests of a run that has ended or moved away, except for the results of once-only steps."""
+        """Drop the requests of a run that has ended or moved away, except for those that outlive it."""
         for number, entry in list(self._open.get(name, {}).items()):
-            if not entry.completes_effect:
+            if not entry.outlives_run:
                 self._settle(name, number, now)
             elif number in self._open.get(name, ()):
                 self._keep(name, entry, now)

@@ -155,6 +155,7 @@ class Departures:
         run = self._roster.runs.get(run_name(PeerId(request.borrower), request.order.run))
         needs = [*_needs(request, permit), *([Feature.STEPS] if run is not None and run.uses_steps else [])]
         needs += [Feature.LARGE_STEPS] if run is not None and run.uses_large_steps else []
+        needs += [Feature.REPLAY] if run is not None and run.has_history else []
         missing = [feature for feature in needs if not self._direct.knows(peer, feature)]
         return (
             f"this task requires {needed_for(*missing)} on that node (missing features: {', '.join(missing)})"
@@ -174,7 +175,15 @@ class Departures:
             lease=replace(lent.lease, duration_s=lent.left_s(now)),
             # The copy already contains the files and the checkpoint. Steering messages must come from the borrower.
             order=replace(
-                order, files=None, token=b"", checkpoint=None, state=None, remarks=(), attached_s=0, after=after
+                order,
+                files=None,
+                token=b"",
+                checkpoint=None,
+                state=None,
+                remarks=(),
+                attached_s=0,
+                after=after,
+                has_history=order.has_history or run.has_history,
             ),
             key=run.key,
             preset=run.pool.preset,

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from msgspec import Struct
 
 from mesh.protocol.messages import Natural
+from zenmesh.agent_contract import TIMER
 
 
 class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
@@ -22,8 +23,13 @@ class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
     schema: bytes = b""  # the JSON Schema of the answer
     asked_ms: Natural = 0
     expires_ms: Natural = 0  # 0: it has no timeout
-    closed: str = ""  # why it is no longer open. A closed record keeps only `id`, `task`, `callers` and `reply`
+    closed: str = ""  # why it is no longer open. A closed record omits what was asked
     reply: bytes = b""  # a hash of the request that answered it
+
+    @property
+    def is_timer(self) -> bool:
+        """Whether it is a named sleep, which nobody sees or answers, and whose timeout is its result."""
+        return self.name.startswith(TIMER)
 
     @property
     def size(self) -> int:
@@ -62,6 +68,10 @@ class OpenQuestions:
     def under(self, task: str) -> list[AskedQuestion]:
         """Return the questions of a task and its descendants."""
         return list(self._by_task.get(task, ()))
+
+    def answerable(self, task: str) -> list[AskedQuestion]:
+        """Like `under`, but without timers."""
+        return [question for question in self._by_task.get(task, ()) if not question.is_timer]
 
     def of(self, task: str) -> list[AskedQuestion]:
         """Return a task's own questions."""

@@ -7,6 +7,8 @@ the first answer is final, and every later attempt receives it.
 
 A question is also shown on the task's ancestors, and can be answered through them, because a client usually knows
 only the task that it submitted.
+
+A named sleep is a question that is never shown, and whose timeout is a successful result.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from lending.protocol.agent_io import StepQuestion, StepResult
 from lending.protocol.borrower.answers import Answers, Refused, refusable
@@ -122,7 +125,8 @@ class DurableQuestions(Service):
         self._number = max(self._number, question.number)
         if question.closed:
             self._open.discard(question.id)
-            self._closed[question.id] = question
+            if not question.is_timer:
+                self._closed[question.id] = question
             if len(self._closed) > MAX_CLOSED:
                 del self._closed[next(iter(self._closed))]
         elif question.id not in self._closed:
@@ -135,6 +139,8 @@ class DurableQuestions(Service):
 
     def _show(self, question: AskedQuestion, answer: str | None, now: Instant, out: Outbox) -> None:
         """Add the question, or the text that closes it, to the events of its task and of that task's ancestors."""
+        if question.is_timer:
+            return
         event = question_event(question) if answer is None else Answered(id=question.id, text=answer)
         for task in filter(None, map(self._store.active, (question.task, *question.callers))):
             if answer is None and self._store.live(task).stream:  # the text so far may explain the question
@@ -143,12 +149,14 @@ class DurableQuestions(Service):
 
     # opening
 
-    def _ask(self, task: Task, name: str, asked: StepQuestion, now: Instant, out: Outbox) -> None:
-        """Open the question for a step that has no result, unless it is already open. Raises StepLimit."""
+    def _ask(self, task: Task, name: str, asked: StepQuestion | None, now: Instant, out: Outbox) -> None:
+        """Open the question for a step that has no result, unless it is open. None withdraws it. Raises StepLimit."""
         if (known := self._open.named(task.id, name)) is not None:
-            if (known.text, known.schema, known.arguments) == (asked.text, asked.schema, asked.arguments):
+            if asked and (known.text, known.schema, known.arguments) == (asked.text, asked.schema, asked.arguments):
                 return
             self._close(known, _WITHDRAWN, "withdrawn", now, out)
+        if asked is None:
+            return
         self._check(task, asked)
         wall_ms = self._context.wall_ms(now)
         question = AskedQuestion(
@@ -166,13 +174,13 @@ class DurableQuestions(Service):
         self._save(question, now, out)
         self._plan_expiry(question, now)
         self._show(question, None, now, out)
-        if task.id not in self._announced:
+        if not (question.is_timer or task.id in self._announced):
             self._announced.add(task.id)
             out.notify(TaskAsks(task))
 
     def _check(self, task: Task, asked: StepQuestion) -> None:
         if len(self._open.of(task.id)) >= MAX_OF_TASK:
-            raise StepLimit(f"a task can have at most {MAX_OF_TASK} open questions")
+            raise StepLimit(f"a task can have at most {MAX_OF_TASK} open questions and named sleeps")
         if len(self._open) >= MAX_OPEN or self._open.size >= MAX_OPEN_BYTES:
             raise StepLimit(
                 f"the borrower has reached its limit of {MAX_OPEN:,} open questions, or {MAX_OPEN_BYTES // MIB} MiB"
@@ -189,6 +197,8 @@ class DurableQuestions(Service):
     ) -> None:
         self._context.timers.cancel(("expire question", question.id))
         closed = AskedQuestion(id=question.id, task=question.task, callers=question.callers, closed=why, reply=reply)
+        if question.is_timer:
+            closed = replace(closed, name=question.name)
         self._save(closed, now, out)
         self._show(question, shown, now, out)
         for caller in filter(None, map(self._store.active, question.callers)):
@@ -202,13 +212,15 @@ class DurableQuestions(Service):
         task = self._store.active(question.task)
         assert task is not None, "a question is closed when its task ends"
         open_ms = min(max(0, self._context.wall_ms(now) - question.asked_ms), MAX_DURATION_MS)
-        result = StepResult(value or b"null", question.arguments, "ask", failed=value is None, duration_ms=open_ms)
+        has_failed = value is None and not question.is_timer
+        result = StepResult(value or b"null", question.arguments, "ask", failed=has_failed, duration_ms=open_ms)
         try:
             stored = self._steps.settle(task, question.name, result, now, out, question.text[:KEPT_TEXT]).result
         except StepLimit as error:
             self._tasks.terminate(task, TaskState.FAILED, str(error), now, out)
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has failed: {error}") from None
-        self._announced.discard(task.id)
+        if not question.is_timer:
+            self._announced.discard(task.id)
         return None if stored.failed else stored.value
 
     def _conclude(
@@ -258,7 +270,8 @@ class DurableQuestions(Service):
     # commands
 
     def _list(self, request_id: int, operation: ListQuestions, now: Instant, out: Outbox) -> None:
-        found = self._open if operation.task is None else self._open.under(self._answers.find(operation.task).id)
+        among = self._open if operation.task is None else self._open.under(self._answers.find(operation.task).id)
+        found = [question for question in among if not question.is_timer]
         later = dropwhile(lambda question: question.number <= (operation.after or 0), found)
         page = list(islice(later, operation.limit + 1))
         tasks = ((question, self._store.active(question.task)) for question in page[: operation.limit])
@@ -268,7 +281,7 @@ class DurableQuestions(Service):
 
     def answer(self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> bool:
         """Handle `task/answer` if it refers to a durable question, and otherwise return False. Raises Refused."""
-        found = [one for one in self._open.under(task.id) if operation.id in (None, one.id)]
+        found = [one for one in self._open.answerable(task.id) if operation.id in (None, one.id)]
         if not (operation.id.startswith(DURABLE) if operation.id else found and not self._store.question(task)):
             if not (operation.id or task.plan or task.next_turn or self._store.question(task)):
                 self._refuse_if_closed(task)

@@ -1,0 +1,162 @@
+"""What nodes do for a worker's replay: they keep its history, run its timers, and start its cleanup task."""
+
+from __future__ import annotations
+
+import pytest
+
+from lending.protocol.agent_io import Awaited, Mode, RunEnded, StepQuestion, SubtaskRequest
+from lending.protocol.borrower import durable_steps
+from lending.protocol.borrower.cleanups import Cleanups
+from lending.protocol.borrower.questions.service import ListQuestions
+from lending.protocol.borrower.reruns import TaskFind, TaskRetry
+from lending.protocol.borrower.tree import ShowTree
+from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList
+from mesh.protocol.features import Feature
+from tests.support.borrower import ask, pool, refused, show, sim_of, wait
+from tests.support.lenders import forget_feature, tell
+from tests.unit.lending.protocol.test_durable_steps import Worker
+from wire.time import SECOND
+from zenmesh.agent_contract import CANCELLED, HAS_HANDLERS, TIMER, page_name
+
+SLEEP = TIMER + "trial"
+
+
+def start(**fields) -> Worker:
+    """Start a task at beta. gamma is more expensive, and gets the retry."""
+    pools = {"beta": (pool(mode=Mode.LINES),), "gamma": (pool(mode=Mode.LINES, cost_milli=1),)}
+    return Worker(*sim_of(pools), **fields)
+
+
+def end(worker: Worker, **fields) -> None:
+    tell(worker.sim, worker.run.host, RunEnded(run=worker.run.order.run, **fields))
+    worker.sim.world.run(SECOND)
+
+
+def hide_feature(worker: Worker, peer: str) -> None:
+    link = worker.sim.node("beta").context.links.get(worker.sim[peer].peer)
+    link.features = frozenset(link.features) - {Feature.REPLAY}
+
+
+def newest(worker: Worker) -> dict:
+    return ask(worker.sim, "alpha", TaskFind(key="order"))
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_worker_learns_whether_its_borrower_keeps_a_history(is_old: bool) -> None:
+    worker = start()
+    if is_old:
+        hide_feature(worker, "alpha")
+    assert worker.answer(worker.send(page_name(0))).history is not is_old
+
+
+@pytest.mark.long
+def test_a_task_with_a_history_avoids_older_lenders() -> None:
+    worker = start()
+    sim = worker.sim
+    worker.put(page_name(0), b"{}")
+    hide_feature(worker, "gamma")
+    assert "replay" in str(sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND))
+    forget_feature(sim, "gamma", Feature.REPLAY)
+    sim.world.crash(sim["beta"])
+    sim.world.run(60 * SECOND)
+    assert (show(sim, worker.task)["state"], len(worker.agents.runs)) == ("QUEUED", 1)
+    sim.world.start(sim["beta"])
+    sim.world.run_until(lambda: len(worker.agents.runs) == 2)
+    assert [run.order.has_history for run in worker.agents.runs] == [False, True]
+
+
+def test_the_history_has_its_own_limit_and_is_not_shown(monkeypatch) -> None:
+    monkeypatch.setattr(durable_steps, "MAX_STEPS", 1)
+    monkeypatch.setattr(durable_steps, "MAX_PAGES", 2)
+    worker = start()
+    assert [worker.put(name, b"1").error for name in (page_name(0), page_name(1), "a")] == [""] * 3
+    worker.sim.restart("alpha")
+    assert "history" in worker.put(page_name(2), b"1").error
+    entries = ask(worker.sim, "alpha", ShowTree(task=worker.task["id"]))["entries"]
+    assert [entry["name"] for entry in entries if entry["kind"] == "step"] == ["a"]
+
+
+@pytest.mark.parametrize(("is_old", "code"), [(False, "failed_permanently"), (True, "invalid_input")])
+def test_a_permanent_failure_is_not_retried(is_old: bool, code: str) -> None:
+    worker = start(retries=3)
+    if is_old:
+        hide_feature(worker, "alpha")
+    end(worker, error="no such order", is_permanent=True)
+    task = show(worker.sim, worker.task)
+    assert (task["state"], task["error_code"], len(worker.agents.runs)) == ("FAILED", code, 1)
+
+
+def test_a_timer_is_invisible_survives_a_restart_and_resumes_its_task() -> None:
+    worker = start()
+    sim = worker.sim
+    assert worker.get(SLEEP, question=StepQuestion("sleep: trial", timeout_ms=30_000)) is None
+    end(worker, error="waiting", lost=True, suspended=Awaited(questions=(SLEEP,)))
+    sim.restart("alpha")
+    task = show(sim, worker.task)
+    assert (task["reason_code"], task["question"], ask(sim, "alpha", ListQuestions())["total"]) == (
+        "sleeping",
+        None,
+        0,
+    )
+    refused(sim, "alpha", TaskAnswer(task=task["id"], value=b"null"))
+    sim.world.run(20 * SECOND)
+    assert len(worker.agents.runs) == 1
+    sim.world.run_until(lambda: len(worker.agents.runs) == 2)
+    worker.run = worker.agents.runs[-1]
+    assert not worker.answer(worker.send(SLEEP)).result.failed
+
+
+def test_a_withdrawn_timer_never_ends() -> None:
+    worker = start()
+    worker.get(SLEEP, question=StepQuestion("sleep: trial", timeout_ms=2000))
+    worker.answer(worker.send(SLEEP, subtask=SubtaskRequest("cancel")))
+    worker.sim.world.run(5 * SECOND)
+    assert worker.get(SLEEP) is None
+
+
+def cleanup_run(worker: Worker):
+    before = len(worker.agents.runs)
+    worker.sim.world.run_until(lambda: len(worker.agents.runs) > before)
+    worker.run = worker.agents.runs[-1]
+    return worker.run.order
+
+
+def test_a_task_without_handlers_has_no_cleanup() -> None:
+    worker = start()
+    worker.put("a", b"1")
+    worker.cancel()
+    assert len(ask(worker.sim, "alpha", TaskList())["tasks"]) == 1
+
+
+@pytest.mark.parametrize("moment", ["before", "after", "before a crash"])
+def test_a_cancelled_task_with_handlers_gets_one_cleanup_task(moment: str, monkeypatch) -> None:
+    worker = start(deadline_s=600)
+    sim = worker.sim
+    worker.put("reserve", b"7")
+    if moment != "after":
+        worker.put(HAS_HANDLERS, b"null")
+    with monkeypatch.context() as patch:
+        if moment == "before a crash":  # its record is lost, but not that of the cancellation
+            patch.setattr(Cleanups, "_start", lambda *_: None)
+            patch.setattr("lending.protocol.borrower.store.ARCHIVE_WITHIN", 60 * SECOND)
+        worker.cancel()
+    worker.send(HAS_HANDLERS, b"null") if moment == "after" else sim.restart("alpha")
+    order = cleanup_run(worker)
+    assert (order.cleanup, order.task, order.duration_s) == (True, worker.task["id"], 300)
+    assert (worker.get("reserve"), worker.get(CANCELLED)) == (b"7", b"null")
+    end(worker, value=b"null")
+    cleanup = wait(sim, newest(worker))
+    assert (cleanup["state"], cleanup["error_code"]) == ("CANCELLED", "cleaned_up")
+    assert cleanup["id"][:8] in str(show(sim, worker.task)["warnings"])
+    assert len(ask(sim, "alpha", TaskList())["tasks"]) == 2
+
+
+def test_the_retry_of_a_failed_cleanup_is_a_cleanup() -> None:
+    worker = start()
+    worker.put(HAS_HANDLERS, b"null")
+    worker.cancel()
+    cleanup_run(worker)
+    end(worker, error="the handler failed", is_permanent=True)
+    ask(worker.sim, "alpha", TaskRetry(tasks=(newest(worker)["id"],)))
+    worker.sim.world.run(5 * SECOND)
+    assert [run.order.cleanup for run in worker.agents.runs] == [False, True, True]
