@@ -24,8 +24,19 @@ This package implements the JSON-lines contract, so the pool needs `mode = "line
 library, and the node makes it importable for every agent. docs/reference/stability.md lists the stable names.
 """
 
+from zenmesh.agent.cancellation import CancelHandler
 from zenmesh.agent.errors import AnswerTimeout, Failed, Interrupted, InvalidInput, UnknownOutcome
 from zenmesh.agent.runner import Agent, agent
 from zenmesh.agent.task import Task
 
-__all__ = ["Agent", "AnswerTimeout", "Failed", "Interrupted", "InvalidInput", "Task", "UnknownOutcome", "agent"]
+__all__ = [
+    "Agent",
+    "AnswerTimeout",
+    "CancelHandler",
+    "Failed",
+    "Interrupted",
+    "InvalidInput",
+    "Task",
+    "UnknownOutcome",
+    "agent",
+]

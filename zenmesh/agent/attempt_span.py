@@ -11,8 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from zenmesh.agent.connection import encode_message
-from zenmesh.agent.errors import Interrupted
-from zenmesh.agent.failures import unwrap_group
+from zenmesh.agent.errors import Interrupted, unwrap_group
 from zenmesh.agent.span_export import EXPORT
 from zenmesh.agent.task import Task
 from zenmesh.tracing.spans import mark_failed, remote_context, start_span, trace_api
@@ -69,7 +68,7 @@ class AttemptSpan:
 
     def _end(self, value: object, error: BaseException | None) -> bool:
         """Return True if a span was recorded."""
-        if self._span is None or os.getpid() != self._task._pid:
+        if self._span is None or os.getpid() != self._task._attempt.pid:
             return False
         from opentelemetry import context
 
@@ -85,7 +84,7 @@ class AttemptSpan:
         if (error := error or _encoding_error(value)) is None:
             return "done"
         leaves = unwrap_group(error)
-        if self._task._interrupted and any(isinstance(one, (Interrupted, SystemExit)) for one in leaves):
+        if self._task._attempt.is_interrupted and any(isinstance(one, (Interrupted, SystemExit)) for one in leaves):
             return "interrupted"
         mark_failed(self._span, leaves[0])
         return "failed"

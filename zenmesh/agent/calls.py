@@ -8,13 +8,18 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
+from zenmesh.agent.context import TaskContext
 from zenmesh.agent.errors import Failed
+from zenmesh.agent.replay import Work
+from zenmesh.agent.step_requests import MAX_SMALL, Answer, size_of
+from zenmesh.agent.step_results import check_same
 from zenmesh.agent.step_signatures import hash_arguments
-from zenmesh.agent.steps import MAX_SMALL, Answer, StepTask, Wait, check_same, size_of
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, check_annotation, from_json, to_json
+from zenmesh.agent.waiting import Runner, Signal
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import TaskCancelled, TaskFailed
 from zenmesh.tracing.spans import current_headers
@@ -49,7 +54,7 @@ class Call(NamedTuple):
         return {name: value for name, value in options.items() if value is not None}
 
 
-async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
+async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
     """Return the result of a call's subtask, or raise its failure."""
     check_annotation(call.result_type)
     if size_of(value := to_json(call.input, allow_masks=False)) > MAX_SMALL:
@@ -61,12 +66,18 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     # A stored step skips the calls inside it, so each step numbers its own.
     scope = hash_arguments((scope, *steps)) if (steps := ENCLOSING_STEPS.get()) else scope
     names = (f"{call.type[:64]}:{scope[:16]}:{number}" for number in itertools.count(1))
-    with task._steps.claim(call.name or names) as name, task._suspension.working(name):
-        details = {"value": value, "options": call.options | current_headers()}
-        stored = await _perform(task, name, f"the call to {call.type!r}", {"arguments": arguments}, details, wait)
+    details = {"value": value, "options": call.options | current_headers()}
+    failure = None
+    with context.names.claim(call.name or names) as name, context.suspension.working(name):
+        subtask = _Subtask(context, name, call.type, arguments, runner)
+        work = Work(look_up=subtask.look_up, perform=partial(subtask.run, details), check=subtask.check)
+        try:
+            stored = await context.replay.run(name, runner, work)
+        except TaskFailed as error:  # the name stays reserved, so that the same call starts a new subtask
+            failure = error
+    if failure is not None:
+        raise failure
     check_same(name, stored, "call", arguments)
-    if stored["failed"]:
-        raise _failure(call.type, stored["value"])
     try:
         return from_json(stored["value"], call.result_type)
     except InvalidValue as error:
@@ -74,37 +85,66 @@ async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
         raise TaskFailed(Coded(Code.INVALID_RESULT, message)) from None
 
 
-async def _perform(task: StepTask, name: str, label: str, identity: Answer, details: Answer, wait: Wait) -> Answer:
-    """Start the subtask unless an earlier attempt has, and return its stored outcome."""
-    try:
-        while True:
-            answer = await task._steps.request("call", name, wait, label, **identity, **details)
-            if not answer["found"]:
-                answer = await _await_subtask(task, name, label, answer["subtask"], identity, wait)
-            if answer["found"]:
-                return answer
-    except BaseException as error:
-        # If the whole task is stopping, the subtask continues for the next attempt or ends with its parent.
-        if not (isinstance(error, Exception) or task._interrupted or task._ended):
-            task._steps.notify("cancel_call", name, **identity)
-        raise
+class _Subtask:
+    """The subtask of one call."""
 
+    def __init__(self, context: TaskContext, name: str, type_: str, arguments: str, runner: Runner) -> None:
+        self._context = context
+        self._name = name
+        self._type = type_
+        self._arguments = arguments
+        self._runner = runner
 
-async def _await_subtask(task: StepTask, name: str, label: str, subtask: str, identity: Answer, wait: Wait) -> Answer:
-    """Wait until the subtask has an outcome, or until the borrower no longer has it, as after a takeover.
+    async def look_up(self) -> Answer | None:
+        return await self._context.requests.find(self._name, self._runner)
 
-    The borrower replies earlier only if the subtask is waiting for an answer. This task is then suspended too.
-    """
-    with task._suspension.waiting("subtasks", subtask):
-        has_paused = False
-        while True:
-            answer = await task._steps.request("wait_call", name, wait, label, **identity)
-            if answer["found"] or answer["subtask"] != subtask:
-                return answer
-            if has_paused:
-                await task._suspension.suspend_if_idle(wait)
-            await wait(lambda: task._interrupted or task._ended, _PAUSE_S)
-            has_paused = True
+    def check(self, stored: Answer) -> None:
+        """Raise the subtask's failure, if it has failed."""
+        if stored["failed"]:
+            check_same(self._name, stored, "call", self._arguments)
+            raise _failure(self._type, stored["value"])
+
+    async def run(self, details: Answer) -> Answer:
+        """Start the subtask unless an earlier attempt has, and return its stored outcome."""
+        try:
+            while True:
+                answer = await self._request("call", **details)
+                if not answer["found"]:
+                    answer = await self._wait(answer["subtask"])
+                if answer["found"]:
+                    return answer
+        except BaseException as error:
+            # If the whole task is stopping, the subtask continues for the next attempt or ends with its parent.
+            if not (isinstance(error, Exception) or self._context.attempt.is_stopping):
+                self._context.requests.start("cancel_call", self._name, arguments=self._arguments)
+            raise
+
+    async def _wait(self, subtask: str) -> Answer:
+        """Wait until the subtask has an outcome, or until the borrower no longer has it, as after a takeover.
+
+        The borrower replies earlier only if the subtask is waiting for an answer. This task is then suspended too.
+        """
+        context = self._context
+        with context.suspension.waiting("subtasks", subtask):
+            has_paused = False
+            while True:
+                answer = await self._request("wait_call")
+                if answer["found"] or answer["subtask"] != subtask:
+                    return answer
+                if has_paused:
+                    await context.suspension.suspend_if_idle(self._runner)
+                await context.attempt.wait(Signal(), self._runner, _PAUSE_S)
+                has_paused = True
+
+    async def _request(self, op: str, **fields: object) -> Answer:
+        requests = self._context.requests
+        self._context.attempt.check_running()
+        answer = await requests.wait(
+            requests.start(op, self._name, arguments=self._arguments, **fields), self._runner
+        )
+        if "error" in answer:
+            raise Failed(f"the call to {self._type!r} failed: {answer['error']}")
+        return answer
 
 
 def _failure(type_: str, failure: Answer) -> TaskFailed:

@@ -67,11 +67,11 @@ def deliver(task: Task, message: dict[str, Any]) -> None:
     """Handle a message from the node about `task`. Unknown operations are ignored."""
     op = message["op"]
     if op == "effect":
-        task._on_answer(message)
+        task._context.once.on_answer(message)
     elif op == "step":
-        task._steps.on_answer(message)
+        task._context.requests.on_answer(message)
     elif op == "cancel":
-        task._interrupt()
+        task._attempt.dismiss(is_cancelled=True)
 
 
 class Connection:
@@ -133,6 +133,6 @@ class Connection:
         finally:
             self.draining = True
             if task is not None:
-                task._interrupt()
+                task._attempt.dismiss()
             with self.changes:
                 self.tasks.append(None)

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
+_UNSTORED = "_zenmesh_unstored"
+
+_Error = TypeVar("_Error", bound=Exception)
+
 
 class Failed(Exception):
     """Raise this to fail the task with a message and no traceback.
 
-    `retry_after_s` asks the borrower to wait that many seconds before a retry.
+    `retry_after_s` is the least time to wait before the step or the task is retried. With `retry=False`, the failure
+    is permanent: it ends the retries of both.
     """
 
-    def __init__(self, message: str, *, retry_after_s: float = 0) -> None:
+    retry = True
+
+    def __init__(self, message: str, *, retry_after_s: float = 0, retry: bool = True) -> None:
         super().__init__(message)
         self.retry_after_s = retry_after_s
+        if not retry:
+            self.retry = False
 
 
 class InvalidInput(Failed):
@@ -19,6 +30,8 @@ class InvalidInput(Failed):
 
     It is raised if the input does not match a typed function's annotation. The function can also raise it.
     """
+
+    retry = False
 
 
 class UnknownOutcome(Failed):
@@ -34,6 +47,27 @@ class Interrupted(BaseException):
 
 class AnswerTimeout(Failed, TimeoutError):
     """Nobody answered a question from `task.ask` within its timeout."""
+
+
+def is_group(error: BaseException) -> bool:
+    return any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)  # or its backport
+
+
+def unwrap_group(error: BaseException) -> list[BaseException]:
+    """Return the individual exceptions in an exception group. For any other exception, return just that exception."""
+    if not is_group(error):
+        return [error]
+    return [leaf for inner in error.exceptions for leaf in unwrap_group(inner)]  # type: ignore[attr-defined]
+
+
+def unstored(error: _Error) -> _Error:
+    """Mark an error that is not a step's outcome, such as that of a limit. A later attempt runs the step again."""
+    setattr(error, _UNSTORED, True)
+    return error
+
+
+def is_storable(error: BaseException) -> bool:
+    return not (isinstance(error, UnknownOutcome) or _UNSTORED in vars(error))
 
 
 def exit_as_failure(error: BaseException) -> BaseException:

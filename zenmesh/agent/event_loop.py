@@ -8,9 +8,10 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from zenmesh.agent.errors import Failed, Interrupted
-from zenmesh.agent.failures import ends_process, unwrap_group
-from zenmesh.agent.task import Task
+from zenmesh.agent.conclusion import Outcome, conclude, raise_error
+from zenmesh.agent.errors import Failed, Interrupted, unwrap_group
+from zenmesh.agent.failures import ends_process
+from zenmesh.agent.task import ASYNC_RUNNER, Task
 from zenmesh.agent.waiting import resolve_awaitable, running_trio, thread_safe
 
 
@@ -34,34 +35,44 @@ def run_until_complete(loop: Any, main: Coroutine[Any, Any, Any], get_task: Call
         try:
             return loop.run_until_complete(future)
         except (SystemExit, KeyboardInterrupt) as error:
-            if future.done() or (task := get_task()) is None or task._ended or ends_process(error, task):
+            if future.done() or (task := get_task()) is None or task._attempt.has_ended or ends_process(error, task):
                 raise
-            task._abort(error)
+            task._attempt.abort(error)
 
 
-async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callable[[], object]:
-    """Run `work` until it finishes or the task is interrupted.
+async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Outcome:
+    """Run `work` until it finishes or the task is interrupted, and then end the attempt.
 
     Return a function that, when called, returns the result of `work` or raises its exception.
     """
-    outcome: Callable[[], object] = partial(_raise, Interrupted())
+    task._handlers.watch()
+    outcome = await _run_until_interrupted(task, work)
+    if task._context.replay.is_cleanup:
+        task._handlers.close_replay()
+        outcome = await _run_until_interrupted(task, lambda task: task._handlers.run(ASYNC_RUNNER))
+    return await conclude(task, outcome, ASYNC_RUNNER)
+
+
+async def _run_until_interrupted(task: Task, work: Callable[[Task], object]) -> Outcome:
+    attempt = task._attempt
+    outcome: Outcome = partial(raise_error, Interrupted())
 
     async def run(cancel: Callable[[], object], cancelled: type[BaseException]) -> None:
         nonlocal outcome
-        with task._changes:
-            task._on_interrupt = thread_safe(partial(task._cancel, cancel))
-            task._cancel_soon()
+        with attempt.changes:
+            attempt.on_interrupt = thread_safe(partial(attempt.cancel, cancel))
+            attempt.cancel_soon()
         try:
             value = await resolve_awaitable(work(task))
             outcome = lambda: value  # noqa: E731
         except BaseException as error:
-            if os.getpid() != task._pid:
+            if os.getpid() != attempt.pid:
                 _exit_forked_child(error)
             if isinstance(error, cancelled) or ends_process(error, task):
                 raise
             if not any(isinstance(one, cancelled) for one in unwrap_group(error)):
-                outcome = partial(_raise, error)
-            elif not task._interrupted:
+                outcome = partial(raise_error, error)
+            elif not attempt.is_interrupted:
                 raise
 
     if trio := running_trio():
@@ -86,16 +97,14 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callabl
     finally:
         if child.cancel():  # the caller of `run_async` was cancelled
             await asyncio.wait([child])
-    if task._failure is not None:
-        return partial(_raise, task._failure)
-    if child.cancelled() and not task._interrupted:
-        return partial(_raise, Failed("the agent's function was cancelled by its own code"))
+    if child.cancelled() and not attempt.is_interrupted:
+        return partial(raise_error, Failed("the agent's function was cancelled by its own code"))
     return outcome
 
 
 def _is_not_interruption(record: Any) -> bool:
     """Filter asyncio's log. `Interrupted` is not an error, even in a coroutine that is no longer awaited."""
-    return not (record.exc_info and isinstance(record.exc_info[1], Interrupted))
+    return not (record.exc_info and all(isinstance(one, Interrupted) for one in unwrap_group(record.exc_info[1])))
 
 
 def _exit_forked_child(error: BaseException) -> None:
@@ -104,7 +113,3 @@ def _exit_forked_child(error: BaseException) -> None:
         traceback.print_exc()
     code = error.code if isinstance(error, SystemExit) else 1
     os._exit(code if isinstance(code, int) else int(code is not None))
-
-
-def _raise(error: BaseException) -> None:
-    raise error

@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from zenmesh.agent.errors import Failed, Interrupted, InvalidInput, exit_as_failure
-from zenmesh.agent.tracebacks import format_traceback, is_group
+from zenmesh.agent.errors import Failed, Interrupted, InvalidInput, exit_as_failure, unwrap_group
+from zenmesh.agent.tracebacks import format_traceback
 
 if TYPE_CHECKING:
     from zenmesh.agent.connection import Connection
@@ -33,13 +33,6 @@ _NO_VARIABLE = ". On a node, an agent has this environment variable only if you 
 _HIDDEN_PATH = (
     ". The closed sandbox hides the lender's files. To expose one, pass its path to `lend` as read= or --read"
 )
-
-
-def unwrap_group(error: BaseException) -> list[BaseException]:
-    """Return the individual exceptions in an exception group. For any other exception, return just that exception."""
-    if not is_group(error):
-        return [error]
-    return [leaf for inner in error.exceptions for leaf in unwrap_group(inner)]  # type: ignore[attr-defined]
 
 
 def _is_network_unreachable(error: BaseException) -> bool:
@@ -84,7 +77,7 @@ def ends_process(error: BaseException, task: Task) -> bool:
     This applies in a child that the function has forked, and to an exit that a signal caused. For example, a machine
     that is shutting down sends SIGTERM, and the task must then resume elsewhere.
     """
-    if os.getpid() != task._pid:
+    if os.getpid() != task._attempt.pid:
         return True
     handlers = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
     codes = [getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers]
@@ -110,10 +103,12 @@ def reporting_errors(node: Connection, task: Task) -> Iterator[None]:
         if ends_process(error, task):
             raise
         first = (leaves := unwrap_group(error))[0]
-        is_stopping = task._interrupted and any(isinstance(one, (Interrupted, SystemExit)) for one in leaves)
+        is_stopping = task._attempt.is_interrupted and any(
+            isinstance(one, (Interrupted, SystemExit)) for one in leaves
+        )
         if is_stopping or task.suspended:  # a framework may have wrapped the suspension in an exception of its own
             if task.suspended and not node.draining:
-                node.send("suspend", task=task.id, value=task._suspension.awaited)
+                node.send("suspend", task=task.id, value=task._context.suspension.awaited)
             elif not node.draining:
                 node.confirm_cancellation(task)
             return
@@ -133,6 +128,7 @@ def _send_error(node: Connection, task: Task, error: BaseException) -> None:
     if isinstance(error, InvalidInput):
         node.send("error", task=task.id, message=text, type=name, code="invalid_input")
     elif isinstance(error, Failed):
-        node.send("error", task=task.id, message=text, type=name, retry_after_s=error.retry_after_s)
+        fields = {} if error.retry else {"code": "failed_permanently"}
+        node.send("error", task=task.id, message=text, type=name, retry_after_s=error.retry_after_s, **fields)
     else:
         node.send("error", task=task.id, message=f"{name}: {text}{advice_for(error, task)}", type=name)

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import itertools
 import json
+from functools import partial
 from typing import Any
 
-from zenmesh.agent.errors import AnswerTimeout, Failed
-from zenmesh.agent.steps import Answer, StepTask, Wait
+from zenmesh.agent.context import TaskContext
+from zenmesh.agent.errors import AnswerTimeout, Failed, unstored
+from zenmesh.agent.replay import Work
+from zenmesh.agent.step_requests import Answer
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, json_schema, read_answer
+from zenmesh.agent.waiting import Runner, Signal
 from zenmesh.tracing.spans import span
 
 MAX_TEXT = 8000  # characters; the node allows more, for the note about an invalid answer
@@ -21,47 +25,89 @@ _POLLS_S = (0.05, 0.15, 0.3, 0.5)  # the first intervals between lookups; then o
 _PLAIN = {bool: "boolean", int: "integer", float: "number", str: "string"}  # these types need no pydantic
 
 
-async def ask(task: StepTask, text: str, answer_type: Any, name: str | None, limit: float | None, wait: Wait) -> Any:
-    """Implement both `Task.ask` and `Task.ask_async`. This coroutine suspends only inside `wait`."""
+async def ask(
+    context: TaskContext, text: str, answer_type: Any, name: str | None, limit: float | None, runner: Runner
+) -> Any:
+    """Implement both `Task.ask` and `Task.ask_async`."""
     _check(text, name, limit)
-    is_plain = isinstance(answer_type, type) and answer_type in _PLAIN
-    schema = {"type": _PLAIN[answer_type]} if is_plain else json_schema(answer_type, mark_decimals=True)
     name = name or f"{' '.join(text.split())[:60]} ({_hash([text, *ENCLOSING_STEPS.get()])})"
+    question = _Question(context, name, text, answer_type, limit, runner)
+    work = Work(look_up=question.look_up, perform=question.ask, check=question.check)
     advice = "this task has already asked this question: to ask it again, pass a different `name`"
-    with task._steps.claim(name, advice), task._suspension.working(name), span("ask", {}):
-        question, step, numbers = {"text": text, "schema": schema, "timeout_s": limit}, name, itertools.count(2)
-        while True:
-            stored = await _await_answer(task, step, question, _hash([text]), wait)
-            if stored.get("failed"):
-                break
-            try:
-                return read_answer(stored["value"], answer_type)
-            except InvalidValue as error:  # a schema cannot express every rule, such as a custom validator
-                question = {**question, "text": text + INVALID_NOTE + str(error)[:1000]}
-                step = f"{name} #{next(numbers)}"
-    # The name stays reserved. Otherwise, a loop that asks again would receive the stored timeout forever.
-    raise AnswerTimeout(f"nobody answered the question in time: {text[:200]}")
+    with context.names.claim(name, advice), context.suspension.working(name), span("ask", {}):
+        try:
+            await context.replay.run(name, runner, work)
+            return question.value
+        except AnswerTimeout as error:
+            timeout = error  # the name stays reserved. Otherwise, a loop would receive the stored timeout forever
+    raise timeout
 
 
-async def _await_answer(task: StepTask, name: str, question: dict[str, Any], arguments: str, wait: Wait) -> Answer:
-    """Open the question unless it has an answer, and return that answer. Raises `Interrupted` to suspend the task."""
+class _Question:
+    """One question. If an answer is invalid, it is asked again as another step."""
 
-    async def look_up() -> Answer:
-        return await task._steps.get(name, wait, question=question, arguments=arguments)
+    def __init__(
+        self, context: TaskContext, name: str, text: str, answer_type: Any, limit: float | None, runner: Runner
+    ) -> None:
+        self.value: Any = None  # the valid answer
+        self._context = context
+        self._runner = runner
+        self._text = text
+        self._type = answer_type
+        is_plain = isinstance(answer_type, type) and answer_type in _PLAIN
+        schema = {"type": _PLAIN[answer_type]} if is_plain else json_schema(answer_type, mark_decimals=True)
+        self._fields = {"text": text, "schema": schema, "timeout_s": limit}
+        self._later_steps = (f"{name} #{number}" for number in itertools.count(2))
+        self._step = name
 
-    if not (stored := await look_up())["found"]:
-        with task._suspension.waiting("questions", name):
-            intervals = itertools.chain(_POLLS_S, itertools.repeat(1.0))
-            while not stored["found"]:
-                await task._suspension.suspend_if_idle(wait)
-                await wait(lambda: task._interrupted, next(intervals))
-                stored = await look_up()
-    if (stored.get("kind"), stored.get("arguments")) != ("ask", arguments):
-        raise Failed(
-            f"the stored answer {name!r} belongs to a different question. A question's text must be the same in every"
-            " attempt: compute its variable parts in a step"
-        )
-    return stored
+    async def look_up(self) -> Answer | None:
+        """Return the valid answer or the timeout, if either is already stored."""
+        while (stored := await self._context.requests.find(self._step, self._runner)) is not None:
+            if self._accept(stored):
+                return stored
+        return None
+
+    async def ask(self) -> Answer:
+        """Wait for a valid answer or the timeout. Raises `Interrupted` to suspend the task."""
+        while not self._accept(stored := await self._await_answer()):
+            pass
+        return stored
+
+    def check(self, stored: Answer) -> None:
+        if stored.get("failed"):
+            raise AnswerTimeout(f"nobody answered the question in time: {self._text[:200]}")
+
+    def _accept(self, stored: Answer) -> bool:
+        """Return False if an answer is invalid, and prepare to ask again."""
+        if (stored.get("kind"), stored.get("arguments")) != ("ask", _hash([self._text])):
+            raise unstored(
+                Failed(
+                    f"the stored answer {self._step!r} belongs to a different question. A question's text must be the"
+                    " same in every attempt: compute its variable parts in a step"
+                )
+            )
+        if stored.get("failed"):
+            return True
+        try:
+            self.value = read_answer(stored["value"], self._type)
+        except InvalidValue as error:  # a schema cannot express every rule, such as a custom validator
+            self._fields["text"] = self._text + INVALID_NOTE + str(error)[:1000]
+            self._step = next(self._later_steps)
+            return False
+        return True
+
+    async def _await_answer(self) -> Answer:
+        context, runner = self._context, self._runner
+        fields = {"question": dict(self._fields), "arguments": _hash([self._text])}
+        request = partial(context.requests.request, "get_step", self._step, runner, **fields)
+        if not (stored := await request())["found"]:
+            with context.suspension.waiting("questions", self._step):
+                intervals = itertools.chain(_POLLS_S, itertools.repeat(1.0))
+                while not stored["found"]:
+                    await context.suspension.suspend_if_idle(runner)
+                    await context.attempt.wait(Signal(), runner, next(intervals))
+                    stored = await request()
+        return stored
 
 
 def _check(text: object, name: object, limit: float | None) -> None:

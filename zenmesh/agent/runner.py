@@ -7,10 +7,11 @@ import signal
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import partial, wraps
 from typing import Any, Literal
 
 from zenmesh.agent.attempt_span import AttemptSpan
+from zenmesh.agent.conclusion import call_function, report_result
 from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable, run_until_complete
@@ -24,8 +25,10 @@ MAX_CONCURRENCY = 1000
 class Agent:
     """A function that performs tasks. Create one with the `agent` decorator, and start it with `run`."""
 
-    def __init__(self, work: Callable[..., object], ready: dict[str, object], loop: str = "asyncio") -> None:
-        self.work = adapt_function(work)
+    def __init__(
+        self, work: Callable[..., object], ready: dict[str, object], loop: str = "asyncio", strict: bool = False
+    ) -> None:
+        self.work = _make_strict(adapt_function(work)) if strict else adapt_function(work)
         """The decorated function. It takes only the task, because a typed function is wrapped."""
         self.__name__: str = getattr(work, "__name__", type(work).__name__)
         self.__doc__ = work.__doc__
@@ -58,16 +61,14 @@ class Agent:
             span = AttemptSpan(task)
             with reporting_errors(node, task):
                 try:
-                    value = self.work(task)
+                    value = call_function(task, self.work)
                     if inspect.isawaitable(value):
                         break
                 except BaseException as error:
-                    _finish(task)
                     span.finish(error=error)
                     raise
-                _finish(task)
                 span.finish(value)
-                node.send("result", task=task.id, value=task._suspension.accept_result(value))
+                report_result(task, value)
         if self._loop == "trio":
             trio.run(self._serve, node, (task, value, span))
             return
@@ -123,13 +124,11 @@ class Agent:
         self._task = task
         CURRENT_TASK.set(task)
         get_result = await run_cancellable(task, work)
-        task._end()
-        await node.changes.wait_async(lambda: not task._granted)
-        if task._interrupted and self._executor is not None:
+        if task._attempt.is_interrupted and self._executor is not None:
             await self._replace_executor()
         await span.finish_async(get_result)
         with reporting_errors(node, task):
-            node.send("result", task=task.id, value=task._suspension.accept_result(get_result()))
+            report_result(task, get_result())
 
     async def _replace_executor(self) -> None:
         """Replace asyncio's default thread pool, and wait for the old pool's threads to finish.
@@ -146,9 +145,14 @@ class Agent:
             await asyncio.to_thread(old.shutdown)
 
 
-def _finish(task: Task) -> None:
-    task._end()
-    task._changes.wait(lambda: not task._granted)
+def _make_strict(work: Callable[[Task], object]) -> Callable[[Task], object]:
+    @wraps(work)
+    def call(task: Task) -> object:
+        __tracebackhide__ = True
+        task._context.replay.is_strict = True
+        return work(task)
+
+    return call
 
 
 def agent(
@@ -158,6 +162,7 @@ def agent(
     variables: Sequence[str] = (),
     loop: Literal["asyncio", "trio"] = "asyncio",
     concurrency: int = 1,
+    strict: bool = False,
 ) -> Callable[[Callable[[Task], object] | Callable[[Task, Any], object]], Agent]:
     """Turn a function, plain or async, into an `Agent`.
 
@@ -168,6 +173,8 @@ def agent(
         loop: The event loop in which `Agent.run` runs an async function.
         concurrency: How many tasks each process runs concurrently, unless the pool sets its own `concurrency`. More
             than 1 requires an async function.
+        strict: Fail a task before it acts again if it skips a once-only step that an earlier attempt has started.
+            Otherwise, that is only a warning.
     """
     if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
         raise ValueError(f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, not {concurrency!r}")
@@ -181,7 +188,7 @@ def agent(
             ready["concurrency"] = concurrency
         elif concurrency > 1:
             raise TypeError(f"concurrency={concurrency} requires an async function: use `async def`, or raise count")
-        return Agent(work, ready, loop)
+        return Agent(work, ready, loop, strict)
 
     return decorate
 

@@ -49,7 +49,7 @@ class SharedConnection(Connection):
         finally:
             self.draining = True
             for task in list(self.running.values()):
-                task._interrupt()
+                task._attempt.dismiss()
             with self.changes:
                 self.tasks.append(None)
 
@@ -117,5 +117,5 @@ class TaskChannel:
 
 def channel_of(task: Task | None) -> TaskChannel | None:
     """Return the channel of a task in a shared process. In a forked child, which must not use it, return None."""
-    channel: object = task and task._pid == os.getpid() and task._node
+    channel: object = task and task._attempt.pid == os.getpid() and task._attempt.node
     return channel if isinstance(channel, TaskChannel) else None

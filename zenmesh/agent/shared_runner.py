@@ -10,6 +10,7 @@ from typing import Any, cast
 from zenmesh.agent import attribution
 from zenmesh.agent.activity import ACTIVITY
 from zenmesh.agent.attempt_span import AttemptSpan
+from zenmesh.agent.conclusion import report_result
 from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable
@@ -82,14 +83,12 @@ async def _perform(task: Task, work: Work, leftovers: Leftovers | None = None) -
     assert channel is not None, "every task of a shared connection has a channel"
     span = AttemptSpan(task)
     get_result = await run_cancellable(task, work)
-    task._end()
-    await task._changes.wait_async(lambda: not task._granted)
     if leftovers is not None:  # only now, so that no once-only action is interrupted
         await leftovers.cancel(task)
-    if task._interrupted:
+    if task._attempt.is_interrupted:
         kill_subprocesses(task, channel)
     if channel.open_pipes:
-        await task._changes.wait_async(lambda: not channel.open_pipes, _LAST_OUTPUT_S)
+        await task._attempt.changes.wait_async(lambda: not channel.open_pipes, _LAST_OUTPUT_S)
     await span.finish_async(get_result)
     with reporting_errors(cast(Connection, channel), task):
-        task._node.send("result", task=task.id, value=task._suspension.accept_result(get_result()))
+        report_result(task, get_result())

@@ -9,8 +9,9 @@ import re
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
 from zenmesh.agent import values
 from zenmesh.agent.introspection import find_definition, read_signature
@@ -72,27 +73,64 @@ def hash_arguments(args: tuple[object, ...], *, with_paths: bool = False, with_d
     """
     if not args:
         return ""
+    return _hash(args, _describe_path if with_paths else lambda value: "?", with_defaults)
+
+
+class Fingerprint(NamedTuple):
+    """What a later attempt compares with a stored step's arguments."""
+
+    data: str
+    paths: str  # a hash that also covers the paths among them, or "" if there are none
+    opaque: list[object]  # those that neither hash covers
+
+
+def fingerprint_arguments(args: tuple[object, ...], directories: Mapping[str, Path]) -> Fingerprint:
+    """Hash a step's arguments. A task's `directories` differ between lenders, so paths in them count as relative."""
+    others: list[object] = []
+
+    def collect(value: object) -> str:
+        others.append(value)
+        return "?"
+
+    def describe_relative(value: object) -> str:
+        if isinstance(value, os.PathLike):
+            for name, directory in directories.items():
+                with suppress(ValueError):
+                    return repr((name, str(Path(os.fsdecode(value)).relative_to(directory))))
+        return _describe_path(value)
+
+    data = _hash(args, collect, True) if args else ""
+    opaque = [value for value in others if not isinstance(value, os.PathLike)]
+    return Fingerprint(data, _hash(args, describe_relative, True)[:16] if len(others) > len(opaque) else "", opaque)
+
+
+def _describe_path(value: object) -> str:
+    return repr(os.fspath(value)) if isinstance(value, os.PathLike) else "?"
+
+
+def _hash(args: tuple[object, ...], describe_other: Callable[[object], str], with_defaults: bool) -> str:
     import hashlib
 
-    return hashlib.sha256(_canonical(args, (), with_paths, with_defaults).encode()).hexdigest()[:32]
+    return hashlib.sha256(_canonical(args, (), describe_other, with_defaults).encode()).hexdigest()[:32]
 
 
-def _canonical(value: Any, enclosing: tuple[int, ...], with_paths: bool, with_defaults: bool) -> str:
+def _canonical(
+    value: Any, enclosing: tuple[int, ...], describe_other: Callable[[object], str], with_defaults: bool
+) -> str:
     """Describe a value, independently of the order of its sets and dictionaries.
 
-    Objects without a JSON form, such as API clients, are left out. By default, so are paths: those of a task's
-    directories differ between lenders.
+    `describe_other` handles paths, and objects without a JSON form, such as API clients.
     """
     if value is None or isinstance(value, (str, int, float)):
         return json.dumps(value)
     if isinstance(value, (bytes, bytearray)):
         return value.hex()
     if isinstance(value, os.PathLike):
-        return repr(os.fspath(value)) if with_paths else "?"
+        return describe_other(value)
     if id(value) in enclosing or len(enclosing) > _MAX_DEPTH:
         return "?"
     enclosing = (*enclosing, id(value))
-    describe = partial(_canonical, enclosing=enclosing, with_paths=with_paths, with_defaults=with_defaults)
+    describe = partial(_canonical, enclosing=enclosing, describe_other=describe_other, with_defaults=with_defaults)
     if isinstance(value, (list, tuple)):
         return f"[{','.join(map(describe, value))}]"
     if isinstance(value, (set, frozenset)):
@@ -110,7 +148,7 @@ def _canonical(value: Any, enclosing: tuple[int, ...], with_paths: bool, with_de
     try:
         return json.dumps(values.to_json(value), sort_keys=True)
     except (TypeError, ValueError):
-        return "?"
+        return describe_other(value)
 
 
 def _is_omitted(item: object, field: Any, describe: Callable[[object], str], with_defaults: bool) -> bool:

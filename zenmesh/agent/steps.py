@@ -1,49 +1,41 @@
-"""Durable steps: results that the borrower stores, so that later attempts at a task do not compute them again.
-
-`Task.step` and `Task.step_async` share these coroutines. They suspend only inside a `Runner`, so with the blocking
-runner they never do.
-"""
+"""Durable steps: results that the borrower stores, so that later attempts at a task do not compute them again."""
 
 from __future__ import annotations
 
 import inspect
 import itertools
-import json
-import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
-from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
+from zenmesh.agent.context import TaskContext
+from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, unstored, unwrap_group
 from zenmesh.agent.introspection import read_signature
+from zenmesh.agent.replay import Work
 from zenmesh.agent.round_trip import find_certain_change
-from zenmesh.agent.step_signatures import hash_arguments, result_type_of
-from zenmesh.agent.stream import recording_writes
-from zenmesh.agent.suspension import ENCLOSING_STEPS, Suspension
-from zenmesh.agent.values import InvalidValue, from_json, to_json
-from zenmesh.agent.waiting import Changes, running_trio
+from zenmesh.agent.step_requests import Answer, Reply, size_of
+from zenmesh.agent.step_results import (
+    INEXACT,
+    WITH_WRITES,
+    check_same,
+    describe_action,
+    describe_result,
+    load_result,
+    split_arguments,
+    split_value,
+)
+from zenmesh.agent.step_signatures import Fingerprint, fingerprint_arguments, hash_arguments, result_type_of
+from zenmesh.agent.stream import Recording, recording_writes
+from zenmesh.agent.timers import wait_durably
+from zenmesh.agent.waiting import Runner, running_trio
 
-MAX_RESULT = 8 << 20  # bytes of JSON
-MAX_SMALL = 1 << 20  # of a call's input, and of a result at a lender before 0.10
-WITH_WRITES = "streamed"  # the kind of a step whose stored value is the pair of its result and its writes
-# The kind of a once-only step whose result does not survive its conversion to JSON and back. The stored value is like
-# that of `WITH_WRITES`, but its first item is an object with the `problem` and, if there is one, the result's `json`.
-INEXACT = "inexact"
-_MAX_OPEN = 8  # unanswered requests; further steps wait
-_LENDER_TOO_OLD = "a result of more than 1 MiB requires zenmesh 0.10 or newer: upgrade the lender's node"
-
-Answer = dict[str, Any]  # the node's `step` message
-Wait = Callable[..., Awaitable[None]]  # takes a predicate and an optional timeout, like `Changes.wait_async`
-
-
-class Runner(NamedTuple):
-    """How a step waits: by blocking its thread, or in an event loop."""
-
-    wait: Wait
-    resolve: Callable[[object], Awaitable[object]]  # turns what a user's function returned into its result
-    adapt: Callable[..., Callable[..., object]] = lambda function, finish=None: function  # like `off_loop`
+_FIRST_BACKOFF_S = 1.0
+_LONGEST_BACKOFF_S = 60.0
+_LONGEST_RETRY_AFTER_S = 24 * 3600.0
+_DURABLE_BACKOFF_S = 10.0  # a longer wait frees the task's slot
+_MAX_TRACES = 512 << 10  # bytes of JSON that are stored with a failure
 
 
 class Step(NamedTuple):
@@ -52,353 +44,252 @@ class Step(NamedTuple):
     name: str
     function: Callable[..., object]
     args: tuple[object, ...]
-    once: bool
-    happened: Callable[..., object] | None
-    timeout: float | None
-    result_type: Any
+    once: bool = False
+    happened: Callable[..., object] | None = None
+    timeout: float | None = None
+    result_type: Any = Any
+    retries: int = 0
+    keeps_result: bool = True  # otherwise, only its completion is stored
 
 
-class TaskConnection(Protocol):
-    """The part of the connection to the node that a task uses."""
-
-    changes: Changes
-
-    def send(self, op: str, **members: object) -> None: ...
-
-
-class StepTask(Protocol):
-    """The part of `Task` that steps use. `Task` imports this module, so this module cannot import it."""
-
-    id: str
-    _node: TaskConnection
-    _changes: Changes
-    _steps: Steps
-    _suspension: Suspension
-    _interrupted: bool
-    _is_unwinding: bool
-    _ended: bool
-
-    def check(self) -> None: ...
-
-    def write(self, value: object) -> None: ...
-
-    def _call_step(self, step: Step) -> object: ...
-
-    def _report(self, op: str, key: str) -> None: ...
-
-    def _end_action(self, key: str) -> None: ...
-
-    @property
-    def _once(self) -> Callable[..., Awaitable[bool]]: ...
-
-
-class Steps:
-    """Runs the steps of one attempt at a task."""
-
-    def __init__(self, task: StepTask, *, is_supported: bool, max_result: int = MAX_RESULT) -> None:
-        self._task = task
-        self._is_supported = is_supported
-        self._max_result = max_result
-        self._ids = itertools.count(1)
-        # `task._changes` guards the fields below.
-        self._names: set[str] = set()
-        self._nested: dict[str, set[str]] = {}  # by unfinished step: the steps that have finished inside it
-        self._sent: set[str] = set()  # the steps whose results this attempt has sent
-        self._open: dict[int, str | None] = {}  # unanswered requests; the name, if it looks up a repeatable step
-        self._waits: set[int] = set()  # the open requests that wait for a subtask
-        self._answers: dict[int, Answer | None] = {}  # only for the requests that a step is waiting for
-        self._inherited: int | None = None  # how many steps earlier attempts have stored
-        self._found: set[str] = set()  # those that this attempt has read
-
-    async def run(self, step: Step, runner: Runner) -> Any:
-        """Return the step's stored result. If it has none, run its function and store the result first."""
-        if step.happened is not None and not step.once:
-            raise ValueError("`happened` requires once=True")
-        result_type, arguments = result_type_of(step.function, step.result_type), hash_arguments(step.args)
-        self._check()
-        originals: list[object] = []  # a once-only step's result, if this attempt has obtained it
-        with self.claim(step.name), self._task._suspension.working(step.name), recording_writes() as writes:
-            if step.once:
-                describe = partial(_describe_action, step.name, result_type, arguments, writes)
-                stored = await self._run_once(step, runner, describe, result_type, originals)
-            else:
-                describe = partial(_describe, step.name, result_type, arguments, writes)
-                stored = await self._run_repeatable(step, runner, describe)
-        kind = stored.get("kind", "step")
-        check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", arguments)
-        result, stored_writes = split_value(stored)
-        if not writes:  # each attempt's stream starts empty
-            for value in stored_writes:
-                self._task.write(value)
-        if kind == INEXACT:
-            return originals[0] if originals else await _recover(step, runner, result_type, result)
-        return load_result(step.name, result, result_type)
-
-    async def _run_repeatable(self, step: Step, runner: Runner, describe: Callable[..., Answer]) -> Answer:
-        if (stored := await self.find(step.name, runner.wait)) is not None:
-            return stored
-        began = time.monotonic()
-        returned = self._task._call_step(step._replace(function=runner.adapt(step.function)))
-        result = await _within(step, runner.resolve(returned))
-        if self._task._is_unwinding:  # the function may have caught its interruption, and returned a fallback
-            raise Interrupted
-        return await self.put(step.name, describe(result, began), runner.wait)
-
-    async def _run_once(
-        self, step: Step, runner: Runner, describe: Callable[..., Answer], result_type: Any, results: list[object]
-    ) -> Answer:
-        task, name, began = self._task, step.name, time.monotonic()
-        happened = _bind_happened(step, runner)
-        # This lookup also confirms, before the action starts, that the borrower can store its result.
-        if (answer := await self.get(name, runner.wait, once=True))["found"]:
-            return answer
-        if change := find_certain_change(result_type):
-            raise TypeError(f"step {name!r} was not started, because its result could not be stored: {change}")
-        sent: list[tuple[int, Answer]] = []
-
-        async def act() -> None:
-            # The permission to act must not be released while a thread is still acting.
-            function = runner.adapt(step.function, store_despite_cancellation)
-            results.append(await runner.resolve(task._call_step(step._replace(function=function))))
-
-        def store_despite_cancellation(result: object) -> None:
-            if not inspect.isawaitable(result):
-                results.append(result)
-                store()
-
-        async def check() -> bool:
-            found = None if happened is None else await runner.resolve(happened())
-            if found is not None and found is not False:
-                results.append(found)
-            return bool(results)
-
-        def store() -> None:
-            try:
-                fields = describe(results[0], began)
-            except BaseException:
-                task._report("done", name)
-                raise
-            sent.append((self._send("put_step", name, once=True, **fields), fields))
-            task._end_action(name)
-
-        await task._once(name, act, happened and check, step.timeout, runner.wait, _await, store)
-        if not sent:  # an earlier attempt has completed the action
-            if (answer := await self.get(name, runner.wait, once=True))["found"]:
-                return answer
-            if not await check():
-                raise UnknownOutcome(
-                    f"an earlier attempt completed {name!r} without storing a result: pass a `happened` callback"
-                    " that returns the result"
-                )
-            store()
+async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
+    """Return the step's stored result. If it has none, run its function and store the outcome first."""
+    if step.happened is not None and not step.once:
+        raise ValueError("`happened` requires once=True")
+    if step.once and step.retries and step.happened is None:
+        raise ValueError(
+            "`retries` with once=True requires `happened`, because an action can fail after it has acted"
+        )
+    step = step._replace(result_type=result_type_of(step.function, step.result_type))
+    fingerprint = fingerprint_arguments(step.args, context.directories)
+    for value in fingerprint.opaque:
+        context.hooks.note_opaque_argument(step.name, value)
+    delay_s = 0.0
+    for retry in itertools.count():
+        use = _Use(context, step, fingerprint, runner, delay_s)
         try:
-            answer = await self._receive(name, sent[0][0], runner.wait)
-        except Failed:
-            task._report("done", name)
-            raise
-        return answer if answer["found"] else sent[0][1]
+            stored = await use.run()
+            break
+        except Exception as error:
+            is_retryable = all(not isinstance(one, Failed) or one.retry for one in unwrap_group(error))
+            if retry >= step.retries or not (is_retryable and context.replay.causes.is_failure_of(error, step.name)):
+                raise
+            delay_s = _backoff_s(retry, error)
+    return await use.load(stored)
+
+
+def _backoff_s(retry: int, error: Exception) -> float:
+    """Return the delay before a retry: exponential with jitter, and at least the error's `retry_after_s`."""
+    import random
+
+    longest = min(_FIRST_BACKOFF_S * 2 ** min(retry, 16), _LONGEST_BACKOFF_S)
+    asked = [getattr(one, "retry_after_s", 0) for one in unwrap_group(error)]
+    waits = [min(one, _LONGEST_RETRY_AFTER_S) for one in asked if isinstance(one, (int, float))]
+    return max(random.SystemRandom().uniform(longest / 2, longest), *waits, 0)
+
+
+class _Use:
+    """One use of a step's name, which ends with a result or an exception."""
+
+    def __init__(
+        self, context: TaskContext, step: Step, fingerprint: Fingerprint, runner: Runner, delay_s: float
+    ) -> None:
+        self._context = context
+        self._step = step
+        self._fingerprint = fingerprint
+        self._runner = runner
+        self._delay_s = delay_s
+        self._stored_as = step.name
+        self._recording = Recording()
+        self._work = Work(
+            look_up=self._look_up_action if step.once else self._look_up,
+            perform=self._act if step.once else self._compute,
+            is_once=step.once,
+            describe_traces=self._describe_traces,
+            restore_traces=self._restore_traces,
+        )
+        self._began = 0.0
+        # For a once-only step:
+        self._shield = ExitStack()
+        self._results: list[object] = []  # its result, if this attempt has obtained it
+        self._sent: tuple[Reply, Answer] | None = None
+
+    async def run(self) -> Answer:
+        """Return the step as the borrower has it, or raise its exception."""
+        context, name = self._context, self._step.name
+        context.attempt.check_running()
+        with context.names.claim(name), context.suspension.working(name), self._shield, self._recorded():
+            try:
+                return await context.replay.run(name, self._runner, self._work)
+            except Interrupted:
+                if self._sent is None or not context.attempt.is_cancelled:
+                    raise
+                # The function receives the result of an action that outlasted the task's cancellation, so that it can
+                # still register a handler that undoes it. It is interrupted again at its next step or `await`.
+                context.attempt.is_unwinding, context.has_unordered_result = False, True
+                return self._sent[1]
+
+    async def load(self, stored: Answer) -> Any:
+        """Return the result in a stored step."""
+        step, kind = self._step, stored.get("kind", "step")
+        check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", self._fingerprint.data)
+        if (paths := split_arguments(stored)[1]) and paths != self._fingerprint.paths:
+            self._context.replay.warn(
+                f"step {step.name!r} has returned the result that an earlier attempt stored for a different path."
+                " Choose the path in a step of its own, so that it is the same in every attempt"
+            )
+        result, writes = split_value(stored)
+        if not self._recording.writes:  # each attempt's stream starts empty
+            for value in writes:
+                self._context.stream.write(value)
+        if kind == INEXACT:
+            return self._results[0] if self._results else await _recover(step, self._runner, step.result_type, result)
+        return load_result(step.name, result, step.result_type)
 
     @contextmanager
-    def claim(self, names: str | Iterator[str], message: str = "") -> Iterator[str]:
-        """Reserve a name, or the first free one of `names`, for the rest of the attempt.
+    def _recorded(self) -> Iterator[None]:
+        """Record what the step writes. If it fails, the next use of its name removes that from the stream."""
+        context = self._context
+        if (failed := context.failed_writes.pop(self._step.name, None)) is not None:
+            context.stream.withdraw(failed)
+        with recording_writes() as self._recording:
+            try:
+                yield
+            except BaseException:
+                context.failed_writes[self._step.name] = self._recording
+                raise
 
-        If the block raises, the name can be used again. A retry of the step then reads the steps that have finished
-        inside it. Names from an iterator are not reused in this way, so the retry makes new calls.
-        """
-        with self._task._changes:
-            name = names if isinstance(names, str) else next(one for one in names if one not in self._names)
-            if name in self._names:
-                raise ValueError(
-                    message
-                    or f"the step name {name!r} is already used in this task: give each step its own name, for"
-                    " example by appending the loop index"
-                )
-            self._names.add(name)
-            self._names -= self._nested.pop(name, set())
+    def _describe_traces(self) -> dict[str, Any]:
+        traces = {"names": self._context.names.generated_in(self._step.name), "writes": self._recording.values}
+        return {name: items for name, items in traces.items() if items and size_of(items) <= _MAX_TRACES // 2}
+
+    def _restore_traces(self, traces: dict[str, Any]) -> None:
+        self._context.names.reserve_generated(traces.get("names", ()))
+        for value in traces.get("writes", ()):
+            self._context.stream.write(value)
+
+    async def _back_off(self) -> None:
+        context = self._context
+        if self._delay_s > _DURABLE_BACKOFF_S and context.replay.store.is_durable:
+            with suppress(Failed):  # the task has too many timers
+                await wait_durably(context, self._delay_s, self._runner)
+                return
+        if self._delay_s:
+            await context.hooks.sleep(context.attempt, self._delay_s, self._runner)
+
+    async def _call(self, function: Callable[..., object]) -> object:
+        context, step = self._context, self._step
+        async with context.hooks.running_step(step.name, self._runner, once=step.once):
+            result = await _within(step, self._runner.resolve(function(*step.args)))
+        return context.suspension.accept_result(result if step.keeps_result else None)
+
+    def _describe(self, describe: Callable[..., Answer], result: object) -> Answer:
+        data, paths, _ = self._fingerprint
+        if paths and self._context.replay.store.is_durable:  # an older worker could not compare the second hash
+            data, self._work.paths = f"{data}:{paths}", paths
         try:
-            yield name
-        except BaseException:
-            with self._task._changes:
-                self._names.remove(name)
+            return describe(
+                self._step.name, self._step.result_type, data, self._recording.values, result, self._began
+            )
+        except Exception as error:  # a new release may fix it
+            unstored(error)
             raise
-        with self._task._changes:
-            finished = self._nested.pop(name, set())
-            if isinstance(names, str) and (enclosing := ENCLOSING_STEPS.get()):
-                self._nested.setdefault(enclosing[-1], set()).update(finished, [name])
 
-    # requests to the borrower
+    # a repeatable step
 
-    async def find(self, name: str, wait: Wait) -> Answer | None:
-        """Return the stored step, or None.
+    async def _look_up(self) -> Answer | None:
+        """Find the step's result. If a retry passes other paths, the step has a second result under another name."""
+        context, name = self._context, self._step.name
+        stored = await context.requests.find(name, self._runner)
+        if stored is None or not (paths := split_arguments(stored)[1]):
+            return stored
+        self._work.paths = context.replay.history.paths.get(name, self._fingerprint.paths)
+        if self._work.paths == paths or split_arguments(stored)[0] != self._fingerprint.data:
+            return stored
+        self._stored_as = f"{name[:200]}:{hash_arguments((name, self._work.paths))[:16]}"
+        return await context.requests.find(self._stored_as, self._runner)
 
-        After this attempt has read all earlier attempts' steps, a new step needs no lookup, and costs one round trip.
-        """
-        if len(self._found) == self._inherited and name not in self._sent:
-            self._check()
-            return None
-        answer = await self.get(name, wait)
+    async def _compute(self) -> Answer:
+        context, runner = self._context, self._runner
+        await self._back_off()
+        self._began = time.monotonic()
+        result = await self._call(runner.adapt(self._step.function))
+        if context.attempt.is_unwinding:  # the function may have caught its interruption, and returned a fallback
+            raise Interrupted
+        return await context.requests.put(self._stored_as, self._describe(describe_result, result), runner)
+
+    # a once-only step
+
+    async def _look_up_action(self) -> Answer | None:
+        """This lookup also confirms, before the action starts, that the borrower can store its result."""
+        step = self._step
+        try:
+            _bind_happened(step, self._runner)
+            answer = await self._context.requests.request("get_step", step.name, self._runner, once=True)
+            if not answer["found"] and (change := find_certain_change(step.result_type)):
+                raise TypeError(
+                    f"step {step.name!r} was not started, because its result could not be stored: {change}"
+                )
+        except TypeError as error:
+            unstored(error)
+            raise
         return answer if answer["found"] else None
 
-    async def get(self, name: str, wait: Wait, **fields: object) -> Answer:
-        """Ask the borrower for a step."""
-        return await self.request("get_step", name, wait, "", **fields)
-
-    async def request(self, op: str, name: str, wait: Wait, label: str = "", **fields: object) -> Answer:
-        """Send a request about a step, and return the answer. In errors, `label` replaces a generated name."""
-        await self._await_room(wait)
-        self._check()
-        return await self._receive(name, self._send(op, name, **fields), wait, label)
-
-    def notify(self, op: str, name: str, **fields: object) -> None:
-        """Send a request about a step, and ignore the answer."""
-        id_ = self._send(op, name, **fields)
-        with self._task._changes:
-            del self._answers[id_]
-
-    async def put(self, name: str, fields: Answer, wait: Wait) -> Answer:
-        """Store a result durably, and return the step as the borrower has it.
-
-        The result is sent even if the task must stop, so that the agent does not repeat the step after a move.
-        """
-        await self._await_room(wait)
-        self._sent.add(name)
-        answer = await self._receive(name, self._send("put_step", name, **fields), wait)
-        return answer if answer["found"] else fields
-
-    def on_answer(self, answer: Answer) -> None:
-        """Handle the node's `step` message."""
-        with self._task._changes:
-            if answer["id"] not in self._open:
-                return
-            name = self._open.pop(answer["id"])
-            self._waits.discard(answer["id"])
-            if self._inherited is None:
-                self._inherited = answer.get("count")
-            if name is not None and answer.get("found") and answer["index"] < (self._inherited or 0):
-                self._found.add(name)
-            if answer["id"] in self._answers:
-                self._answers[answer["id"]] = answer
-
-    async def _await_room(self, wait: Wait) -> None:
-        def has_room() -> bool:
-            return len(self._open) - len(self._waits) < _MAX_OPEN or self._task._interrupted or self._task._ended
-
-        if not has_room():
-            await wait(has_room)
-
-    def _send(self, op: str, name: str, **fields: object) -> int:
-        if not self._is_supported:  # an old lender forwards only this text: see `old_sentences.py`
-            raise Failed("the lender's node is too old to store steps: the lender must upgrade zenmesh")
-        with self._task._changes:
-            id_ = next(self._ids)
-            self._open[id_] = None if op == "put_step" or fields.get("once") else name
-            if op == "wait_call":
-                self._waits.add(id_)
-            self._answers[id_] = None
-        if self._max_result < MAX_RESULT and size_of(fields.get("value")) > self._max_result:
-            self.on_answer({"id": id_, "error": _LENDER_TOO_OLD})  # that lender would kill this process
-        else:
-            self._task._node.send(op, task=self._task.id, id=id_, name=name, **fields)
-        return id_
-
-    async def _receive(self, name: str, id_: int, wait: Wait, label: str = "") -> Answer:
-        task = self._task
+    async def _act(self) -> Answer:
+        context, step, runner = self._context, self._step, self._runner
+        await self._back_off()
+        self._began = time.monotonic()
+        action = self._run_action if context.replay.may_start else None
+        happened = step.happened and self._has_happened
+        if (
+            await context.once.run(step.name, action, happened, step.timeout, Runner(runner.blocks), self._store)
+            is None
+        ):
+            await context.replay.park(runner)
+        if self._sent is None:  # an earlier attempt has completed the action
+            if (stored := await self._look_up_action()) is not None:
+                return stored
+            if not await self._has_happened():
+                raise UnknownOutcome(
+                    f"an earlier attempt completed {step.name!r} without storing a result: pass a `happened` callback"
+                    " that returns the result"
+                )
+            self._store()
+        assert self._sent is not None, "`_store` has sent the result"
         try:
-            await wait(lambda: self._answers[id_] or task._interrupted or task._ended)
-        finally:
-            with task._changes:
-                answer = self._answers.pop(id_)
-        self._check()
-        assert answer is not None, "the wait ends with an answer unless the task must stop"
-        if "error" in answer:
-            raise Failed(f"{label or f'step {name!r}'} failed: {answer['error']}")
-        return answer
+            answer = await context.requests.receive(step.name, self._sent[0], runner)
+        except Failed:
+            context.once.report("done", step.name)
+            raise
+        return answer if answer["found"] else self._sent[1]
 
-    def _check(self) -> None:
-        self._task.check()
-        if self._task._ended:
-            raise Interrupted  # this call is left over from a task that has ended
+    async def _run_action(self) -> None:
+        # The permission to act must not be released while a thread is still acting.
+        self._shield.enter_context(self._context.attempt.shielded())
+        function = self._runner.adapt(self._step.function, self._store_despite_cancellation)
+        self._results.append(await self._call(function))
 
+    async def _has_happened(self) -> bool:
+        happened = _bind_happened(self._step, self._runner)
+        found = None if happened is None else await self._runner.resolve(happened())
+        if found is not None and found is not False:
+            self._results.append(found)
+        return bool(self._results)
 
-def check_same(name: str, stored: Answer, kind: str, arguments: str) -> None:
-    """Raise `Failed` if a stored step is the result of a different call."""
-    if (stored.get("kind", "step"), stored.get("arguments", "")) != (kind, arguments):
-        raise Failed(
-            f"an earlier attempt stored the step {name!r} with different arguments. A step's arguments must be the"
-            " same in every attempt: compute times and random values in a step of their own. If a new release has"
-            " changed their fields or default values, restore those and retry the task"
-        )
+    def _store_despite_cancellation(self, result: object) -> None:
+        if not inspect.isawaitable(result):
+            self._results.append(result)
+            self._store()
 
-
-def split_value(stored: Answer) -> tuple[Any, list[object]]:
-    """Return a stored step's result, and the values that the step passed to `Task.write`."""
-    result, writes = stored["value"] if stored.get("kind") in (WITH_WRITES, INEXACT) else (stored["value"], [])
-    return result, writes
-
-
-def size_of(value: object) -> int:
-    """Return the size in bytes of JSON data in a message to the node. Raises ValueError for invalid Unicode."""
-    return len(json.dumps(value, ensure_ascii=False).encode())
-
-
-def check_size(name: str, value: object) -> None:
-    """Raise `Failed` if JSON data is too large to be stored as a step."""
-    if (size := size_of(value)) > MAX_RESULT:
-        raise Failed(
-            f"the result of step {name!r} has {size:,} bytes as JSON, which exceeds the limit of"
-            f" {MAX_RESULT >> 20} MiB: store the data elsewhere and return a reference to it"
-        )
-
-
-def load_result(name: str, value: object, result_type: Any) -> Any:
-    """Convert a step's JSON data to `result_type`."""
-    try:
-        return from_json(value, result_type)
-    except InvalidValue as error:
-        raise InvalidValue(f"the stored result of step {name!r} does not match its type: {error}") from None
-
-
-def _describe(
-    name: str, result_type: Any, arguments: str, writes: list[object], result: object, began: float
-) -> Answer:
-    """Return the fields of the `put_step` message for a function's result."""
-    try:
-        check_size(name, value := to_json(result, result_type))
-    except (TypeError, ValueError) as error:
-        kind = InvalidValue if isinstance(error, ValueError) else TypeError
-        raise kind(f"cannot store the result of step {name!r}: {error}") from None
-    fields = {"value": value, "arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
-    if not writes:
-        return fields
-    if (size := size_of(value := [value, list(writes)])) > MAX_RESULT:
-        raise Failed(
-            f"the result and the writes of step {name!r} have {size:,} bytes as JSON, which exceeds the limit of"
-            f" {MAX_RESULT >> 20} MiB: split the step, or write outside it"
-        )
-    return {**fields, "value": value, "kind": WITH_WRITES}
-
-
-def _describe_action(
-    name: str, result_type: Any, arguments: str, writes: list[object], result: object, began: float
-) -> Answer:
-    """Like `_describe`, but record a result that cannot be converted instead of raising, since the action has run."""
-    try:
-        return _describe(name, result_type, arguments, writes, result, began)
-    except Failed as error:
-        raise Failed(f"{error}. The step's action has completed, and will not run again") from None
-    except Exception as error:  # a validator or a serializer may raise anything
-        record = {"problem": str(error).encode(errors="replace")[:1000].decode(errors="ignore")}
-    with suppress(Exception):  # the function may have closed or replaced sys.stderr
-        sys.stderr.write(
-            f"warning: {record['problem']}. The action has completed, and this attempt continues with its result. A"
-            " later attempt needs `happened` to obtain the result\n"
-        )
-    candidates: list[list[object]] = [[record, list(writes)], [record, []]]
-    with suppress(Exception):
-        size_of(data := to_json(result))  # raises for invalid Unicode
-        candidates.insert(0, [{**record, "json": data}, list(writes)])
-    value = next(one for one in candidates if size_of(one) <= MAX_RESULT)
-    return {**_describe(name, Any, arguments, [], None, began), "value": value, "kind": INEXACT}
+    def _store(self) -> None:
+        context, name = self._context, self._step.name
+        try:
+            fields = self._describe(describe_action, self._results[0])
+        except BaseException:
+            context.once.report("done", name)
+            raise
+        self._sent = context.requests.start("put_step", name, once=True, **fields), fields
+        context.once.end_action(name)
 
 
 async def _recover(step: Step, runner: Runner, result_type: Any, record: Answer) -> object:
@@ -431,13 +322,9 @@ def _bind_happened(step: Step, runner: Runner) -> Callable[[], object] | None:
     raise TypeError(f"`happened` must accept the arguments of step {step.name!r}, or no arguments")
 
 
-async def _await(awaitable: Any) -> object:
-    return await awaitable
-
-
 async def _within(step: Step, awaitable: Awaitable[object]) -> object:
-    """Await a repeatable step's function. Cancel it and raise `TimeoutError` when the step's timeout expires."""
-    if step.timeout is None:
+    """Await a step's function. Cancel it and raise `TimeoutError` when the step's timeout expires."""
+    if step.timeout is None or step.once:  # the node enforces the timeout of an action
         return await awaitable
     if trio := running_trio():
         with trio.move_on_after(step.timeout):

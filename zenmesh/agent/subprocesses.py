@@ -34,7 +34,7 @@ def follow_subprocesses() -> None:
         task = CURRENT_TASK.get()
         if task is None or (channel := channel_of(task)) is None:
             return create(process, *args, **kwargs)
-        if task._interrupted and task._ended:
+        if task._attempt.is_interrupted and task._attempt.has_ended:
             raise Interrupted
         call = signature.bind(process, *args, **kwargs)
         call.arguments["env"] = _environment(task, call.arguments.get("env"))

@@ -7,32 +7,36 @@ import json
 import os
 import re
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast, overload
 
+from zenmesh.agent.attempt import Attempt, TaskConnection
 from zenmesh.agent.blocking import off_loop
 from zenmesh.agent.calls import Call, run_call
-from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, exit_as_failure
+from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
+from zenmesh.agent.context import TaskContext
+from zenmesh.agent.errors import Failed
+from zenmesh.agent.hooks import Hooks
 from zenmesh.agent.questions import ask
 from zenmesh.agent.step_signatures import INFER
-from zenmesh.agent.steps import MAX_RESULT, MAX_SMALL, Runner, Step, Steps, TaskConnection, Wait
-from zenmesh.agent.stream import RECORDED_WRITES, exceeded_limit
-from zenmesh.agent.suspension import Suspension
+from zenmesh.agent.steps import Step, run_step
+from zenmesh.agent.timers import MAX_SLEEP_S, sleep_durably
 from zenmesh.agent.values import to_json
-from zenmesh.agent.waiting import resolve_awaitable
+from zenmesh.agent.waiting import Runner, resolve_awaitable, run_blocking
+from zenmesh.agent_contract import is_reserved
 from zenmesh.tracing.spans import span
 
 SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
 _MAX_KEY = 256  # characters in the key of a once-only action
 _MAX_KEY_BYTES = 900  # in UTF-8; the request to the borrower must fit in 1 KiB
 _MAX_TIMEOUT_S = 24 * 3600
-_POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
+_MAX_HANDLER_NAME = 200
 _NEEDS_AWAIT = "task.{0} cannot await its action or happened callback: use `await task.{0}_async(...)`"
-_WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
 _HASH_SUFFIX = re.compile(r":[0-9a-f]{16}(:\d+)?$")  # adapters append it; span names should not be unique
+
+ASYNC_RUNNER = Runner(False, resolve_awaitable, off_loop)
 
 T = TypeVar("T")
 
@@ -40,7 +44,9 @@ T = TypeVar("T")
 class Task:
     """The task that is passed to an agent's function."""
 
-    def __init__(self, node: TaskConnection, message: dict[str, Any], *, resumed: bool) -> None:
+    def __init__(
+        self, node: TaskConnection, message: dict[str, Any], *, resumed: bool, hooks: Hooks | None = None
+    ) -> None:
         self.id: str = message["id"]
         """The task ID."""
         self.key: str = message["key"]
@@ -57,26 +63,14 @@ class Task:
         """A directory that moves with the task, and is kept for the next turn of a conversation."""
         self.resumed = resumed
         """Whether another process or an earlier attempt started this task."""
-        self._node = node
         self._idempotency_key: str = message.get("idempotency_key", "")
         self._trace: dict[str, Any] = message.get("trace") or {}
         self._socket: str | None = message.get("socket") or os.environ.get("ZENMESH_SOCKET")
         self._after_file: str | None = message.get("after") or os.environ.get("ZENMESH_AFTER")
-        self._written, self._writing = 0, threading.Lock()  # the bytes in its stream
-        self._changes = node.changes  # guards the fields below
-        self._interrupted = False
-        self._ended = False
-        self._pid = os.getpid()
-        self._failure: BaseException | None = None  # replaces the async function's outcome
-        self._is_unwinding = False  # `Interrupted` was raised, or the function's `await` was cancelled
-        self._on_interrupt: Callable[[], object] | None = None  # cancels an async function; any thread may call it
-        self._calls: set[str] = set()  # the keys of the `once` calls in progress
-        self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
-        self._granted: set[str] = set()  # the keys of the actions that only this task may run now
-        self._has_steps: bool = message.get("steps", False)  # a node that supports steps also supports streams
-        max_result = MAX_RESULT if message.get("large_steps") else MAX_SMALL
-        self._steps = Steps(self, is_supported=self._has_steps, max_result=max_result)
-        self._suspension = Suspension(self)
+        self._attempt = Attempt(node, self.id)
+        has_state = resumed and next(self.state.glob("*"), None) is not None
+        self._context = TaskContext(self._attempt, message, hooks or Hooks(), has_state=has_state)
+        self._handlers = CancelHandlers(self._context)
 
     @property
     def after(self) -> list[dict[str, Any]]:
@@ -109,6 +103,7 @@ class Task:
         partial = self.state / f"{SAVED_FILE}.{threading.get_ident()}"
         partial.write_text(json.dumps(value))
         partial.replace(self.state / SAVED_FILE)
+        self._context.replay.note_save()
         self.check()
 
     def progress(self, done: float, note: str = "") -> None:
@@ -116,12 +111,12 @@ class Task:
 
         Like `check`, this raises `Interrupted` if the task must stop.
         """
-        self._node.send("progress", task=self.id, value=done, note=note)
+        self._attempt.send("progress", value=done, note=note)
         self.check()
 
     def say(self, text: str, *, kind: str = "text") -> None:
         """Send a line of live output to the borrower. `kind` is `"text"`, `"thought"` or `"tool"`."""
-        self._node.send("output", task=self.id, kind=kind, text=text)
+        self._attempt.send("output", kind=kind, text=text)
 
     def write(self, value: object) -> None:
         """Append a text fragment or another value to the task's stream, which clients read with `task.stream()`.
@@ -134,37 +129,65 @@ class Task:
             TypeError: The value has no JSON form.
             ValueError: The value contains NaN, an infinity or invalid Unicode.
         """
-        if not self._has_steps:
+        if not self._context.has_steps:
             raise Failed("the lender's node is too old to forward a stream: the lender must upgrade zenmesh")
-        data = value if isinstance(value, str) else to_json(value)
-        size = len(json.dumps(data, ensure_ascii=False).encode())
-        with self._writing:
-            if error := exceeded_limit(size, self._written):
-                raise Failed(error)
-            self._written += size + 1
-        for writes in RECORDED_WRITES.get():
-            writes.append(data)
-        self._node.send("write", task=self.id, value=data)
+        self._context.stream.write(value if isinstance(value, str) else to_json(value))
 
     def event(self, kind: str, **fields: object) -> None:
         """Send a typed event, such as a tool call, a diff or a to-do list. See "Events" in the manual."""
-        self._node.send("event", task=self.id, kind=kind, value=fields)
+        self._attempt.send("event", kind=kind, value=fields)
 
     def check(self) -> None:
         """Raise `Interrupted` if the task must stop. Call this, or a method that calls it, every few seconds."""
-        if self._interrupted:
-            self._is_unwinding = True
-            raise Interrupted
+        self._attempt.check()
 
-    def sleep(self, seconds: float) -> None:
-        """Sleep, but raise `Interrupted` as soon as the task must stop. In async code, use `sleep_async`."""
-        self._changes.wait(lambda: self._interrupted, seconds)
-        self.check()
+    def sleep(self, seconds: float, *, name: str | None = None) -> None:
+        """Sleep, but raise `Interrupted` as soon as the task must stop. In async code, use `sleep_async`.
 
-    async def sleep_async(self, seconds: float) -> None:
-        """Like `sleep`, but without blocking the event loop."""
-        await self._changes.wait_async(lambda: self._interrupted, seconds)
-        self.check()
+        With a `name`, the sleep is a step that ends `seconds` after it first started, in whichever attempt. It
+        suspends the task like `ask`, so it can last for up to 366 days without occupying a slot.
+        """
+        run_blocking(self._sleep(seconds, name, blocking_runner("sleep")))
+
+    async def sleep_async(self, seconds: float, *, name: str | None = None) -> None:
+        """Like `sleep`, but without blocking the event loop. A named sleep can race against steps and questions."""
+        await self._sleep(seconds, name, ASYNC_RUNNER)
+
+    async def _sleep(self, seconds: float, name: str | None, runner: Runner) -> None:
+        if name is None:
+            is_replaying = not self._context.replay.may_start
+            await self._context.hooks.sleep(self._attempt, min(seconds, 0.01) if is_replaying else seconds, runner)
+            return
+        validate_key(name, "the name of a sleep")
+        if not seconds <= MAX_SLEEP_S:
+            raise ValueError(f"a named sleep can last at most {MAX_SLEEP_S} seconds")
+        await sleep_durably(self._context, name, float(seconds), runner)
+
+    def on_cancel(self, name: str, function: Callable[..., object], *args: object) -> CancelHandler:
+        """Register `function(*args)` to run if the task is cancelled, even while it is suspended.
+
+        After a cancellation, the task's function is replayed without starting anything new. Its handlers then run as
+        steps, newest first. They do not run if the task fails.
+
+        Args:
+            name: The name of the handler, 1 to 200 characters. It must be unique among the task's handlers.
+            function: A plain function or, in an async agent, an async one. Its result is ignored.
+            *args: The function's arguments.
+
+        Returns:
+            An object whose `withdraw()` method unregisters the handler.
+
+        Raises:
+            ValueError: `name` is invalid or already used, or the caller is inside a step.
+        """
+        validate_key(name, "the name of a handler")
+        if len(name) > _MAX_HANDLER_NAME:
+            raise ValueError(f"the name of a handler must have at most {_MAX_HANDLER_NAME} characters")
+        if not callable(function):
+            raise TypeError("on_cancel requires a function, followed by its arguments")
+        if inspect.iscoroutinefunction(function) and self._attempt.on_interrupt is None:
+            raise TypeError("an async on_cancel handler requires an async agent")
+        return self._handlers.register(name, function, args)
 
     def idempotency_key(self, key: str) -> str:
         """Return an idempotency key for the action `key`, to pass to an external service.
@@ -214,8 +237,7 @@ class Task:
         """
         if inspect.iscoroutinefunction(action) or inspect.iscoroutinefunction(happened):
             raise TypeError(_NEEDS_AWAIT.format("once"))
-        resolve = partial(_refuse_awaitable, "once")
-        return run_blocking(self._once(key, action, happened, timeout, self._wait_blocking, resolve))
+        return run_blocking(self._once(key, action, happened, timeout, blocking_runner("once")))
 
     async def once_async(
         self,
@@ -232,7 +254,21 @@ class Task:
         If the task is cancelled or moves while `action` is running, the cancellation is delayed until `action`
         returns.
         """
-        return await self._once(key, action, happened, timeout, self._changes.wait_async, resolve_awaitable)
+        return await self._once(key, action, happened, timeout, ASYNC_RUNNER)
+
+    async def _once(
+        self,
+        key: str,
+        action: Callable[[], object],
+        happened: Callable[[], object] | None,
+        limit: float | None,
+        runner: Runner,
+    ) -> bool:
+        validate_key(key, "the key of a once-only action")
+        _validate_timeout(limit)
+        context = self._context
+        has_run = await context.once.run(key, action if context.replay.may_start else None, happened, limit, runner)
+        return await context.replay.park(runner) if has_run is None else has_run
 
     def step(
         self,
@@ -243,12 +279,15 @@ class Task:
         happened: Callable[..., object] | None = None,
         timeout: float | None = None,
         result_type: Any = INFER,
+        retries: int = 0,
     ) -> T:
         """Call `function(*args)`, store its result at the borrower, and return the result.
 
-        A later attempt at this task returns the stored result without calling `function`. If `function` raises an
-        exception, nothing is stored. The result is converted to JSON and back in the first attempt too, so every
-        attempt receives the same value.
+        A later attempt at this task returns the stored result without calling `function`. The result is converted
+        to JSON and back in the first attempt too, so every attempt receives the same value.
+
+        If `function` raises an exception, that is stored instead, and is raised again when the task resumes. The
+        name can then be used again. A retry of a failed task calls `function` again.
 
         Args:
             name: The name of the step, 1 to 256 characters. It must be unique within the task.
@@ -263,6 +302,9 @@ class Task:
                 Without `once`, it requires `step_async`, which cancels `function` and raises `TimeoutError`.
             result_type: The type of the result. Defaults to the return annotation of `function`. If there is none,
                 the result is plain JSON data.
+            retries: How many times to call `function` again after an exception or a timeout. The delay doubles from
+                about a second to a minute, and is at least the exception's `retry_after_s`. `Failed(retry=False)` is
+                not retried. With `once`, this requires `happened`, which is called before each retry.
 
         Raises:
             Failed: The result exceeds a limit, the borrower's node is too old, or an earlier attempt stored this
@@ -276,9 +318,8 @@ class Task:
             raise TypeError(_NEEDS_AWAIT.format("step"))
         if timeout is not None and not once:
             raise ValueError("a blocking function cannot be cancelled, so `timeout` requires step_async or once=True")
-        runner = Runner(self._wait_blocking, partial(_refuse_awaitable, "step"))
-        step = Step(name, function, args, once, happened, timeout, result_type)
-        return cast("T", run_blocking(self._step(step, runner)))
+        step = Step(name, function, args, once, happened, timeout, result_type, retries)
+        return cast("T", run_blocking(self._step(step, blocking_runner("step"))))
 
     @overload
     async def step_async(
@@ -290,6 +331,7 @@ class Task:
         happened: Callable[..., object] | None = None,
         timeout: float | None = None,  # noqa: ASYNC109
         result_type: Any = INFER,
+        retries: int = 0,
     ) -> T: ...
 
     @overload
@@ -302,6 +344,7 @@ class Task:
         happened: Callable[..., object] | None = None,
         timeout: float | None = None,  # noqa: ASYNC109
         result_type: Any = INFER,
+        retries: int = 0,
     ) -> T: ...
 
     async def step_async(
@@ -313,14 +356,15 @@ class Task:
         happened: Callable[..., object] | None = None,
         timeout: float | None = None,  # noqa: ASYNC109  with `once`, the node enforces it
         result_type: Any = INFER,
+        retries: int = 0,
     ) -> Any:
         """Like `step`, but without blocking the event loop. `function` and `happened` may return awaitables.
 
         Steps can run concurrently. A plain function runs in a thread, with a copy of the caller's context variables.
         If the task is cancelled or moves, `function` is cancelled or its thread is abandoned, unless `once` is set.
         """
-        step = Step(name, function, args, once, happened, timeout, result_type)
-        return await self._step(step, Runner(self._changes.wait_async, resolve_awaitable, off_loop))
+        step = Step(name, function, args, once, happened, timeout, result_type, retries)
+        return await self._step(step, ASYNC_RUNNER)
 
     async def call(
         self,
@@ -357,7 +401,7 @@ class Task:
             Failed: The borrower rejected the subtask, for example because no swarm lends such an agent.
         """
         call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens)
-        return await self._call(call, self._changes.wait_async)
+        return await self._call(call, ASYNC_RUNNER)
 
     def call_sync(
         self,
@@ -374,13 +418,13 @@ class Task:
     ) -> Any:
         """Like `call`, but blocks. Use this in a synchronous function."""
         call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens)
-        return run_blocking(self._call(call, self._wait_blocking))
+        return run_blocking(self._call(call, blocking_runner("call")))
 
-    async def _call(self, call: Call, wait: Wait) -> Any:
+    async def _call(self, call: Call, runner: Runner) -> Any:
         if call.name is not None:
             validate_key(call.name, "the name of a call")
         with span(f"call {call.type}", {"zenmesh.task.type": call.type}, "CLIENT"):
-            return await run_call(self, call, wait)
+            return await run_call(self._context, call, runner)
 
     def ask(self, text: str, *, answer_type: Any = str, name: str | None = None, timeout: float | None = None) -> Any:
         """Ask the borrower's user or program a question, and return the answer.
@@ -402,7 +446,7 @@ class Task:
             Failed: A limit was exceeded, a node is too old, or the answer `name` was given to a different text.
             ValueError: An argument is invalid, or this attempt has already asked the question.
         """
-        return run_blocking(ask(self, text, answer_type, name, timeout, self._wait_blocking))
+        return run_blocking(ask(self._context, text, answer_type, name, timeout, blocking_runner("ask")))
 
     async def ask_async(
         self,
@@ -413,182 +457,35 @@ class Task:
         timeout: float | None = None,  # noqa: ASYNC109  the borrower enforces it, also while the task is suspended
     ) -> Any:
         """Like `ask`, but without blocking the event loop. A suspension cancels the function's current `await`."""
-        return await ask(self, text, answer_type, name, timeout, self._changes.wait_async)
+        return await ask(self._context, text, answer_type, name, timeout, ASYNC_RUNNER)
 
     @property
     def suspended(self) -> bool:
-        """Whether the function is being interrupted in order to wait for an answer. Use it in a `finally` block."""
-        return self._suspension.awaited is not None
+        """Whether the function is being interrupted to wait for an answer or a named sleep. Use it in `finally`."""
+        return self._context.suspension.awaited is not None
 
     async def _step(self, step: Step, runner: Runner) -> Any:
         validate_key(step.name, "the name of a step")
         _validate_timeout(step.timeout)
-
+        if type(step.retries) is not int or step.retries < 0:
+            raise ValueError(f"retries must be a non-negative integer, not {step.retries!r}")
         is_replayed = True
 
         async def resolve(returned: object) -> object:
             nonlocal is_replayed
             is_replayed = False
-            return self._suspension.accept_result(await runner.resolve(returned))
+            return await runner.resolve(returned)
 
         with span(f"step {_HASH_SUFFIX.sub('', step.name)}", {"zenmesh.step.name": step.name}) as traced:
-            result = await self._steps.run(step, runner._replace(resolve=resolve))
+            result = await run_step(self._context, step, runner._replace(resolve=resolve))
             if traced is not None:
                 traced.set_attribute("zenmesh.step.replayed", is_replayed)
             return result
 
-    def _call_step(self, step: Step) -> object:
-        """Call a step's function. `zenmesh.testing` overrides this."""
-        return step.function(*step.args)
 
-    async def _wait_blocking(self, is_ready: Callable[[], object], seconds: float | None = None) -> None:
-        self._changes.wait(is_ready, seconds)
-
-    async def _once(
-        self,
-        key: str,
-        action: Callable[[], object],
-        happened: Callable[[], object] | None,
-        limit: float | None,
-        wait: Callable[..., Awaitable[None]],
-        resolve: Callable[[object], Awaitable[object]],
-        report_done: Callable[[], None] | None = None,
-    ) -> bool:
-        """Implement `once`, `once_async` and once-only steps. A step reports its result in `report_done`.
-
-        This coroutine suspends only inside the `wait` and `resolve` callbacks.
-        """
-        validate_key(key, "the key of a once-only action")
-        _validate_timeout(limit)
-        report_done = report_done or partial(self._report, "done", key)
-        await wait(lambda: self._claim(key))
-        try:
-            while True:
-                self._request(key, limit)
-                await wait(lambda: self._answers[key] or self._interrupted or self._ended)
-                before = self._take_answer(key)
-                if before == "done":
-                    return False
-                with self._enforce(limit if key in self._granted else None):
-                    if before and happened is not None and await resolve(happened()):
-                        report_done()
-                        return False
-                    if not before or (before == "unknown" and happened is not None):
-                        await resolve(action())
-                        report_done()
-                        return True
-                if before != "running":
-                    raise UnknownOutcome(_explain_unknown(key, before))
-                await wait(lambda: self._interrupted, _POLL_S)
-        finally:
-            self._unclaim(key)
-
-    def _enforce(self, timeout: float | None) -> AbstractContextManager[None]:
-        """Return a context manager that enforces an action's timeout. `zenmesh.testing` overrides this."""
-        return _watchdog(timeout)
-
-    def _claim(self, key: str) -> bool:
-        """Mark a `once` call with this key as in progress. Return False if such a call is already in progress."""
-        is_free = key not in self._calls
-        self._calls.add(key)
-        return is_free
-
-    def _unclaim(self, key: str) -> None:
-        with self._changes:
-            self._calls.remove(key)
-            if self._answers.get(key):
-                del self._answers[key]
-            if key in self._granted:
-                self._report("release", key)
-
-    def _request(self, key: str, timeout: float | None) -> None:
-        """Ask the node for permission to run the once-only action `key`.
-
-        If an earlier call sent this request and was interrupted before it read the response, the request is not sent
-        again.
-        """
-        with self._changes:
-            self.check()
-            if key not in self._answers and not self._ended:
-                self._node.send("effect", key=key, poll=True, timeout_s=None if timeout is None else float(timeout))
-            self._answers.setdefault(key, None)
-
-    def _take_answer(self, key: str) -> str:
-        """Consume the node's response to a request to run a once-only action.
-
-        Return the state in which an earlier attempt left the action, or "" if no attempt has started it.
-        """
-        with self._changes:
-            if (answer := self._answers.pop(key)) is None:
-                self.check()
-                raise Interrupted  # the task has ended, and this call is left over from it
-        return "" if answer["granted"] else answer.get("before", "unconfirmed")
-
-    def _report(self, op: str, key: str) -> None:
-        with self._changes:
-            self._node.send(op, key=key)
-            self._end_action(key)
-
-    def _end_action(self, key: str) -> None:
-        with self._changes:
-            self._granted.discard(key)
-            self._cancel_soon()
-
-    def _on_answer(self, answer: dict[str, Any]) -> None:
-        key = answer["key"]
-        with self._changes:
-            if answer["granted"] or answer.get("before") == "unknown":
-                self._granted.add(key)
-            if key in self._calls and not (self._interrupted or self._ended):
-                self._answers[key] = answer
-                return
-            if key not in self._calls:
-                self._answers.pop(key, None)
-            if key in self._granted:
-                self._report("release", key)
-
-    def _interrupt(self) -> None:
-        with self._changes:
-            self._interrupted = True
-            self._cancel_soon()
-
-    def _abort(self, error: BaseException) -> None:
-        """Cancel the agent's async function and fail the task with `error`, unless it is already being stopped."""
-        if not self._interrupted:
-            self._failure = exit_as_failure(error)
-            self._interrupt()
-
-    def _cancel_soon(self) -> None:
-        if self._interrupted and self._on_interrupt is not None:
-            self._on_interrupt()
-
-    def _cancel(self, cancel: Callable[[], object]) -> None:
-        """Cancel the agent's async function, unless it is running a once-only action or was already cancelled.
-
-        A second cancellation would interrupt the function's `finally` blocks.
-        """
-        with self._changes:
-            if not (self._granted or self._is_unwinding or self._ended):
-                self._is_unwinding = True
-                cancel()
-
-    def _end(self) -> None:
-        """Mark the task as ended, so that no new once-only action can start.
-
-        Actions that have already started (`_granted`) may still be running. The caller must wait for them before it
-        reports the task's outcome to the node, because that report ends the task's permission to run them.
-        """
-        with self._changes:
-            self._ended = True
-
-
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that blocks its thread instead of suspending."""
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        return cast("T", stop.value)
-    raise AssertionError("unreachable: the blocking version of a method must never await")
+def blocking_runner(method: str) -> Runner:
+    """Return the runner for a blocking method of `Task`. Errors name the method."""
+    return Runner(True, partial(_refuse_awaitable, method))
 
 
 def _validate_timeout(timeout: float | None) -> None:
@@ -606,6 +503,8 @@ def validate_key(key: object, what: str) -> None:
         raise ValueError(f"{what} must be valid Unicode, got {key!r}") from None
     if not 0 < len(key) <= _MAX_KEY or size > _MAX_KEY_BYTES:
         raise ValueError(f"{what} must have 1 to {_MAX_KEY} characters, and at most {_MAX_KEY_BYTES} bytes")
+    if is_reserved(key):
+        raise ValueError(f"{what} is reserved: {key!r}")
 
 
 async def _refuse_awaitable(method: str, value: object) -> object:
@@ -614,34 +513,3 @@ async def _refuse_awaitable(method: str, value: object) -> object:
     if stop := getattr(value, "close", None) or getattr(value, "cancel", None):
         stop()
     raise TypeError(_NEEDS_AWAIT.format(method))
-
-
-def _explain_unknown(key: str, before: str) -> str:
-    if before == "unknown":
-        return (
-            f"an earlier attempt started {key!r}, and its outcome is unknown: pass a `happened` callback to check"
-            " whether it completed"
-        )
-    return (
-        f"an earlier attempt started {key!r}, and may still be running it: that attempt's lender is unreachable, or"
-        " the borrower's node is too old to confirm that the attempt stopped"
-    )
-
-
-@contextmanager
-def _watchdog(timeout: float | None) -> Iterator[None]:
-    """Exit the process if the block takes longer than `timeout`, plus a grace period.
-
-    This is a fallback. The node normally enforces the timeout, but the node may hang, or run a version that does not
-    support timeouts.
-    """
-    if timeout is None:
-        yield
-        return
-    timer = threading.Timer(timeout + _WATCHDOG_S, os._exit, (1,))
-    timer.daemon = True
-    timer.start()
-    try:
-        yield
-    finally:
-        timer.cancel()

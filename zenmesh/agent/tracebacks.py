@@ -13,6 +13,8 @@ from itertools import groupby, islice
 from pathlib import PurePath
 from typing import NamedTuple
 
+from zenmesh.agent.errors import is_group
+
 _MAX_ERRORS = 5  # of a group and a chain together
 _MAX_BYTES = 7 * 1024  # later exceptions must not push the first one out of the log
 _MAX_MESSAGE = 1000  # characters; the task's error has the whole message
@@ -28,10 +30,6 @@ class _Raised(NamedTuple):
     heading: str
     error: BaseException
     frames: list[_Frame]
-
-
-def is_group(error: BaseException) -> bool:
-    return any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)  # or its backport
 
 
 def format_traceback(error: BaseException) -> str:

@@ -5,9 +5,15 @@ from __future__ import annotations
 import inspect
 import sys
 import threading
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple, TypeVar, cast
+
+_SETTLE_TURNS = 50  # of an event loop that does not become idle
+_settling: Counter[object] = Counter()  # by asyncio loop: how many coroutines are in `settle`
+
+T = TypeVar("T")
 
 
 async def resolve_awaitable(value: object) -> object:
@@ -24,6 +30,49 @@ def running_trio() -> Any:
             trio.lowlevel.current_task()
             return trio
     return None
+
+
+def _running_asyncio() -> Any:
+    """Return this thread's running asyncio loop, or None."""
+    with suppress(KeyError, RuntimeError):
+        return sys.modules["asyncio"].get_running_loop()
+    return None
+
+
+def is_cancellation(error: BaseException) -> bool:
+    asyncio, trio = sys.modules.get("asyncio"), sys.modules.get("trio")
+    return isinstance(error, (asyncio.CancelledError if asyncio else (), trio.Cancelled if trio else ()))
+
+
+async def settle() -> None:
+    """Let the other coroutines of the event loop run until they all wait, or for a fixed number of turns."""
+    if trio := running_trio():
+        for _ in range(_SETTLE_TURNS):
+            await trio.lowlevel.checkpoint()
+        return
+    import asyncio
+
+    loop = asyncio.get_running_loop()
+    ready = getattr(loop, "_ready", None)  # asyncio's queue of callbacks. Reading it only saves time
+    _settling[loop] += 1
+    try:
+        for turn in range(_SETTLE_TURNS):
+            if turn and ready is not None and len(ready) < _settling[loop]:
+                return
+            await asyncio.sleep(0)
+    finally:
+        _settling[loop] -= 1
+        if not _settling[loop]:
+            del _settling[loop]
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that blocks its thread instead of suspending."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return cast("T", stop.value)
+    raise AssertionError("unreachable: the blocking version of a method must never await")
 
 
 def thread_safe(callback: Callable[[], object]) -> Callable[[], None]:
@@ -106,3 +155,46 @@ class Changes:
                     self._wakers.remove(wake)
             if deadline is not None and clock() >= deadline:
                 return
+
+
+class Runner(NamedTuple):
+    """How a method of `Task` waits: by blocking its thread, or in an event loop.
+
+    The blocking and the async version of a method share their coroutines, which suspend only inside a runner.
+    """
+
+    blocks: bool
+    resolve: Callable[[object], Awaitable[object]] = (
+        resolve_awaitable  # turns what a function returned into its result
+    )
+    adapt: Callable[..., Callable[..., object]] = lambda function, finish=None: function  # like `off_loop`
+
+    async def wait(self, changes: Changes, is_ready: Callable[[], object], seconds: float | None = None) -> None:
+        if self.blocks:
+            changes.wait(is_ready, seconds)
+        else:
+            await changes.wait_async(is_ready, seconds)
+
+
+def blocks_function(runner: Runner, function_thread: int) -> bool:
+    """Return True if waiting would block a synchronous function's own thread, or an event loop."""
+    return runner.blocks and bool(threading.get_ident() == function_thread or _running_asyncio() or running_trio())
+
+
+class Signal:
+    """Wakes a single waiter, in any thread or event loop."""
+
+    def __init__(self) -> None:
+        self._changes = Changes()
+        self._is_set = False
+
+    def set(self) -> None:
+        if not self._is_set:
+            with self._changes:
+                self._is_set = True
+
+    async def wait(self, runner: Runner, seconds: float | None = None) -> bool:
+        """Wait until the signal is set, and clear it. Return False if `seconds` have passed instead."""
+        await runner.wait(self._changes, lambda: self._is_set, seconds)
+        was_set, self._is_set = self._is_set, False
+        return was_set

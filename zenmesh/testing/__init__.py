@@ -12,6 +12,7 @@ from zenmesh.testing.federation import AsyncFault, AsyncFederation, Fault, Feder
 from zenmesh.testing.scenarios import ScenarioFailed, run_scenario
 from zenmesh.testing.workers import (
     CrashTestFailed,
+    ReplayWarning,
     run_with_crashes,
     run_with_crashes_async,
     run_worker,
@@ -26,6 +27,7 @@ __all__ = [
     "Fault",
     "Federation",
     "InvariantViolated",
+    "ReplayWarning",
     "ScenarioFailed",
     "WorkerRun",
     "run_scenario",

@@ -10,8 +10,9 @@ import os
 import re
 import stat
 import tempfile
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,14 +20,18 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, cast
 
 from zenmesh.agent import Agent, Failed, Interrupted, Task
+from zenmesh.agent.attempt import Attempt
+from zenmesh.agent.conclusion import call_function
 from zenmesh.agent.connection import Connection, encode_message
 from zenmesh.agent.current import CURRENT_TASK, FAKE_SCHEMAS
-from zenmesh.agent.errors import InvalidInput, exit_as_failure
+from zenmesh.agent.errors import InvalidInput, exit_as_failure, unwrap_group
 from zenmesh.agent.event_loop import run_cancellable, run_until_complete
-from zenmesh.agent.failures import advice_for, ends_process, unwrap_group
-from zenmesh.agent.steps import Step, split_value
+from zenmesh.agent.failures import advice_for, ends_process
+from zenmesh.agent.hooks import Hooks
+from zenmesh.agent.step_results import split_value
 from zenmesh.agent.task import SAVED_FILE
-from zenmesh.agent.waiting import Changes, resolve_awaitable, running_trio
+from zenmesh.agent.waiting import Changes, Runner, running_trio
+from zenmesh.agent_contract import HAS_HANDLERS, is_reserved, page_name
 from zenmesh.client.session import encode
 from zenmesh.client.stream import StreamRestart
 from zenmesh.client.typed_values import dump_input
@@ -34,9 +39,10 @@ from zenmesh.codes import Code
 from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
-from zenmesh.testing.answers import Answers, scripted_step
 from zenmesh.testing.fake_agents import call_fake, describe_fake
 from zenmesh.testing.process_state import as_on_a_node
+from zenmesh.testing.step_order import StepOrder
+from zenmesh.testing.waits import Answers, Waits
 
 Point = Literal[
     "before_save",
@@ -112,7 +118,7 @@ class WorkerRun:
     files: dict[str, bytes] = field(default_factory=dict)
     """The contents of the files in `task.out`, by relative path."""
     slept_s: float = 0
-    """The total time that the worker passed to `task.sleep` and `task.sleep_async`, which do not really wait."""
+    """The total time of the worker's sleeps and of the delays between a step's retries, which do not really wait."""
     crash: Crash | None = None
     """The crash that interrupted the first attempt, or None if there was none."""
     resumed_from: Any = None
@@ -127,6 +133,10 @@ class WorkerRun:
     """The agent type and the input of each subtask that `task.call` started."""
     questions: list[str] = field(default_factory=list)
     """The text of each question that `answers` has answered."""
+    cancelled: bool = False
+    """Whether `answers` has cancelled the task."""
+    warnings: list[str] = field(default_factory=list)
+    """The warnings that a node would add to the task, for example because an attempt took a different path."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -144,6 +154,8 @@ class Submission:
     agents: Mapping[str, Callable[[Any], object]]
     caller: str = "test"
     answers: Answers = ()
+    retries: int = 0
+    order: int | None = None  # seeds the order in which concurrent steps finish
 
 
 class _Entry(NamedTuple):
@@ -176,8 +188,15 @@ class Execution:
         self.possible_crashes: list[Crash] = []
         self.permits: dict[str, str] = {}  # the borrower's record of each once-only action: "unknown" or "done"
         self.steps: dict[tuple[bool, str], dict[str, Any]] = {}  # the borrower's steps, by `once` and name
-        self.open_questions: dict[str, dict[str, Any]] = {}  # the `get_step` message of each, by name
-        self._suspended_at: _Tree | None = None  # the checkpoint of an attempt that has just been suspended
+        self.waits = Waits(submission.answers, submission.max_steps, partial(self.store, False))
+        self.run.questions = self.waits.asked
+        self.skipped: list[str] = []  # the once-only steps that an attempt has skipped
+        self.completed: set[str] = set()  # the actions that have returned
+        self.repeated: list[str] = []  # the actions that have run again after they had returned
+        self.opaque: dict[str, str] = {}  # by step: the type of an argument that cannot be compared
+        self.count = 0  # of the steps that are not once-only
+        self._retries = submission.retries
+        self._next: _Tree | None = None  # the checkpoint of an attempt that has just been suspended or has failed
         self.initial = (
             {} if submission.saved is None else {f"state/{SAVED_FILE}": _file(json.dumps(submission.saved))}
         )
@@ -195,6 +214,7 @@ class Execution:
             self._attempts(self.initial if self.crash.state_lost else checkpoint)
         if all(item == StreamRestart() for item in self.run.stream):  # no attempt wrote anything
             self.run.stream.clear()
+        self.run.slept_s += self.waits.clock_s
         return self.run
 
     def should_crash(self, reached: Crash) -> bool:
@@ -211,32 +231,24 @@ class Execution:
         similar = [one for one in self._expected if _without_hashes(one) == _without_hashes(target)]
         return reached not in similar and similar.index(target) == len(self._reached) - 1
 
-    def answer(self, name: str) -> None:
-        """Store the scripted answer to an open question."""
-        __tracebackhide__ = True
-        lookup, asked = self.open_questions.pop(name), self.run.questions
-        if len(asked) >= self.submission.max_steps:
-            raise AssertionError(
-                f"the worker asked over {len(asked)} questions: does their text vary between attempts?"
-            )
-        step = scripted_step(self.submission.answers, lookup, len(asked))
-        self.steps[False, name] = {**step, "index": sum(not once for once, _ in self.steps)}
-        asked.append(lookup["question"]["text"])
+    def store(self, once: bool, name: str, step: dict[str, Any]) -> None:
+        self.steps[once, name] = {**step, "index": self.count}
+        self.count += not once
 
     def _attempts(self, checkpoint: _Tree) -> _Tree | None:
-        """Like `_attempt`, but whenever the task is suspended, answer its questions and resume it."""
+        """Like `_attempt`, but resume the task whenever it is suspended, and retry it as often as it allows."""
         __tracebackhide__ = True
-        while (crashed := self._attempt(checkpoint)) is None and self._suspended_at is not None:
-            checkpoint, self._suspended_at = self._suspended_at, None
+        while (crashed := self._attempt(checkpoint)) is None and self._next is not None:
+            checkpoint, self._next = self._next, None
+            if self.run.cancelled and (False, HAS_HANDLERS) not in self.steps:
+                break
             self.run.stream.append(StreamRestart())
-            for name in list(self.open_questions):
-                self.answer(name)
         return crashed
 
     def _attempt(self, checkpoint: _Tree) -> _Tree | None:
         """Run one attempt in new directories. If it crashes, return the checkpoint from the moment of the crash."""
         __tracebackhide__ = True
-        fast = _fast_directory()
+        fast, checkpoint = _fast_directory(), {} if self.run.cancelled else checkpoint
         with tempfile.TemporaryDirectory(prefix="zenmesh-worker-", dir=fast) as directory, as_on_a_node(fast):
             sent = {f"dir/{name}": _file(content) for name, content in self.submission.files.items()}
             _write_tree(Path(directory), {**sent, **checkpoint})
@@ -246,21 +258,17 @@ class Execution:
                 notify(node.task)
             pause()  # raises if an asynchronous caller was cancelled
             try:
-                value = node.task._suspension.accept_result(_call(self.submission, node.task))
+                value = _call(self.submission, node.task)
                 node.reach("before_result", "")
                 node.send("result", value=value)
             except BaseException as error:
                 if ends_process(error, node.task):
                     raise
-                is_interrupted = any(isinstance(leaf, Interrupted) for leaf in unwrap_group(error))
-                # A node ignores any exception from a suspended function, but a test must see its failed assertions.
-                is_ignored = isinstance(error, Exception) and not isinstance(error, AssertionError)
-                if node.checkpoint is None and node.task.suspended and (is_interrupted or is_ignored):
-                    self._suspended_at = node.take_checkpoint()
-                elif node.checkpoint is None:
-                    self._record_or_raise(error, node.task)
+                if node.checkpoint is None:
+                    self._handle_exception(error, node)
             finally:
-                node.task._end()
+                node.task._attempt.end()
+                self._note_warnings(node.task)
             if node.steps > self.submission.max_steps:
                 raise AssertionError(
                     f"the worker did not finish within {self.submission.max_steps} calls of save, sleep and step: it"
@@ -268,6 +276,29 @@ class Execution:
                 )
             self.run.saved, self.run.files = node.task.saved, _read_files(node.task.out)
             return node.checkpoint
+
+    def _handle_exception(self, error: BaseException, node: _SimulatedNode) -> None:
+        """Decide what follows an attempt that has neither returned nor crashed."""
+        __tracebackhide__ = True
+        leaves, awaited = unwrap_group(error), node.task._context.suspension.awaited
+        # A node ignores any exception from a suspended function, but a test must see its failed assertions.
+        is_ordinary = isinstance(error, Exception) and not isinstance(error, AssertionError)
+        if self.waits.is_cancelled and not self.run.cancelled:
+            self.run.cancelled, self._next = True, {}
+        elif awaited is not None and (is_ordinary or any(isinstance(leaf, Interrupted) for leaf in leaves)):
+            self._next = node.take_checkpoint()
+            self.waits.resume(awaited["questions"])
+            self.run.cancelled = self.waits.is_cancelled
+        elif is_ordinary and self._retries and not (isinstance(leaves[0], Failed) and not leaves[0].retry):
+            self._retries -= 1
+            self._next = node.take_checkpoint()
+        else:
+            self._record_or_raise(error, node.task)
+
+    def _note_warnings(self, task: Task) -> None:
+        replay = task._context.replay
+        self.skipped += replay.skipped
+        self.run.warnings += (text for text in replay.warnings if text not in self.run.warnings)
 
     def _record_or_raise(self, error: BaseException, task: Task) -> None:
         """Record the worker's exception if the submission allows it, and otherwise raise it."""
@@ -299,8 +330,11 @@ class _SimulatedNode:
             check_value_depth(decoded := json.loads(text))
         except ValueError as error:
             raise UsageError(f"a node would reject the input: {error}") from None
-        features = {"steps": True, "large_steps": True}
-        self.task = _ObservedTask(self, {**message, "input": decoded, **features}, resumed=resumed)
+        flags = {"steps": True, "large_steps": True, "restarts_stream": True, "cleanup": execution.run.cancelled}
+        flags["has_history"] = (False, page_name(0)) in execution.steps
+        execution.waits.begin_attempt()
+        self._answers: deque[dict[str, Any]] = deque()
+        self.task = _ObservedTask(self, {**message, "input": decoded, **flags}, resumed=resumed)
 
     def send(self, op: str, **members: object) -> None:
         """Process one message of the JSON-lines contract. A killed attempt's messages are dropped."""
@@ -318,6 +352,8 @@ class _SimulatedNode:
                 run.output.append(message["text"])
             case "write":
                 run.stream.append(message["value"])
+            case "restart_stream":
+                run.stream.append(StreamRestart())
             case "event":
                 run.events.append((message["kind"], message["value"]))
             case "effect":
@@ -326,38 +362,61 @@ class _SimulatedNode:
                 if before is None:
                     permits[key] = "unknown"
                     self.reach("before_action", key)
-                self.task._on_answer({"key": key, "granted": before is None, "before": before})
+                self.task._context.once.on_answer({"key": key, "granted": before is None, "before": before})
             case "done":
+                self.execution.completed.add(key)
                 self.reach("after_action", key)
                 permits[key] = "done"
                 self.reach("after_once", key)
             case "get_step" | "put_step" | "call":
-                self.task._steps.on_answer({"id": message["id"], **self._answer_step(message)})
+                self._reply({**self._answer_step(message), "id": message["id"]})
+            case "cancel_call" | "cancel_timer":
+                self.execution.waits.withdraw(message["name"])
+                self._reply({"id": message["id"], "found": False})
+
+    def _reply(self, answer: dict[str, Any]) -> None:
+        """Deliver an answer. Handling it can cause the next request, whose answer is queued to avoid recursion."""
+        self._answers.append(answer)
+        if len(self._answers) > 1:
+            return
+        try:
+            while self._answers:
+                self.task._context.requests.on_answer(self._answers[0])
+                self._answers.popleft()
+        finally:
+            self._answers.clear()
 
     def _answer_step(self, message: dict[str, Any]) -> dict[str, Any]:
         """Look up or store a step, as the borrower does, and return the fields of the answer."""
         execution, name, once = self.execution, message["name"], message.get("once", False)
-        if name in execution.open_questions and "question" in message:  # a step in progress prevents suspension
-            execution.answer(name)
-        count = sum(not is_once for is_once, _ in execution.steps)
+        if "question" in message and (once, name) not in execution.steps:
+            execution.waits.look_up(message)
+            if execution.waits.is_cancelled and not execution.run.cancelled:
+                self.task._attempt.dismiss(is_cancelled=True)
         if (stored := execution.steps.get((once, name))) is not None:
-            return {**copy.deepcopy(stored), "id": message["id"], "found": True, "count": count}
-        if "question" in message:
-            execution.open_questions[name] = message
-        if message["op"] == "get_step":
-            return {"found": False, "count": count}
-        self.count_step()
+            return {**copy.deepcopy(stored), "found": True, "count": execution.count, "history": True}
         if message["op"] == "call":
-            return self._run_subtask(message, count)
+            self.count_step()
+            return self._run_subtask(message)
+        if message["op"] == "put_step" and is_reserved(name):
+            execution.store(once, name, message)
+        elif message["op"] == "put_step":
+            self._store_result(message, once)
+        return {"found": False, "count": execution.count, "history": True}
+
+    def _store_result(self, message: dict[str, Any], once: bool) -> None:
+        execution, name = self.execution, message["name"]
+        self.count_step()
+        if once:
+            self.execution.completed.add(name)
         self.reach("after_action" if once else "before_step", name)
-        execution.steps[once, name] = {**message, "index": count}
+        execution.store(once, name, message)
         execution.run.steps[name] = copy.deepcopy(split_value(message)[0])
         if once:
             execution.permits[name] = "done"
         self.reach("after_once" if once else "after_step", name)
-        return {"found": False, "count": count + (not once)}
 
-    def _run_subtask(self, message: dict[str, Any], count: int) -> dict[str, Any]:
+    def _run_subtask(self, message: dict[str, Any]) -> dict[str, Any]:
         """Call the fake agent for a `task.call`, and store its outcome."""
         execution, name, type_ = self.execution, message["name"], message["options"]["type"]
         if type_ not in execution.submission.agents:
@@ -367,11 +426,12 @@ class _SimulatedNode:
             value, failed = call_fake(execution.submission.agents[type_], message["value"]), False
         except Exception as error:
             kind, id_ = type(error).__name__, hashlib.sha256(name.encode()).hexdigest()[:32]
-            code = Code.INVALID_INPUT if isinstance(error, InvalidInput) else Code.RUN_FAILED
+            code = Code.FAILED_PERMANENTLY if isinstance(error, Failed) and not error.retry else Code.RUN_FAILED
+            code = Code.INVALID_INPUT if isinstance(error, InvalidInput) else code
             text = str(error) if isinstance(error, Failed) else f"{kind}: {error}"
             value = {"task": id_, "cancelled": False, "error": text, "error_code": code, "error_type": kind}
             value, failed = {**value, "exit_status": None}, True
-        execution.steps[False, name] = {**message, "value": value, "kind": "call", "failed": failed, "index": count}
+        execution.store(False, name, {**message, "value": value, "kind": "call", "failed": failed})
         self.reach("after_step", name)
         return self._answer_step(message)
 
@@ -399,7 +459,7 @@ class _SimulatedNode:
 
     def _kill(self) -> NoReturn:
         self.checkpoint = self.take_checkpoint()  # before the worker's `finally` blocks can change the files
-        self.task._interrupt()  # also stops the worker's other threads and coroutines
+        self.task._attempt.dismiss()  # also stops the worker's other threads and coroutines
         raise _Killed
 
     def take_checkpoint(self) -> _Tree:
@@ -412,12 +472,11 @@ class _SimulatedNode:
 
 
 class _ObservedTask(Task):
-    """A `Task` for tests. It records saves and once-only actions, and its `sleep` returns immediately."""
+    """A `Task` for tests. It records saves."""
 
     def __init__(self, node: _SimulatedNode, message: dict[str, Any], *, resumed: bool) -> None:
-        super().__init__(cast("Connection", node), message, resumed=resumed)
+        super().__init__(cast("Connection", node), message, resumed=resumed, hooks=_TestHooks(node))
         self._simulated = node
-        self._suspension.after_s = 0
         self._run = node.execution.run
 
     @property
@@ -432,33 +491,58 @@ class _ObservedTask(Task):
         self._run.saves.append(self.saved)
         self._simulated.reach("after_save", number)
 
-    def sleep(self, seconds: float) -> None:
-        self._simulated.count_step()
+
+class _TestHooks(Hooks):
+    """Records steps and once-only actions, and does not really sleep."""
+
+    idle_s = 0.0
+    patience_s = 1.0
+
+    def __init__(self, node: _SimulatedNode) -> None:
+        self._node = node
+        self._run = node.execution.run
+        seed = node.execution.submission.order
+        self._order = None if seed is None else StepOrder(seed)
+
+    async def sleep(self, attempt: Attempt, seconds: float, runner: Runner) -> None:
+        self._node.count_step()
         self._run.slept_s += seconds
-        super().sleep(0)
+        if not runner.blocks:
+            import asyncio
 
-    async def sleep_async(self, seconds: float) -> None:
-        self._simulated.count_step()
-        self._run.slept_s += seconds
-        import asyncio
+            await (running_trio() or asyncio).sleep(0)  # even a timer of 0 s may never fire if the clock is frozen
+        attempt.check()
 
-        # Even a timer of 0 s may never fire in a test that freezes the clock.
-        await (running_trio() or asyncio).sleep(0)
-        self.check()
+    @asynccontextmanager
+    async def running_step(self, name: str, runner: Runner, *, once: bool) -> AsyncIterator[None]:
+        self._run.step_calls.append(name)
+        if self._order is None or once:  # a cancellation must not come between an action and its record
+            yield
+            return
+        self._order.begin(name)
+        try:
+            yield
+        except Exception:
+            await self._order.await_turn(name, runner)
+            raise
+        else:
+            await self._order.await_turn(name, runner)
+        finally:
+            self._order.end(name)
 
-    async def _once(self, key: str, action: Callable[[], object], *rest: Any, **named: Any) -> bool:
-        def record_and_run() -> object:
-            self._run.actions.append(key)
-            return action()
+    def call_action(self, key: str, action: Callable[[], object]) -> object:
+        self._run.actions.append(key)
+        if key in self._node.execution.completed:
+            self._node.execution.repeated.append(key)
+        return action()
 
-        return await super()._once(key, record_and_run, *rest, **named)
+    def note_opaque_argument(self, name: str, value: object) -> None:
+        if not isinstance(value, Task):
+            self._node.execution.opaque[name] = type(value).__name__
 
-    def _call_step(self, step: Step) -> object:
-        self._run.step_calls.append(step.name)
-        return super()._call_step(step)
-
-    def _enforce(self, timeout: float | None) -> AbstractContextManager[None]:
-        return nullcontext()  # the real watchdog would end the test process, for example at a breakpoint
+    @contextmanager
+    def enforce(self, timeout: float | None) -> Iterator[None]:
+        yield  # the real watchdog would end the test process, for example at a breakpoint
 
 
 def _without_hashes(crash: Crash) -> Crash:
@@ -491,17 +575,17 @@ def _call(submission: Submission, task: Task) -> object:
     __tracebackhide__ = True
     agent = submission.agent
     with _as_current(submission, task):
-        value = agent.work(task)
+        value = call_function(task, agent.work)
     if not inspect.isawaitable(value):
         return value
 
-    async def finish(pending: Awaitable[object] = value) -> object:
+    async def finish(pending: Awaitable[object] = value) -> Callable[[], object]:
         __tracebackhide__ = True
         with _as_current(submission, task):
-            return await resolve_awaitable(pending)
+            return await run_cancellable(task, lambda task: pending)
 
     if run_in_loop.get(None) is not None:
-        return resolve(run_cancellable(task, lambda task: finish()))()
+        return resolve(finish())()
     import asyncio
 
     if running_trio() or asyncio._get_running_loop():
@@ -515,11 +599,11 @@ def _call(submission: Submission, task: Task) -> object:
     if agent._loop == "trio":
         import trio
 
-        return trio.run(run_cancellable, task, lambda task: finish())()
+        return trio.run(finish)()
     from zenmesh.testing.reused_loop import reused_loop
 
     with reused_loop() as loop:
-        return run_until_complete(loop, run_cancellable(task, lambda task: finish()), lambda: task)()
+        return run_until_complete(loop, finish(), lambda: task)()
 
 
 def _fast_directory() -> str | None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import reprlib
 import threading
+import warnings
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -17,14 +18,18 @@ from zenmesh.agent import Agent, Task, agent
 from zenmesh.common.waiting import resolve
 from zenmesh.errors import UsageError
 from zenmesh.function_agent import load
-from zenmesh.testing.answers import Answers
 from zenmesh.testing.attempts import Allowed, Crash, Execution, Submission, WorkerRun, on_attempt
 from zenmesh.testing.fake_agents import check_fakes
+from zenmesh.testing.waits import Answers
 
 MAX_STEPS = 5_000
 MAX_CRASHES = 2_000  # the time is quadratic in the number of saves
 _STOP_S = 5.0  # how long a cancelled worker has to clean up, as on a node
 _SHOWN = 10  # the number of failures that a message lists
+_OPAQUE = (
+    "step {name!r} has an argument of type {kind}, which has no JSON form. If it changes, a later attempt still"
+    " receives the stored result. Pass its data instead, or bind it with functools.partial if it does not matter"
+)
 
 Worker = str | Callable[[Task], object] | Callable[[Task, Any], object] | Agent
 _T = TypeVar("_T")
@@ -41,6 +46,10 @@ class CrashTestFailed(AssertionError):
         self.failures = dict(failures)
 
 
+class ReplayWarning(UserWarning):
+    """Issued by `run_with_crashes` if a worker may not take the same path in every attempt."""
+
+
 def run_worker(
     worker: Worker,
     input: object = None,
@@ -54,6 +63,7 @@ def run_worker(
     caller: str = "test",
     agents: Mapping[str, Callable[[Any], object]] | None = None,
     answers: Answers = (),
+    retries: int = 0,
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
 
@@ -75,12 +85,13 @@ def run_worker(
             JSON data, or as the type that its parameter is annotated with, and returns the result. If it raises an
             exception, the call raises `TaskFailed`.
         answers: The answers to `task.ask`: a list in the order of asking, a dictionary by text or name, or a function
-            of the text. `TimeoutError` lets a question time out. The worker is suspended before each answer.
+            of the text. `TimeoutError` lets a question time out, or lose its race against a named sleep.
+            `zenmesh.TaskCancelled` cancels the task. The worker is suspended before each answer.
+        retries: How many times to retry the task if the worker raises an exception.
     """
     __tracebackhide__ = True
-    return Execution(
-        _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    ).execute()
+    submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
+    return Execution(replace(submission, retries=retries)).execute()
 
 
 def run_with_crashes(
@@ -98,6 +109,8 @@ def run_with_crashes(
     caller: str = "test",
     agents: Mapping[str, Callable[[Any], object]] | None = None,
     answers: Answers = (),
+    retries: int = 0,
+    orders: int = 0,
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
@@ -110,6 +123,12 @@ def run_with_crashes(
         reset: Called before each run, to restore whatever the worker changes, such as a fake payment service.
         check: Called after each run. It fails the run by raising an exception or by returning a false value other
             than None. By default, a run must have the same result, files and actions as the run without a crash.
+        orders: Repeat all the runs this many times, with concurrent steps finishing in a random order each time. If
+            the order changes the result, as in a race, the default check only requires that every attempt takes the
+            same path and that no action is repeated.
+
+    Warns:
+        ReplayWarning: An attempt has skipped a once-only step, or a step has an argument that cannot be compared.
 
     Raises:
         CrashTestFailed: A run with a crash failed, or the worker never called `step`, `save` or `once`. If the
@@ -117,47 +136,82 @@ def run_with_crashes(
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    runs: list[WorkerRun] = []
+    test = _CrashTest(reset, check)
+    seeds = (None, *range(orders))
+    references = [test.run_reference(replace(submission, retries=retries, order=seed)) for seed in seeds]
+    has_one_outcome = all(_outcome(one.run) == _outcome(references[0].run) for one in references)
+    for reference in references:
+        test.run_crashes(reference, submission.allow, reference.run if has_one_outcome else None)
+    for text in test.warnings:
+        warnings.warn(text, ReplayWarning, stacklevel=2)
+    return test.runs
 
-    def run_and_check(execution: Execution) -> None:
+
+class _CrashTest:
+    """The runs of one call of `run_with_crashes`."""
+
+    def __init__(self, reset: Callable[[], object] | None, check: Callable[[WorkerRun], object] | None) -> None:
+        self.runs: list[WorkerRun] = []
+        self.warnings: dict[str, None] = {}
+        self._reset = reset
+        self._check = check
+
+    def run_reference(self, submission: Submission) -> Execution:
+        """Run the worker without a crash."""
         __tracebackhide__ = True
-        if reset is not None:
-            resolve(reset(), "run_with_crashes_async")
-        runs.append(run := execution.execute())
-        if run.crash != execution.crash:
+        self._run(reference := Execution(replace(submission, allow=())), reference.run)
+        return reference
+
+    def run_crashes(self, reference: Execution, allow: Allowed, expected: WorkerRun | None) -> None:
+        """Run the worker once for each crash point of `reference`. `expected` is None if its outcome varies."""
+        __tracebackhide__ = True
+        crashes, order = list(dict.fromkeys(reference.possible_crashes)), reference.submission.order
+        if all(crash.point == "before_result" for crash in crashes) and not reference.steps:
+            raise CrashTestFailed(
+                "no crash was tested, because the worker never called task.step, task.save or task.once", {}
+            )
+        if len(crashes) > MAX_CRASHES:
+            raise UsageError(
+                f"there are {len(crashes)} possible crash points, and the limit is {MAX_CRASHES}: use a smaller input"
+            )
+        failures: dict[Crash, BaseException] = {}
+        for crash in crashes:
+            try:
+                self._run(Execution(replace(reference.submission, allow=allow), crash, crashes), expected)
+            except Exception as error:
+                failures[crash] = error
+            except BaseException as error:  # for example, from `pytest.fail`
+                error.add_note(f"in the run with {crash}")
+                raise
+        if failures:
+            message = _describe(failures, len(crashes))
+            if order is not None:
+                message += f"\nconcurrent steps finished in random order number {order + 1}"
+            elif self._reset is None and len(failures) == len(crashes):
+                message += "\nif the worker changes a file or a service, pass `reset` to restore it before each run"
+            raise CrashTestFailed(message, failures) from next(iter(failures.values()))
+
+    def _run(self, execution: Execution, expected: WorkerRun | None) -> None:
+        __tracebackhide__ = True
+        if self._reset is not None:
+            resolve(self._reset(), "run_with_crashes_async")
+        self.runs.append(run := execution.execute())
+        self.warnings |= dict.fromkeys(run.warnings)
+        for name, kind in execution.opaque.items():
+            self.warnings.setdefault(_OPAQUE.format(kind=kind, name=name))
+        if run.crash != execution.crash and expected is not None:
             raise AssertionError(
                 "this run did not reach the crash point: does `reset` restore all the state that the worker uses?"
             )
-        if check is None:
-            _compare(run, runs[0])
-        elif (verdict := resolve(check(run), "run_with_crashes_async")) is not None and not verdict:
-            raise AssertionError(f"the check returned {verdict!r}")
-
-    run_and_check(first := Execution(replace(submission, allow=())))
-    crashes = list(dict.fromkeys(first.possible_crashes))
-    if all(crash.point == "before_result" for crash in crashes) and not first.run.questions:
-        raise CrashTestFailed(
-            "no crash was tested, because the worker never called task.step, task.save or task.once", {}
-        )
-    if len(crashes) > MAX_CRASHES:
-        raise UsageError(
-            f"there are {len(crashes)} possible crash points, and the limit is {MAX_CRASHES}: use a smaller input"
-        )
-    failures: dict[Crash, BaseException] = {}
-    for crash in crashes:
-        try:
-            run_and_check(Execution(submission, crash, crashes))
-        except Exception as error:
-            failures[crash] = error
-        except BaseException as error:  # for example, from `pytest.fail`
-            error.add_note(f"in the run with {crash}")
-            raise
-    if failures:
-        message = _describe(failures, len(crashes))
-        if reset is None and len(failures) == len(crashes):
-            message += "\nif the worker changes a file or a service, pass `reset` to restore it before each run"
-        raise CrashTestFailed(message, failures) from next(iter(failures.values()))
-    return runs
+        if self._check is not None:
+            if (verdict := resolve(self._check(run), "run_with_crashes_async")) is not None and not verdict:
+                raise AssertionError(f"the check returned {verdict!r}")
+        elif expected is not None:
+            _compare(run, expected)
+        elif execution.skipped:
+            raise AssertionError(run.warnings[0])
+        elif execution.repeated:
+            raise AssertionError(f"the action {execution.repeated[0]!r} ran again after it had succeeded")
 
 
 async def run_worker_async(worker: Worker, input: object = None, **options: Any) -> WorkerRun:
@@ -190,7 +244,7 @@ async def _run_in_thread(work: Callable[[], _T]) -> _T:
         return await in_thread(run)
     finally:
         if tasks and not finished.is_set():
-            tasks[-1]._interrupt()
+            tasks[-1]._attempt.dismiss(is_cancelled=True)
             with anyio.CancelScope(shield=True):
                 await anyio.to_thread.run_sync(finished.wait, _STOP_S)
 
@@ -231,6 +285,10 @@ def _submission(
         agents=agents or {},
         answers=answers,
     )
+
+
+def _outcome(run: WorkerRun) -> object:
+    return run.result, run.files, Counter(run.actions), run.steps.keys()
 
 
 def _compare(run: WorkerRun, expected: WorkerRun) -> None:

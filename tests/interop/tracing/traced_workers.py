@@ -90,7 +90,7 @@ def plain(task):
 
 def dies_after_result(task):
     """Is killed as soon as its result has been sent."""
-    send = task._node.send
+    send = task._attempt.node.send
 
     def send_and_die(op, **members):
         send(op, **members)
@@ -98,5 +98,5 @@ def dies_after_result(task):
             os.kill(os.getpid(), signal.SIGKILL)
             threading.Event().wait()
 
-    task._node.send = send_and_die
+    task._attempt.node.send = send_and_die
     return task.step("last", lambda: "SECRET result")

@@ -133,7 +133,7 @@ async def test_a_stopping_node_lets_the_agent_clean_up_unless_an_action_has_a_ti
 @pytest.mark.long
 async def test_outcome_waits_for_an_action_in_another_thread(tmp_path: Path) -> None:
     body = """started = threading.Event()
-    def pay(): started.set(); task._changes.wait(lambda: task._ended); task.say("paid")
+    def pay(): started.set(); task._attempt.changes.wait(lambda: task._attempt.has_ended); task.say("paid")
     threading.Thread(target=task.once, args=("pay", pay)).start(); started.wait()"""
     async with working(tmp_path, helped(body, prelude="import threading")) as driver:
         run = await driver.start("test-1")

@@ -21,9 +21,9 @@ async def answer(driver, run: str, call: int, **fields) -> StepAsked:
 async def test_a_new_step_needs_one_request_once_the_stored_steps_have_been_read(tmp_path: Path) -> None:
     async with working(tmp_path, helped("return [task.step(name, lambda: name) for name in 'abcd']")) as driver:
         run = await driver.start("test-1")
-        answers = [{}, {}, {"result": StepResult(b'[\n"stored"]')}, {}, {"result": StepResult(b"4"), "index": 3}]
+        answers = [{}, {}, {}, {"result": StepResult(b'[\n"stored"]')}, {}, {"result": StepResult(b"4"), "index": 3}]
         asked = [await answer(driver, run, call, count=1, **fields) for call, fields in enumerate(answers, 1)]
-        assert [one.name + ("!" if one.result else "?") for one in asked] == ["a?", "a!", "b?", "c!", "d!"]
+        assert [one.name + ("!" if one.result else "?") for one in asked[1:]] == ["a?", "a!", "b?", "c!", "d!"]
         assert (await driver.ended(run)).value == b'["a", ["stored"], "c", 4]'
 
         for fields, reason in ({"error": "too old"}, "too old"), ({"result": StepResult(b"{")}, "not valid JSON"):
@@ -34,7 +34,8 @@ async def test_a_new_step_needs_one_request_once_the_stored_steps_have_been_read
 
 async def test_a_refused_call_names_the_agent_type_instead_of_its_step(tmp_path: Path) -> None:
     async with working(tmp_path, helped("return task.call_sync('orders', 7)")) as driver:
-        await answer(driver, run := await driver.start("test-1"), 1, error="nobody lends it")
+        await answer(driver, run := await driver.start("test-1"), 1)  # the history is empty
+        await answer(driver, run, 2, error="nobody lends it")
         assert (await driver.ended(run)).error == "the call to 'orders' failed: nobody lends it"
 
 
@@ -45,8 +46,9 @@ async def test_a_large_result_is_passed_in_both_directions(tmp_path: Path) -> No
         tmp_path, helped("return [len(task.step(name, lambda: 'x' * (6 << 20))) for name in 'ab']")
     ) as driver:
         run = await driver.start("test-1")
-        await answer(driver, run, 1, count=1, result=StepResult(value[:-2] + b'"'))
-        assert (await answer(driver, run, 2, count=2)).result.value == value
+        await answer(driver, run, 1, count=1)
+        await answer(driver, run, 2, count=1, result=StepResult(value[:-2] + b'"'))
+        assert (await answer(driver, run, 3, count=2)).result.value == value
         assert (await driver.ended(run)).value == b"[6291455, 6291456]"
 
         await answer(driver, run := await driver.start("test-1"), 1, result=StepResult(value + b', "failed": true'))
@@ -56,10 +58,9 @@ async def test_a_large_result_is_passed_in_both_directions(tmp_path: Path) -> No
 @pytest.mark.long
 async def test_the_node_refuses_invalid_requests(tmp_path: Path) -> None:
     body = """fields = {"name": "a", "value": 1, **eval(task.input)}
-    task._steps._open[0], task._steps._answers[0] = None, None
-    task._node.send("put_step", task=task.id, id=0, **fields)
-    task._changes.wait(lambda: task._steps._answers[0])
-    return task._steps._answers[0]["error"]"""
+    reply = task._context.requests.start("put_step", **fields)
+    task._attempt.changes.wait(lambda: reply.answer)
+    return reply.answer["error"]"""
     cases = {"$.name": "{'name': ''}", "$.once": "{'once': 3}", "8 MiB": "{'value': 'x' * 2**23}"}
     cases["nested"] = "{'value': __import__('json').loads('[' * 500 + ']' * 500)}"
     async with working(tmp_path, helped(body)) as driver:
@@ -70,7 +71,8 @@ async def test_the_node_refuses_invalid_requests(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("wait", "stored"), [("task._changes.wait(lambda: task._interrupted)", [b"7"]), ("task.sleep(600)", [])]
+    ("wait", "stored"),
+    [("task._attempt.changes.wait(lambda: task._attempt.is_interrupted)", [b"7"]), ("task.sleep(600)", [])],
 )
 async def test_a_step_that_ends_during_a_move_is_stored_unless_it_was_interrupted(tmp_path, wait, stored) -> None:
     body = f"""def slow():
@@ -94,12 +96,15 @@ async def test_only_the_workers_own_cancellation_cancels_a_subtask(tmp_path: Pat
     await task.step_async("pause", list); call.cancel(); await asyncio.wait([call])"""
     async with working(tmp_path, helped(body, kind="async def", prelude="import asyncio")) as driver:
         run = await driver.start("test-1")
-        await answer(driver, run, 2, subtask="ab")
-        await driver.heard(StepAsked, call=3)
+        await answer(driver, run, 1)
+        asked = [await driver.heard(StepAsked, call=call) for call in (2, 3)]
+        pause, start = sorted(asked, key=lambda one: one.subtask is not None)
+        driver.order(AnswerStep(run=run, call=start.call, subtask="ab"))
+        await driver.heard(StepAsked, call=4)
         if is_stopped:
             driver.order(StopRun(run=run))
         else:
-            driver.order(AnswerStep(run=run, call=1, result=StepResult(b"[]")))
+            driver.order(AnswerStep(run=run, call=pause.call))
         await driver.ended(run)
     actions = [one.subtask.action for one in driver.history if isinstance(one, StepAsked) and one.subtask]
     assert actions == ["start", "wait", *([] if is_stopped else ["cancel"])]

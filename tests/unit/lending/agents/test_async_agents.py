@@ -80,8 +80,8 @@ async def test_once_async_awaits_its_callbacks_and_delays_a_cancellation(tmp_pat
 async def work(task):
     async def happened(): return False
     async def pay():
-        task._node.send("progress", task=task.id, value=0.5)  # `progress` would raise if the cancellation came first
-        while not task._interrupted: await aio.sleep(0.001)
+        task._attempt.send("progress", value=0.5)  # `progress` would raise if the cancellation came first
+        while not task._attempt.is_interrupted: await aio.sleep(0.001)
         for _ in range(10): await aio.sleep(0)
         task.say("paid")
     await task.once_async("pay", lambda: pay(), happened=happened)
@@ -122,7 +122,7 @@ import threading
 @agent()
 async def work(task):
     def slow():
-        try: task.progress(0.5); task._changes.wait(lambda: task._ended)
+        try: task.progress(0.5); task._attempt.changes.wait(lambda: task._attempt.has_ended)
         finally: task.say("thread ended")
     await aio.to_thread(slow)"""
     async with working(tmp_path, pool_of(code)) as driver:

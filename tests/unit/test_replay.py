@@ -1,0 +1,539 @@
+"""A resumed worker receives the same outcomes in the same order, and a retry repeats only what it safely can."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import anyio
+import pytest
+
+from zenmesh import StreamRestart, TaskCancelled, TaskFailed
+from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent
+from zenmesh.testing import CrashTestFailed, ReplayWarning, attempts, run_with_crashes, run_worker
+
+LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
+
+
+class Declined(Exception):
+    pass
+
+
+class Services:
+    """An action whose name ends with "!" fails the first time."""
+
+    def __init__(self) -> None:
+        self.tried, self.done = [], []
+
+    def __call__(self, name: str) -> str:
+        self.tried.append(name)
+        if name.endswith("!") and self.tried.count(name) == 1:
+            raise Declined(name)
+        self.done.append(name.rstrip("!"))
+        return name
+
+    def step(self, task: Task, name: str) -> str:
+        return task.step(name, self, name)
+
+    def act(self, task: Task, name: str) -> str:
+        return task.step(name, self, name, once=True, happened=lambda: name.rstrip("!") in self.done and name)
+
+
+@pytest.fixture
+def services() -> Services:
+    return Services()
+
+
+@pytest.fixture(autouse=True)
+def little_patience(monkeypatch) -> None:
+    monkeypatch.setattr(attempts._TestHooks, "patience_s", 0.2)
+
+
+async def after_turns(turns: int, value: str) -> str:
+    for _ in range(turns):
+        await anyio.lowlevel.checkpoint()
+    return value
+
+
+def shown(run) -> list:
+    """Return what a reader shows if it clears its text at each marker."""
+    return list(itertools.takewhile(lambda item: item != StreamRestart(), reversed(run.stream)))[::-1]
+
+
+# exceptions
+
+
+@pytest.mark.parametrize("method", [Services.step, Services.act])
+def test_a_caught_exception_takes_the_same_branch_after_a_question(services, method) -> None:
+    def worker(task: Task) -> str:
+        try:
+            paid = method(services, task, "first!")
+        except Declined as error:
+            paid = f"{services.act(task, 'second')} after {error}"
+        task.ask("Ship?")
+        return paid
+
+    assert run_worker(worker, answers=["yes"]).result == "second after first!"
+    assert services.tried == ["first!", "second"]
+
+
+@LOOPS
+def test_a_timeout_is_replayed(loop) -> None:
+    @agent(loop=loop)
+    async def worker(task: Task) -> object:
+        with pytest.raises(TimeoutError, match="'slow'"):
+            await task.step_async("slow", anyio.sleep_forever, timeout=0.001, result_type=object)
+        return await task.ask_async("Continue?")
+
+    assert run_worker(worker, answers=["yes"]).step_calls == ["slow"]
+
+
+def test_a_polling_loop_is_replayed_from_few_records(monkeypatch) -> None:
+    polls, pages, store = itertools.count(1), [], attempts.Execution.store
+    monkeypatch.setattr(attempts.Execution, "store", lambda *args: pages.append(args) or store(*args))
+
+    def poll() -> None:
+        if next(polls) <= 500:
+            raise Declined
+
+    def worker(task: Task) -> int:
+        for number in itertools.count():  # noqa: B007
+            with suppress(Declined):
+                task.step("poll", poll)
+                task.ask("Continue?")
+                break
+        return number
+
+    run = run_worker(worker, answers=["yes"])
+    assert (run.result, len(run.step_calls), len(pages) < 110) == (500, 501, True)
+
+
+def test_an_unknown_outcome_is_not_stored(services) -> None:
+    def worker(task: Task) -> object:
+        with suppress(Declined):
+            task.step("pay", services, "pay!", once=True)
+        try:
+            return task.step(
+                "pay", services, "pay!", once=True, happened=(lambda: "found") if attempts_made else None
+            )
+        except UnknownOutcome:
+            attempts_made.append(1)
+            return task.ask("Did it go through?")
+
+    attempts_made = []
+    assert (run_worker(worker, answers=["yes"]).result, services.tried) == ("found", ["pay!"])
+
+
+def test_a_replayed_failure_keeps_the_numbers_of_the_calls_inside_it() -> None:
+    tickets = itertools.count(1)
+
+    def worker(task: Task) -> int:
+        def draw() -> int:
+            if (ticket := task.call_sync("tickets")) == 1:
+                raise Declined
+            task.ask(f"Keep {ticket}?")
+            return ticket
+
+        return task.step("draw", draw, retries=1)
+
+    run = run_worker(worker, agents={"tickets": lambda _: next(tickets)}, answers={"Keep 2?": "yes"})
+    assert (run.result, len(run.calls)) == (2, 2)
+
+
+# order
+
+
+@LOOPS
+def test_the_loser_of_a_race_stays_cancelled(loop) -> None:
+    @agent(loop=loop, strict=True)
+    async def worker(task: Task) -> list:
+        async def quote(name: str, turns: int) -> None:
+            winners.append(await task.step_async(name, after_turns, turns, name))
+            group.cancel_scope.cancel()
+
+        winners = []
+        async with anyio.create_task_group() as group:
+            group.start_soon(quote, "slow", 100_000)
+            group.start_soon(quote, "fast", 5)
+        await task.ask_async("Book?")
+        return winners
+
+    run = run_worker(worker, answers=["yes"])
+    assert (run.result, sorted(run.step_calls)) == (["fast"], ["fast", "slow"])
+
+
+@pytest.mark.parametrize("interruption", ["question", "retry"])
+def test_a_race_has_the_same_winner_although_the_loser_has_finished(services, interruption) -> None:
+    async def worker(task: Task) -> str:
+        quotes = [task.step_async(name, after_turns, turns, name) for name, turns in [("slow", 300), ("fast", 1)]]
+        quotes = list(map(asyncio.create_task, quotes))
+        winner = await next(asyncio.as_completed(quotes))
+        await asyncio.gather(*quotes)
+        services.act(task, f"book {winner}")
+        await task.ask_async("Confirm?") if interruption == "question" else services.step(task, "mail!")
+        return winner
+
+    assert run_worker(worker, answers=["yes"], retries=1).result == "fast"
+    assert [name for name in services.done if name != "mail"] == ["book fast"]
+
+
+def test_steps_in_threads_are_replayed(services) -> None:
+    def worker(task: Task) -> list:
+        def send(name: str) -> str:
+            try:
+                return services.step(task, name)
+            except Declined:
+                return "declined"
+
+        with ThreadPoolExecutor(3) as pool:
+            sent = list(pool.map(send, ["a", "b!", "c"]))
+        task.ask("Continue?")
+        return sent
+
+    assert (run_worker(worker, answers=["yes"]).result, len(services.tried)) == (["a", "declined", "c"], 3)
+
+
+def test_a_thread_does_not_wait_forever_for_the_event_loop_that_it_blocks() -> None:
+    async def worker(task: Task) -> list:
+        first = asyncio.create_task(task.step_async("first", after_turns, 0, "first"))
+        await after_turns(1, "")  # its outcome is now next in line
+        with ThreadPoolExecutor(1) as pool:
+            second = pool.submit(task.step, "second", str, "second").result()
+        return [await first, second]
+
+    assert run_worker(worker).result == ["first", "second"]
+
+
+@pytest.mark.parametrize(("answers", "reminders"), [([True], 0), ([TimeoutError, TimeoutError, True], 2)])
+def test_a_named_sleep_races_against_a_question(services, answers, reminders) -> None:
+    async def worker(task: Task) -> bool:
+        answer = asyncio.create_task(task.ask_async("Renew?", answer_type=bool))
+        for day in itertools.count():
+            timer = asyncio.create_task(task.sleep_async(86400, name=f"day {day}"))
+            await asyncio.wait([answer, timer], return_when=asyncio.FIRST_COMPLETED)
+            if timer.cancel():
+                break
+            services.act(task, f"remind {day}")
+        return answer.result()
+
+    run = run_worker(agent(strict=True)(worker), answers=answers)
+    assert (run.result, run.slept_s, len(services.done)) == (True, reminders * 86400, reminders)
+
+
+# edits and divergence
+
+
+@pytest.mark.parametrize("edit", ["add", "remove"])
+def test_code_can_be_edited_while_a_task_waits(services, edit) -> None:
+    releases = itertools.count()
+
+    @agent(strict=True)
+    async def worker(task: Task) -> str:
+        if (next(releases) > 0) == (edit == "add"):
+            await task.step_async("log", services, "log")
+        try:
+            paid = await task.step_async("first", services, "first!")
+        except Declined:
+            paid = await task.step_async("second", services, "second", once=True)
+        await task.ask_async("Ship?")
+        await task.ask_async("Really?")
+        return paid
+
+    assert run_worker(worker, answers=str).result == "second"
+    assert sorted(services.tried) == ["first!", "log", "second"]
+
+
+def choosing_worker(services: Services):
+    choices = iter("abb")
+
+    def worker(task: Task) -> None:
+        services.act(task, f"book {next(choices)}")
+        task.ask("Confirm?")
+
+    return worker
+
+
+def test_a_different_path_is_a_warning(services) -> None:
+    (warning,) = run_worker(choosing_worker(services), answers=["yes"]).warnings
+    assert "'book a'" in warning
+
+
+def test_a_strict_agent_fails_before_it_acts_again(services) -> None:
+    with pytest.raises(Failed, match=r"'book a'.*before it starts 'book b'") as caught:
+        run_worker(agent(strict=True)(choosing_worker(services)), answers=["yes"], retries=1)
+    assert (services.done, caught.value.retry) == (["book a"], False)
+
+
+def test_a_program_that_skips_a_completed_action_passes_its_crash_test_with_a_warning(services) -> None:
+    def worker(task: Task) -> None:
+        if "pay" not in services.done:
+            services.act(task, "pay")
+
+    with pytest.warns(ReplayWarning, match="'pay'"):
+        run_with_crashes(worker, reset=services.done.clear)
+    with pytest.raises(CrashTestFailed, match="different path"):
+        run_with_crashes(agent(strict=True)(worker), reset=services.done.clear)
+
+
+def test_an_attempt_from_saved_state_runs_a_step_that_failed_before_the_save(services) -> None:
+    @agent(strict=True)
+    def worker(task: Task) -> str:
+        if not task.saved:
+            services.act(task, "reserve")
+            with suppress(Declined):
+                services.step(task, "fetch!")
+            task.save(True)
+        task.ask("Try again?")
+        return services.step(task, "fetch!")
+
+    assert run_worker(worker, answers=["yes"]).result == "fetch!"
+
+
+# paths
+
+
+def test_a_retry_with_another_path_runs_the_step_again_and_a_replay_warns(services) -> None:
+    months = iter(["jan", "feb", "mar"])
+
+    def worker(task: Task) -> str:
+        task.step("own file", lambda path: None, task.dir / "notes.txt")  # its directory differs in each attempt
+        summary = task.step("summarize", lambda path: path.stem, Path(f"/exports/{next(months)}.csv"))
+        services.step(task, "mail!")
+        task.ask("Archive?")
+        return summary
+
+    run = run_worker(worker, answers=["yes"], retries=1)
+    assert (run.result, run.step_calls.count("summarize"), run.step_calls.count("own file")) == ("feb", 2, 1)
+    assert ["'summarize'" in warning for warning in run.warnings] == [True]
+
+
+def test_an_argument_that_cannot_be_compared_is_reported() -> None:
+    with pytest.warns(ReplayWarning, match="'count' has an argument of type Services"):
+        run_with_crashes(lambda task: task.step("count", lambda task, services: 1, task, Services()))
+
+
+# retries of a task
+
+
+def batch(task: Task, services: Services) -> None:
+    errors = []
+    for name in "send a!", "send b":
+        try:
+            services.act(task, name)
+        except Declined as error:
+            errors.append(error)
+    if errors:
+        raise RuntimeError("some items failed")
+
+
+def cards(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "pay 1!")
+    except Declined:
+        services.act(task, "pay 2")
+        services.step(task, "mail!")
+
+
+def cards_in_a_loop(task: Task, services: Services) -> None:
+    for card in "pay 1!", "pay 2":
+        with suppress(Declined):
+            services.act(task, card)
+            break
+    services.step(task, "mail!")
+
+
+def cards_before_a_bug(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "pay 1!")
+    except Declined:
+        services.act(task, "pay 2")
+        services("mail!")
+
+
+def cards_in_a_step(task: Task, services: Services) -> None:
+    task.step("checkout", lambda: cards(task, services), retries=1)
+
+
+def alert(task: Task, services: Services) -> None:
+    try:
+        services.step(task, "work!")
+    except Declined:
+        services.act(task, "alert")
+        raise
+
+
+def alert_with_a_message(task: Task, services: Services) -> None:
+    try:
+        services.step(task, "work!")
+    except Declined:
+        services.act(task, "alert")
+        raise Failed("the work has failed")  # noqa: B904
+
+
+@pytest.mark.parametrize(
+    ("program", "done"),
+    [
+        (batch, ["send b", "send a"]),
+        *((one, ["pay 2", "mail"]) for one in (cards, cards_in_a_loop, cards_before_a_bug, cards_in_a_step)),
+        *((one, ["alert", "work"]) for one in (alert, alert_with_a_message)),
+    ],
+)
+def test_a_retry_repeats_a_failed_step_unless_the_code_has_acted_on_the_failure(services, program, done) -> None:
+    run = run_worker(agent(strict=True)(lambda task: program(task, services)), retries=1)
+    assert (services.done, run.warnings) == (done, [])
+
+
+def test_a_retry_that_skips_a_completed_action_is_reported(services) -> None:
+    def worker(task: Task) -> None:
+        for card in "pay 1!", "pay 2":
+            with suppress(Declined):
+                services.act(task, card)
+                break
+        services("mail!")  # this looks like a batch that reports its errors
+
+    assert ["'pay 2'" in warning for warning in run_worker(worker, retries=1).warnings] == [True]
+
+
+# retries of a step
+
+
+@pytest.mark.parametrize(("retry_after_s", "least_s", "most_s"), [(0, 3.5, 7), (5, 15, 15), (3600, 10800, 10800)])
+def test_a_step_is_retried_with_backoff(retry_after_s, least_s, most_s) -> None:
+    def fetch() -> None:
+        raise Failed("busy", retry_after_s=retry_after_s)
+
+    run = run_worker(lambda task: task.step("fetch", fetch, retries=3), allow=Failed)
+    assert (str(run.error), len(run.step_calls), least_s <= run.slept_s <= most_s) == ("busy", 4, True)
+
+
+@pytest.mark.parametrize("error", [Failed("no such order", retry=False), InvalidInput("no such order")])
+def test_a_permanent_failure_ends_the_retries_of_the_step_and_of_the_task(error) -> None:
+    def fetch() -> None:
+        raise error
+
+    run = run_worker(lambda task: task.step("fetch", fetch, retries=3), allow=Failed, retries=3)
+    assert (run.error, run.step_calls) == (error, ["fetch"])
+
+
+def test_a_permanent_failure_of_a_call_has_its_own_code() -> None:
+    def orders(_: object) -> None:
+        raise Failed("no such order", retry=False)
+
+    run = run_worker(lambda task: task.call_sync("orders"), agents={"orders": orders}, allow=TaskFailed)
+    assert run.error.error_code == "failed_permanently"
+
+
+def test_a_retry_of_an_action_first_asks_whether_it_happened(services) -> None:
+    def pay() -> None:
+        services("pay")
+        raise ConnectionError
+
+    run = run_worker(lambda task: task.step("pay", pay, once=True, retries=1, happened=lambda: services.done or None))
+    assert (run.result, services.done) == (["pay"], ["pay"])
+    with pytest.raises(ValueError, match="requires `happened`"):
+        run_worker(lambda task: task.step("pay", pay, once=True, retries=1))
+
+
+def test_the_text_of_a_retried_step_is_shown_once(services) -> None:
+    def worker(task: Task) -> None:
+        def reply(name: str) -> None:
+            task.write(f"{name} begins")
+            services(name)
+            task.write(f"{name} ends")
+
+        task.write("hello")
+        with suppress(Declined):
+            task.step("abandoned", reply, "a!")
+        task.step("retried", reply, "b!", retries=1)
+        task.ask("Continue?")
+
+    for run in run_with_crashes(worker, answers=["yes"], reset=services.tried.clear, check=lambda run: True):
+        assert shown(run) == ["hello", "a! begins", "b! begins", "b! ends"]
+
+
+# cancellation
+
+
+@pytest.mark.parametrize("loop", [pytest.param(None, marks=pytest.mark.long), "asyncio", "trio"])
+def test_handlers_run_in_reverse_after_a_cancellation_and_any_crash(services, loop) -> None:
+    def prepare(task: Task) -> None:
+        for thing in "seat", "meal", "car":
+            handler = task.on_cancel(thing, services, f"release {services.act(task, thing)}")
+        handler.withdraw()
+
+    def blocking(task: Task) -> None:
+        prepare(task)
+        task.ask("Buy?")
+        services.act(task, "buy")
+
+    async def worker(task: Task) -> None:
+        prepare(task)
+        await task.ask_async("Buy?")
+        services.act(task, "buy")
+
+    def check(run) -> None:
+        assert (run.cancelled, run.result) == (True, None)
+        assert list(dict.fromkeys(services.done)) == ["seat", "meal", "car", "release meal", "release seat"]
+
+    if loop is None:
+        run_with_crashes(blocking, answers=[TaskCancelled], reset=services.done.clear, check=check)
+    else:
+        check(run_worker(agent(loop=loop)(worker), answers=[TaskCancelled]))
+
+
+def test_a_failing_handler_does_not_stop_the_others(services) -> None:
+    def worker(task: Task) -> None:
+        task.on_cancel("first", services, "first")
+        task.on_cancel("second", services, "second!")
+        task.ask("Buy?")
+
+    run = run_worker(worker, answers=[TaskCancelled], retries=1)
+    assert (services.tried, run.error) == (["second!", "first", "second!"], None)
+
+
+def test_a_handler_that_is_not_registered_again_is_an_error(services) -> None:
+    releases = itertools.count()
+
+    def worker(task: Task) -> None:
+        if next(releases) == 0:
+            task.on_cancel("release", services, "release")
+        task.ask("Buy?")
+
+    with pytest.raises(Failed, match="'release' has not run"):
+        run_worker(worker, answers=[TaskCancelled])
+
+
+def test_a_handler_cannot_be_registered_inside_a_step() -> None:
+    with pytest.raises(ValueError, match="inside a step"):
+        run_worker(lambda task: task.step("reserve", lambda: task.on_cancel("release", print)))
+
+
+# the order in a crash test
+
+
+@pytest.mark.long
+def test_a_crash_test_varies_the_order_of_concurrent_steps() -> None:
+    async def worker(task: Task) -> str:
+        quotes = [asyncio.create_task(task.step_async(name, after_turns, 0, name)) for name in "abc"]
+        winner = await next(asyncio.as_completed(quotes))
+        await asyncio.gather(*quotes)
+        return await task.step_async(f"book {winner}", after_turns, 0, winner, once=True, happened=lambda: winner)
+
+    assert {run.result for run in run_with_crashes(worker, orders=6) if run.crash is None} == {"a", "b", "c"}
+
+
+@pytest.mark.long
+def test_a_crash_test_finds_a_race_that_is_decided_inside_steps() -> None:
+    async def worker(task: Task) -> None:
+        async def quote(name: str) -> None:
+            finished.append(name)  # a replay skips this
+
+        finished = []
+        await asyncio.gather(*(task.step_async(name, quote, name) for name in "ab"))
+        await task.step_async(f"book {finished[:1]}", list, once=True, happened=lambda: None)
+
+    with pytest.raises(CrashTestFailed, match="book"):
+        run_with_crashes(worker, orders=2)

@@ -1,0 +1,166 @@
+"""A replay raises an exception that code cannot tell from the original, or fails the task if it could."""
+
+from __future__ import annotations
+
+import datetime
+import enum
+import json
+import subprocess
+from contextlib import suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated
+
+import httpx
+import pydantic
+import pytest
+
+from zenmesh import TaskFailed
+from zenmesh.agent import Failed, Task
+from zenmesh.agent.stored_errors import describe_error, rebuild_error
+from zenmesh.codes import Code, Coded
+from zenmesh.testing import run_worker
+
+
+class Reason(enum.Enum):
+    FUNDS = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Card:
+    digits: str
+    expires: datetime.date
+
+
+class Order(pydantic.BaseModel):
+    cents: Annotated[int, pydantic.Field(gt=0)]
+
+    @pydantic.field_validator("cents")
+    @classmethod
+    def _is_even(cls, cents: int) -> int:
+        if cents % 2:
+            raise ValueError("must be even")
+        return cents
+
+
+class Declined(Exception):
+    def __init__(self, *, detail: object) -> None:
+        super().__init__("declined")
+        self.detail = detail
+
+    def __str__(self) -> str:
+        return f"declined: {self.detail}"
+
+
+def raised(function, *args, **options) -> Exception:
+    with pytest.raises(Exception) as caught:
+        function(*args, **options)
+    return caught.value
+
+
+def replayed(error: Exception) -> Exception:
+    return rebuild_error(json.loads(json.dumps(describe_error(error), allow_nan=False)), "pay", pytest.fail)
+
+
+DETAILS = [(1, "a"), {1: {2.5}}, b"\xff", Decimal("1.10"), Reason.FUNDS, Path("/a"), 1 << 80, float("inf")]
+DETAILS += [Card("42", datetime.date(2030, 1, 2)), Order(cents=2), datetime.timedelta(hours=1), None]
+
+
+@pytest.mark.parametrize(
+    ("error", "attributes"),
+    [
+        *((Declined(detail=detail), ["detail"]) for detail in DETAILS),
+        (raised(open, "/no/such/file"), ["errno", "strerror", "filename"]),
+        (raised(b"\xff".decode), ["encoding", "object", "start", "end", "reason"]),
+        (raised(json.loads, "{"), ["msg", "pos", "doc"]),
+        (raised(compile, "1 +", "name", "exec"), ["lineno", "filename", "text"]),
+        (raised({}.__getitem__, ("a", 1)), []),
+        (subprocess.CalledProcessError(3, ["git"], b"out"), ["returncode", "cmd", "stdout"]),
+        (Failed("busy", retry_after_s=3, retry=False), ["retry_after_s", "retry"]),
+        (TaskFailed(Coded(Code.RUN_FAILED, "it failed"), "ab", None, "KeyError"), ["error_code", "error_type"]),
+    ],
+    ids=lambda value: type(getattr(value, "detail", value)).__name__,
+)
+def test_the_copy_has_the_same_class_text_and_attributes(error, attributes) -> None:
+    copy = replayed(error)
+    assert (type(copy), str(copy), copy.args) == (type(error), str(error), error.args)
+    assert [repr(getattr(copy, name)) for name in attributes] == [repr(getattr(error, name)) for name in attributes]
+
+
+def test_groups_and_causes_are_kept() -> None:
+    inner = Declined(detail=1)
+    inner.__cause__ = ConnectionResetError(104, "reset")
+    declined, rest = replayed(ExceptionGroup("both", [inner, ExceptionGroup("more", [KeyError("a")])])).split(
+        Declined
+    )
+    assert (declined.message, declined.exceptions[0].__cause__.errno) == ("both", 104)
+    assert rest.exceptions[0].exceptions[0].args == ("a",)
+
+
+@pytest.mark.parametrize("cents", ["many", -2, 3])
+def test_a_validation_error_keeps_its_details(cents) -> None:
+    copy = replayed(error := raised(Order, cents=cents))
+    assert (type(copy), str(copy)) == (pydantic.ValidationError, str(error))
+    assert copy.errors(include_context=False) == error.errors(include_context=False)
+
+
+def test_a_response_is_kept_without_the_secrets_of_its_request() -> None:
+    request = httpx.Request(
+        "POST", "https://me:hunter2@api.test/v1?key=hunter2", headers={"Authorization": "hunter2"}
+    )
+    headers = {"Retry-After": "7", "Set-Cookie": "id=hunter2"}
+    response = httpx.Response(429, headers=headers, json={"error": "slow down"}, request=request)
+    error = httpx.HTTPStatusError("too many requests", request=request, response=response)
+    copy = replayed(error)
+    assert (type(copy), copy.response.status_code, copy.response.headers["retry-after"]) == (type(error), 429, "7")
+    assert (copy.response.json(), copy.request.url) == ({"error": "slow down"}, "https://api.test/v1")
+    assert "hunter2" not in json.dumps(describe_error(error))
+
+
+def test_a_class_that_is_not_imported_becomes_its_base_class() -> None:
+    stored = describe_error(KeyError("a"))
+    stored["classes"].insert(0, ["removed.module", "NoSuchKey"])
+    copy = rebuild_error(stored, "pay", pytest.fail)
+    assert (isinstance(copy, KeyError), type(copy).__name__, str(copy)) == (True, "NoSuchKey", "'a'")
+
+
+@pytest.mark.parametrize("name", [["builtins", "SystemExit"], ["subprocess", "Popen"], ["os", "system"]])
+def test_stored_data_cannot_create_other_objects(name) -> None:
+    stored = {"classes": [name], "text": "", "state": {"detail": {"record": [name, {"dict": []}]}}}
+    copy = rebuild_error(stored, "pay", lambda failure: None)
+    assert type(copy).__bases__ == (Exception,)
+    assert "'detail'" in str(raised(getattr, copy, "detail"))
+
+
+def test_a_class_that_the_worker_defines_is_caught_in_a_replay() -> None:
+    def worker(task: Task) -> object:
+        class Full(Exception):
+            pass
+
+        def book() -> None:
+            raise Full
+
+        with pytest.raises(Full):
+            task.step("book", book)
+        return task.ask("Continue?")
+
+    assert run_worker(worker, answers=["yes"]).step_calls == ["book"]
+
+
+@pytest.mark.parametrize("detail", [object(), "x" * 300_000, "\ud800"], ids=["opaque", "large", "surrogate"])
+@pytest.mark.parametrize("is_read", [False, True])
+def test_reading_a_lost_attribute_fails_the_task_even_if_the_error_is_caught(detail, is_read) -> None:
+    def pay() -> None:
+        raise Declined(detail=detail)
+
+    def worker(task: Task) -> object:
+        try:
+            task.step("pay", pay)
+        except Declined as error:
+            task.ask(f"Continue after {str(error)[:8]}?")
+            with suppress(Exception):
+                return is_read and bool(getattr(error, "detail", None))
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert ("'detail' of the Declined that step 'pay' raised" in str(run.error)) == is_read

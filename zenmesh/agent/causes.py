@@ -1,0 +1,55 @@
+"""Traces an exception back to the steps whose failures have caused it."""
+
+from __future__ import annotations
+
+import sys
+
+from zenmesh.agent.errors import Failed, is_group
+
+_REMEMBERED = 1000  # exceptions. Each keeps its traceback's frames alive
+
+
+class FailureCauses:
+    """Remembers the latest exceptions that steps have raised in one attempt."""
+
+    def __init__(self) -> None:
+        self._steps: dict[int, tuple[BaseException, list[str]]] = {}  # by the exception's identity
+
+    def note(self, error: BaseException, steps: list[str]) -> None:
+        """Record that `error` has passed through these steps, innermost first."""
+        self._steps[id(error)] = error, list(dict.fromkeys(steps))
+        if len(self._steps) > _REMEMBERED:
+            self._steps.pop(next(iter(self._steps)), None)
+
+    def is_failure_of(self, error: BaseException, step: str) -> bool:
+        """Return True if `error` is a recorded outcome of `step`."""
+        return id(error) in self._steps and self._steps[id(error)][1][-1] == step
+
+    def of(self, error: BaseException) -> list[str]:
+        """Return the steps whose failures `error` reports.
+
+        An exception in an `except` block can be an unrelated accident, so it reports the handled one only if it was
+        raised with `from`, or is a `Failed`.
+        """
+        return self._trace(error, follows_context=False)
+
+    def being_handled(self) -> list[str]:
+        """Return the steps whose failures the calling code is handling."""
+        error = sys.exc_info()[1]
+        return [] if error is None else self._trace(error, follows_context=True)
+
+    def _trace(self, error: BaseException, *, follows_context: bool) -> list[str]:
+        steps: list[str] = []
+        chain, seen = [error], {id(error)}
+        for link in chain:
+            is_of_step = id(link) in self._steps
+            if is_of_step:
+                steps += self._steps[id(link)][1]
+            is_deliberate = not is_of_step and (isinstance(link, Failed) or link.__suppress_context__)
+            context = link.__context__ if follows_context or (is_deliberate and not link.__cause__) else None
+            members = link.exceptions if is_group(link) else ()  # type: ignore[attr-defined]
+            for other in (link.__cause__, context, *members):
+                if other is not None and id(other) not in seen:
+                    seen.add(id(other))
+                    chain.append(other)
+        return list(dict.fromkeys(steps))

@@ -1,0 +1,235 @@
+"""A task's history: the outcomes that its function has received, in order.
+
+A successful result is stored under its step's name, so its entry only marks its position. A failure is stored in its
+entry. A name can be used again after a failure, so an entry identifies its step by a `Key`.
+
+When the function or an enclosing step has failed, the next try must run the failed steps again. Its entries are then
+*retired*: most failures are forgotten, and the rest of the order is only a preference. This module has no I/O.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, fields, replace
+from typing import Any
+
+# The name of each enclosing step and of the step itself, with the number of earlier uses of that name.
+Key = tuple[tuple[str, int], ...]
+
+# Entries about a step.
+OK = "ok"
+ERROR = "error"
+CANCELLED = "cancelled"  # by the function's own code
+UNSTORED = "unstored"  # an exception that is not replayed, because its cause may have passed
+STARTED = "started"  # a once-only step
+SKIPPED = "skipped"  # an attempt stopped waiting for the function to ask for this step
+# Entries about a cancellation handler.
+REGISTERED = "registered"
+WITHDRAWN = "withdrawn"
+# Entries about the whole function.
+SAVED = "saved"  # it called `Task.save`
+RESUMED = "resumed"  # an attempt started from saved state, so it skips an unknown number of steps
+FAILED = "failed"
+STOPPED = "stopped"  # its node has ended it in order to retry the task, or the task has ended
+DIVERGED = "diverged"  # a strict agent failed, and a retry must follow the same history
+
+
+@dataclass(eq=False)
+class Entry:
+    """One event in a task's history."""
+
+    kind: str
+    key: Key = ()
+    # For a failure, the steps whose failures caused it. For a once-only step, those that were being handled.
+    causes: list[str] = field(default_factory=list)
+    error: dict[str, Any] | None = None  # see `stored_errors.py`
+    traces: dict[str, Any] | None = None  # the effects of a failed step on its attempt, such as its writes
+    seconds: float = 0  # how long a cancelled step had been running
+    paths: str = ""  # a hash of the paths among a step's arguments
+    is_permanent: bool = False  # the function raised `Failed(retry=False)`
+    times: int = 1  # the number of consecutive uses that have failed in the same way
+
+    @property
+    def name(self) -> str:
+        return self.key[-1][0]
+
+    @property
+    def is_failure(self) -> bool:
+        return self.kind in (ERROR, CANCELLED)
+
+    def repeats(self, earlier: Entry) -> bool:
+        """Return True if this is the same error as `earlier`, in the next use of the same step."""
+        if self.kind != ERROR or earlier.kind != ERROR:
+            return False
+        return self.key == _next_use(earlier.key, earlier.times) and self._content == earlier._content
+
+    @property
+    def _content(self) -> object:
+        return self.causes, self.error, self.traces
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields that do not have their default values."""
+        values = ((one.name, getattr(self, one.name), one.default) for one in fields(self))
+        return {name: value for name, value, default in values if value and value != default}
+
+    @classmethod
+    def from_json(cls, data: dict[str, Any]) -> Entry:
+        """The inverse of `to_json`. It ignores fields that a later release has added."""
+        entry = cls(**{one.name: data[one.name] for one in fields(cls) if one.name in data})
+        entry.key = tuple((str(name), int(use)) for name, use in entry.key)
+        return entry
+
+
+class History:
+    """The state that results from a sequence of entries."""
+
+    def __init__(self) -> None:
+        self.ordered: dict[tuple[Key, bool], Entry] = {}  # the entries to replay, by key and whether they are a start
+        self.started: dict[str, Key] = {}  # the once-only steps that a replay must ask for
+        self.completed_earlier: set[str] = set()  # the once-only steps of failed tries, unless they were used again
+        self.paths: dict[str, str] = {}  # `Entry.paths` of the results that the current try has received
+        self.handlers: dict[str, bool] = {}  # whether each cancellation handler is still registered
+        self.has_unsaved_failure = False  # a step has failed since the last `Task.save`
+        self._ranks: dict[str, int] = {}  # the order of the results that are no longer in `ordered`
+        self._failures: dict[tuple[object, ...], tuple[int, Entry]] = {}  # the same for failures, by `_place`
+        self._scopes: dict[Key, list[Entry]] = {}  # by unfinished step: the entries inside it. () is the function
+        self._retired: set[Entry] = set()
+        self._counter = itertools.count()
+        self._has_diverged = False
+
+    def rank(self, name: str) -> int | None:
+        """Return the preferred position of a result that is not in `ordered`, if an earlier attempt received it."""
+        return self._ranks.get(name)
+
+    def kept_failure(self, key: Key) -> tuple[int, Entry] | None:
+        """Return a failure that is not in `ordered` but must still be replayed, with its preferred position."""
+        return self._failures.get(_place(key))
+
+    def add(self, entry: Entry) -> None:
+        """Apply the next entry. Unknown kinds are ignored."""
+        kind, self._has_diverged = entry.kind, entry.kind == DIVERGED
+        if entry.times > 1:
+            for number in range(entry.times):
+                self.add(replace(entry, key=_next_use(entry.key, number), times=1))
+        elif kind in (OK, ERROR, CANCELLED, UNSTORED, STARTED):
+            self._add_step(entry)
+        elif kind == SKIPPED:
+            self.ordered.pop((entry.key, True), None)
+            if (outcome := self.ordered.pop((entry.key, False), None)) is not None:
+                self._keep(outcome)
+        elif kind in (REGISTERED, WITHDRAWN):
+            self.handlers[entry.name] = kind == REGISTERED
+        elif kind == SAVED:
+            self.has_unsaved_failure = False
+            self._scopes.setdefault((), []).append(entry)
+        elif kind in (FAILED, STOPPED, RESUMED):
+            self._retire((), entry)
+
+    def change_task(self) -> None:
+        """Continue with a task that reruns the previous one, which may have ended without its function failing."""
+        if not self._has_diverged:
+            self._retire((), Entry(STOPPED))
+
+    def _add_step(self, entry: Entry) -> None:
+        key, is_start = entry.key, entry.kind == STARTED
+        enclosing = [key[:length] for length in range(len(key))]
+        if any(self._has_ended(outer) for outer in enclosing):
+            return  # it has outlived its step, which a replay does not run
+        if is_start:
+            self.started[entry.name] = key
+            self.completed_earlier.discard(entry.name)
+        elif entry.kind != UNSTORED and key in self._scopes:
+            self._retire(key, entry)
+        if not is_start:
+            self._failures.pop(_place(key), None)
+            if (replaced := self.ordered.pop((key, False), None)) is not None:
+                self._retired.add(replaced)
+        if entry.kind == OK and entry.paths:
+            self.paths[entry.name] = entry.paths
+        self.has_unsaved_failure |= entry.is_failure
+        self.ordered[key, is_start] = entry
+        for outer in enclosing:
+            self._scopes.setdefault(outer, []).append(entry)
+
+    def _has_ended(self, key: Key) -> bool:
+        outcome = self.ordered.get((key, False))
+        return outcome is not None and outcome.kind in (OK, ERROR)
+
+    def _retire(self, scope: Key, end: Entry) -> None:
+        """Take the entries inside a step, or inside the function, out of the order. `end` is how it has ended."""
+        entries = self._scopes.pop(scope, [])
+        kept = set() if end.kind == OK else _failures_to_keep(entries, end)
+        if not scope and end.kind != RESUMED:
+            self.completed_earlier |= self.started.keys() & _expected_again(entries, end)
+        for entry in entries:
+            if entry in self._retired or not entry.key:
+                continue
+            self._retired.add(entry)
+            self.ordered.pop((entry.key, entry.kind == STARTED), None)
+            if entry.kind == STARTED:
+                self.started.pop(entry.name, None)
+            elif entry.is_failure and entry not in kept:
+                self._failures.pop(_place(entry.key), None)
+            elif end.kind != OK:
+                self._keep(entry)
+            if entry.kind == OK and end.kind != RESUMED:
+                self.paths.pop(entry.name, None)
+        if not scope:
+            self._scopes.clear()
+            self._retired.clear()
+
+    def _keep(self, outcome: Entry) -> None:
+        if outcome.kind == OK:
+            self._ranks[outcome.name] = next(self._counter)
+        elif outcome.is_failure:
+            self._failures[_place(outcome.key)] = next(self._counter), outcome
+
+
+def _failures_to_keep(entries: Sequence[Entry], end: Entry) -> set[Entry]:
+    """Return the failures that the next try must see again, because the code may have acted on them.
+
+    For example, if a second card was charged after the first was declined, a retry must not charge the first. This
+    is assumed for a failure that did not end the try, if a once-only step started in its `except` block, or if one
+    started after it and before whatever stopped the try. A function that raises its own exception may be reporting
+    the failures that it has collected, so those are forgotten.
+    """
+    handled = {name for entry in entries if entry.kind == STARTED for name in entry.causes}
+    ending = set() if end.is_permanent else set(end.causes)
+    failures = [entry for entry in entries if entry.is_failure and entry.name not in ending]
+    kept = {entry for entry in failures if entry.name in handled}
+    if end.kind == RESUMED:  # the saved state does not reflect what came after it
+        kept.update(one for one in itertools.takewhile(_is_not_save, reversed(entries)) if one.is_failure)
+    fatal = (index for index, entry in enumerate(entries) if entry.is_failure and entry.name in end.causes)
+    stopped_at = next(fatal, len(entries) if end.kind in (CANCELLED, STOPPED, RESUMED) else 0)
+    started_later: set[str] = set()
+    for entry in reversed(entries[:stopped_at]):
+        if entry.kind == STARTED:
+            started_later.add(entry.name)
+        elif entry.is_failure and len(started_later) > (entry.name in started_later):
+            kept.add(entry)
+    return kept
+
+
+def _expected_again(entries: Iterable[Entry], end: Entry) -> set[str]:
+    """Return the steps that succeeded, except the once-only steps that reacted to the failure that ended the try."""
+    succeeded, reactions = set(), set()
+    for entry in entries:
+        if entry.kind == OK:
+            succeeded.add(entry.name)
+        elif entry.kind == STARTED and not set(entry.causes).isdisjoint(end.causes):
+            reactions.add(entry.name)
+    return succeeded - reactions
+
+
+def _is_not_save(entry: Entry) -> bool:
+    return entry.kind != SAVED
+
+
+def _next_use(key: Key, count: int) -> Key:
+    return (*key[:-1], (key[-1][0], key[-1][1] + count))
+
+
+def _place(key: Key) -> tuple[object, ...]:
+    """Identify a use of a step independently of how often its enclosing steps have been tried."""
+    return *(name for name, _ in key), key[-1][1]

@@ -1,0 +1,333 @@
+"""Gives a task's function the outcomes that it has seen before, and records new ones.
+
+Steps, calls, questions and named sleeps all go through `Replay.run`. `history.py` defines what is recorded, and
+`turns.py` when the function receives it.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple, NoReturn
+
+from zenmesh.agent import history
+from zenmesh.agent.attempt import Attempt
+from zenmesh.agent.causes import FailureCauses
+from zenmesh.agent.errors import Failed, Interrupted, is_storable, unwrap_group
+from zenmesh.agent.history import Entry, History, Key
+from zenmesh.agent.history_store import HistoryStore
+from zenmesh.agent.step_requests import Answer, StepRequests
+from zenmesh.agent.turns import Turn, Turns
+from zenmesh.agent.waiting import Runner, Signal, blocks_function, is_cancellation
+
+_NAMED = 3  # steps in one message
+_WAS_CANCELLED = (
+    "an earlier task with this key was cancelled, and its `on_cancel` handlers undo its steps, so it cannot be"
+    " resumed: submit the task with a new key"
+)
+
+IN_HANDLER: ContextVar[bool] = ContextVar("zenmesh_in_handler", default=False)  # its steps have no history
+
+
+def requires_history(what: str) -> Failed:
+    return Failed(f"{what} requires zenmesh 0.10 or newer at the borrower and the lender: upgrade them", retry=False)
+
+
+@dataclass(kw_only=True)
+class Work:
+    """How to obtain the outcome of one step."""
+
+    look_up: Callable[[], Awaitable[Answer | None]]  # returns the stored step, and never starts anything
+    perform: Callable[[], Awaitable[Answer]]
+    check: Callable[[Answer], None] = lambda stored: None  # raises if the stored step is a failure
+    is_once: bool = False
+    paths: str = ""  # see `Entry`
+    # Describe and repeat what a failed step has left behind in its attempt, since a replay does not run it.
+    describe_traces: Callable[[], dict[str, Any]] = dict
+    restore_traces: Callable[[dict[str, Any]], None] = lambda traces: None
+
+
+class _Scope(NamedTuple):
+    """The step that encloses the current code."""
+
+    replay: Replay
+    key: Key
+    handling: list[str]  # the steps in whose `except` blocks it was started
+
+
+_SCOPE: ContextVar[_Scope | None] = ContextVar("zenmesh_scope", default=None)
+
+
+class Replay:
+    """The history of one attempt."""
+
+    def __init__(
+        self, attempt: Attempt, requests: StepRequests, patience_s: float, *, has_state: bool, is_cleanup: bool
+    ) -> None:
+        self.is_strict = False
+        self.is_cleanup = is_cleanup  # the attempt starts nothing new, except in cancellation handlers
+        self.is_closed = False  # only cancellation handlers may use steps
+        self.parked: list[Key] = []  # the steps that would start something new; () for `Task.once`
+        self.function_thread = 0  # the thread that runs a synchronous function
+        self.warnings: list[str] = []
+        self.skipped: list[str] = []  # the once-only steps that this attempt has been found to skip
+        self.causes = FailureCauses()
+        self.store = HistoryStore(requests, attempt.task_id, self._on_store_changed)
+        self.turns = Turns(attempt, requests, self.store, patience_s)
+        self._attempt = attempt
+        self._has_state = has_state  # the attempt has started from saved state
+        # `attempt.changes` guards the fields below.
+        self._uses: Counter[tuple[Key, str]] = Counter()
+        self._when_loaded: list[Callable[[], None]] | None = []
+        self._has_new_error = False
+        self._unasked: set[str] = set()  # the started once-only steps that this attempt has not asked for
+        self._unasked_earlier: set[str] = set()  # the same for those of failed tries
+
+    @property
+    def history(self) -> History:
+        return self.store.history
+
+    @property
+    def may_start(self) -> bool:
+        """Whether the current code may start new work."""
+        return not self.is_cleanup or IN_HANDLER.get()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a step is in progress that is not parked."""
+        return self.turns.count_open() > sum(map(bool, list(self.parked)))
+
+    @property
+    def current_key(self) -> Key:
+        """The key of the innermost step that encloses the current code."""
+        scope = _SCOPE.get()
+        return scope.key if scope is not None and scope.replay is self else ()
+
+    def when_loaded(self, callback: Callable[[], None]) -> None:
+        """Start loading the history, and call `callback` with the task's lock once that is done."""
+        with self._attempt.changes:
+            if self._when_loaded is None:
+                callback()
+            else:
+                self._when_loaded.append(callback)
+                self.store.load()
+
+    async def await_loaded(self, runner: Runner) -> None:
+        """Wait until the history has been read, it cannot be read, or the attempt must stop."""
+        self.when_loaded(lambda: None)
+        store, attempt = self.store, self._attempt
+        await runner.wait(attempt.changes, lambda: store.is_loaded or store.error or attempt.is_interrupted)
+
+    async def run(self, name: str, runner: Runner, work: Work) -> Answer:
+        """Return the stored step `name` or raise its failure, when it is that outcome's turn."""
+        self._attempt.check_running()
+        if self.is_closed and not IN_HANDLER.get():
+            raise Interrupted
+        outer, key = _SCOPE.get(), self.current_key
+        handling = [*(outer.handling if outer and key else ()), *self.causes.being_handled()]
+        with self._attempt.changes:
+            turn = Turn((*key, (name, self._uses[key, name])), runner, blocks_function(runner, self.function_thread))
+            self._uses[key, name] += 1
+        _SCOPE.set(_Scope(self, turn.key, handling))
+        try:
+            if self.is_closed:
+                work.check(stored := await work.look_up() or await work.perform())
+                return stored
+            return await self._take_turn(turn, work, handling)
+        finally:
+            _SCOPE.set(outer)
+
+    async def park(self, runner: Runner) -> NoReturn:
+        """Wait until the attempt is stopped, instead of starting new work."""
+        self.parked.append(key := self.current_key)
+        try:
+            while True:
+                await self._attempt.wait(Signal(), runner)
+        finally:
+            self.parked.remove(key)
+
+    async def _take_turn(self, turn: Turn, work: Work, handling: list[str]) -> Answer:
+        with self._attempt.changes:
+            self.turns.open(turn)
+        try:
+            self.when_loaded(lambda: self._attach(turn))
+            await self.turns.await_store(turn, lambda: self._when_loaded is None)
+            start = Entry(history.STARTED, turn.key, handling) if work.is_once else None
+            await self._replay_failure(turn, work, start)
+            return await self._obtain(turn, work, start)
+        except BaseException as error:
+            if not self._attempt.is_stopping and any(map(is_cancellation, unwrap_group(error))):
+                self._record_cancellation(turn, work, error)
+            raise
+        finally:
+            with self._attempt.changes:
+                self.turns.close(turn)
+
+    def _attach(self, turn: Turn) -> None:
+        self._unasked.discard(turn.name)
+        self._unasked_earlier.discard(turn.name)
+        self.turns.attach(turn)
+
+    async def _replay_failure(self, turn: Turn, work: Work, start: Entry | None) -> None:
+        """Raise the exception that this use of the step has raised before, if there is one."""
+        kept = self.history.kept_failure(turn.key)
+        if (failure := turn.recorded or (kept and kept[1])) is None or not failure.is_failure:
+            return
+        self._add_start(start, is_derivable=True)
+        if failure.kind == history.CANCELLED:
+            work.restore_traces(failure.traces or {})
+            await self.turns.await_cancellation(turn, failure.seconds)
+            return
+        from zenmesh.agent.stored_errors import rebuild_error
+
+        await self.turns.deliver(turn, replace(failure, key=turn.key))
+        work.restore_traces(failure.traces or {})
+        error = rebuild_error(failure.error or {}, turn.name, self._attempt.abort)
+        self.causes.note(error, [*failure.causes, turn.name])
+        raise error
+
+    async def _obtain(self, turn: Turn, work: Work, start: Entry | None) -> Answer:
+        """Return the step's stored result, or perform the step."""
+        index = None
+        try:
+            if (stored := await work.look_up()) is not None:
+                index = stored.get("index", 0)
+                self._note_found(turn, start)
+            else:
+                await self._begin(turn, start)
+                stored = await work.perform()
+            work.check(stored)
+        except Exception as error:
+            attempt = self._attempt
+            # While a task is stopping, an exception may be a consequence of that. An action cannot be repeated.
+            if not attempt.is_stopping or (work.is_once and not (attempt.is_unwinding or attempt.has_ended)):
+                await self.turns.deliver(turn, self._describe_error(turn, work, error), index)
+            raise
+        await self.turns.deliver(turn, Entry(history.OK, turn.key, paths=work.paths), index)
+        return stored
+
+    def _note_found(self, turn: Turn, start: Entry | None) -> None:
+        with self._attempt.changes:
+            for inner in self.turns.drop_inside(turn):
+                self._unasked.discard(inner.name)
+            self._add_start(start, is_derivable=True)
+
+    async def _begin(self, turn: Turn, start: Entry | None) -> None:
+        """Wait until a step may start. A once-only step is first recorded as started."""
+        await self.turns.hold(turn)
+        is_new = turn.name not in self.history.started
+        if self.is_cleanup and (start is None or is_new):  # otherwise, it only finds out what has happened
+            await self.park(turn.runner)
+        if start is not None:
+            with self._attempt.changes:
+                if is_new:
+                    self.check_path(f"before it starts {turn.name!r}")
+                self._attempt.check()
+                self._add_start(start, is_derivable=False)
+                required = self.store.required
+            await self.turns.await_store(turn, lambda: self.store.stored >= required)
+
+    def _add_start(self, start: Entry | None, *, is_derivable: bool) -> None:
+        with self._attempt.changes:
+            if start is not None and (start.key, True) not in self.history.ordered:
+                self.store.add(start, is_derivable=is_derivable)
+
+    def _describe_error(self, turn: Turn, work: Work, error: Exception) -> Entry:
+        if not all(map(is_storable, unwrap_group(error))):
+            return Entry(history.UNSTORED, turn.key)
+        from zenmesh.agent.stored_errors import describe_error
+
+        causes, self._has_new_error = self.causes.of(error), True
+        self.causes.note(error, [*causes, turn.name])
+        return Entry(history.ERROR, turn.key, causes, describe_error(error), work.describe_traces())
+
+    def _record_cancellation(self, turn: Turn, work: Work, error: BaseException) -> None:
+        self.causes.note(error, [turn.name])
+        if turn.recorded is None or turn.recorded.kind != history.CANCELLED:
+            seconds = round(time.monotonic() - turn.began, 3)
+            entry = Entry(history.CANCELLED, turn.key, traces=work.describe_traces(), seconds=seconds)
+            self.when_loaded(lambda: self.store.add(entry))
+
+    # the whole attempt
+
+    def _on_store_changed(self) -> None:
+        if self.store.is_loaded and (callbacks := self._when_loaded) is not None:
+            self._begin_replay()
+            self._when_loaded = None
+            for callback in callbacks:
+                callback()
+        self.turns.on_store_changed()
+
+    def _begin_replay(self) -> None:
+        if self.store.was_cancelled and not self.is_cleanup:
+            self.store.is_durable = False  # the history belongs to the task that runs the handlers
+            self._attempt.abort(Failed(_WAS_CANCELLED, retry=False))
+        elif self.is_strict and not self.store.is_durable:
+            self._attempt.abort(requires_history("a strict agent"))
+        elif self._has_state:
+            self.store.add(Entry(history.RESUMED), is_derivable=True)
+        if self.is_cleanup:  # it runs no step's function
+            self.turns.begin([entry for entry in self.history.ordered.values() if not entry.key[1:]])
+            return
+        self.turns.begin(list(self.history.ordered.values()))
+        self._unasked = set(self.history.started)
+        self._unasked_earlier = set() if self._has_state else set(self.history.completed_earlier)
+
+    def note_save(self) -> None:
+        """Record a call of `Task.save`, whose state may make a later attempt skip the failures so far."""
+        with self._attempt.changes:
+            if self.history.has_unsaved_failure:
+                self.store.add(Entry(history.SAVED))
+
+    def check_path(self, when: str) -> None:
+        """Report the once-only steps that an earlier attempt has started, and that this attempt has skipped."""
+        if not self._unasked:
+            return
+        self.skipped += (skipped := sorted(self._unasked))
+        self._unasked.clear()
+        problem = (
+            f"the task has taken a different path: it skipped {_list(skipped)}, which an earlier attempt started"
+        )
+        if self.is_strict:
+            advice = "Restore the code that leads there and retry the task, or submit it with a new key"
+            self._attempt.abort(Failed(f"{problem}. It was stopped {when}. {advice}", retry=False))
+        else:
+            self.warn(problem)
+
+    def check_result(self) -> None:
+        """Check the path of a function that has returned."""
+        with self._attempt.changes:
+            self.check_path("before its result")
+            if skipped := sorted(self._unasked_earlier):
+                self.warn(f"this retry has skipped {_list(skipped)}, which an earlier attempt completed")
+
+    def record_end(self, error: BaseException) -> None:
+        """Record why the function has no result. If the task is going to be retried, its failed steps run again."""
+        attempt, leaves = self._attempt, unwrap_group(error)
+        with attempt.changes:
+            if self.is_cleanup or not (self.store.is_loaded and self.store.has_pages):
+                return
+            if self.is_strict and self.skipped:
+                self.store.add(Entry(history.DIVERGED))
+            elif not (attempt.is_dismissed and any(isinstance(one, Interrupted) for one in leaves)):
+                is_permanent = any(isinstance(one, Failed) and not one.retry for one in leaves)
+                self.store.add(Entry(history.FAILED, causes=self.causes.of(error), is_permanent=is_permanent))
+            elif attempt.is_cancelled and self._has_new_error:
+                # A lender stops a task whose model is failing, and that error must not end the retry.
+                self.store.add(Entry(history.STOPPED))
+
+    def warn(self, text: str) -> None:
+        """Add a warning to the task's output, and to the task itself when it succeeds."""
+        self.warnings.append(text)
+        with suppress(Exception):  # the function may have closed or replaced sys.stderr
+            sys.stderr.write(f"warning: {text}\n")
+
+
+def _list(names: list[str]) -> str:
+    more = f" and {len(names) - _NAMED} more" if names[_NAMED:] else ""
+    return f"the once-only step{'s' if names[1:] else ''} {', '.join(map(repr, names[:_NAMED]))}{more}"

@@ -1,0 +1,60 @@
+"""Named sleeps. The borrower keeps each as a question that nobody sees, and that ends with its timeout."""
+
+from __future__ import annotations
+
+import time
+from contextlib import nullcontext
+
+from zenmesh.agent.context import TaskContext
+from zenmesh.agent.replay import Work, requires_history
+from zenmesh.agent.step_requests import Answer
+from zenmesh.agent.step_signatures import hash_arguments
+from zenmesh.agent.waiting import Runner
+from zenmesh.agent_contract import TIMER
+
+MAX_SLEEP_S = 366 * 24 * 3600
+_SHORTEST_S = 0.001
+_SHORTEST_POLL_S = 0.02
+# A leader before 0.10 shows a timer as a question, and must not accept an answer.
+_NO_ANSWER: Answer = {"enum": []}
+
+
+async def sleep_durably(context: TaskContext, name: str, seconds: float, runner: Runner) -> None:
+    """Implement `Task.sleep` and `Task.sleep_async` with a name."""
+
+    async def look_up() -> Answer | None:
+        if not context.replay.store.is_durable:
+            raise requires_history("a named sleep")
+        return await context.requests.find(_timer_name(context), runner)
+
+    work = Work(look_up=look_up, perform=lambda: wait_durably(context, seconds, runner))
+    with context.names.claim(name), context.suspension.working(name):
+        await context.replay.run(name, runner, work)
+
+
+async def wait_durably(context: TaskContext, seconds: float, runner: Runner) -> Answer:
+    """Wait until `seconds` after the current use of a step first called this, in any attempt."""
+    attempt, name, due = context.attempt, _timer_name(context), time.monotonic() + seconds
+    text = f"sleep: {context.replay.current_key[-1][0]}"
+    question = {"text": text, "schema": _NO_ANSWER, "timeout_s": max(seconds, _SHORTEST_S)}
+    is_short = seconds < 2 * context.suspension.after_s  # it would end before the slot is free
+    try:
+        with nullcontext() if is_short else context.suspension.waiting("questions", name):
+            while not (stored := await context.requests.request("get_step", name, runner, question=question))[
+                "found"
+            ]:
+                await context.suspension.suspend_if_idle(runner)
+                left_s = due - time.monotonic()
+                pause_s = max(min(abs(left_s), context.hooks.idle_s), _SHORTEST_POLL_S)  # shortest around its end
+                await runner.wait(attempt.changes, lambda: attempt.is_interrupted, pause_s)
+    except BaseException as error:
+        if not (isinstance(error, Exception) or attempt.is_stopping):
+            context.requests.start("cancel_timer", name)
+        raise
+    return stored
+
+
+def _timer_name(context: TaskContext) -> str:
+    """A sleep that was cancelled starts from the beginning when its name is used again, so each use has a timer."""
+    name, use = context.replay.current_key[-1]
+    return f"{TIMER}{name[:100]}:{hash_arguments((name, use))[:16]}"
