@@ -85,7 +85,8 @@ def find_tasks(database: sqlite3.Connection, search: Search, limit: int = -1) ->
     if (field := next((name for name in _LOOKUPS if name in values), None)) is not None:
         index, twin = _LOOKUPS[field]
         condition, _ = where_clause(Search(**{field: getattr(search, field)}))
-        narrowed = f"number IN (SELECT number FROM tasks INDEXED BY {twin} WHERE {condition})"
+        source = f"FROM tasks INDEXED BY {twin} WHERE {condition}"
+        narrowed = f"number IN (SELECT number {source}) AND +row IN (SELECT row {source})"
     elif search.last_turn or search.origin is not None:
         index, where = "by_conversation", f"conversation IS NOT NULL AND {where}"
         narrowed = "number IN (SELECT number FROM tasks INDEXED BY turns WHERE conversation IS NOT NULL)"
@@ -131,6 +132,14 @@ def rows(database: sqlite3.Connection, name: str, columns: Sequence[str]) -> Ite
             raise Mismatch(f"a row of its table {name} is missing")
         _verify_row(database, name, row[-1], [row[place] for place in places])
         yield row[:-1]
+
+
+def verify_roots(database: sqlite3.Connection) -> None:
+    """Verify that no two tables or indexes start at the same page. A write to one would then change the other."""
+    if database.execute(
+        "SELECT 1 FROM sqlite_master WHERE rootpage GROUP BY rootpage HAVING count(*) > 1"
+    ).fetchall():
+        raise Mismatch("two of its tables or indexes overlap")
 
 
 def verify_tables(tables: Mapping[str, Sequence[str]]) -> None:

@@ -148,6 +148,25 @@ def test_an_invalid_key_is_not_mistaken_for_damage() -> None:
     assert (archive.damage, archive.failed_reads) == ("", 0)
 
 
+def test_a_removal_fails_if_the_twin_index_points_to_another_row() -> None:
+    image = filled(MemorySharedArchive()).image()
+    at = image.rindex(b"\x04\x1b\x01\x01order-2\x02\x02") + 12  # the row ID in the last index of keys
+    archive = MemorySharedArchive(image[:at] + b"\x0a" + image[at + 1 :])
+    assert "damaged" in write(archive, TASKS + 1, remove=(Search(key="order-2"),)).written.error
+
+
+def test_nothing_is_written_to_a_table_that_overlaps_an_index(path: Path) -> None:
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript("""
+            PRAGMA writable_schema = ON;
+            UPDATE sqlite_master SET rootpage = (SELECT rootpage FROM sqlite_master WHERE name = 'twin_by_key')
+            WHERE name = 'removed_subtasks'
+        """)
+    with closing(SharedArchive.open(path)) as archive:
+        assert "overlap" in write(archive, TASKS + 1, remove=(Search(key="order-2"),)).written.error
+        assert archive.effect("order-7", "pay") == b"paid 7"
+
+
 def test_a_lost_record_is_not_mistaken_for_the_one_that_reuses_its_row(path: Path) -> None:
     data = bytearray(path.read_bytes())
     data[page_of(path, "effects").start + 4] -= 1  # the low byte of the page's number of cells
