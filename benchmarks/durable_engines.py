@@ -65,7 +65,20 @@ def run() -> Iterator[Figure]:
             name=f"a task of {STEPS} steps, beside {engine}'s",
             value=f"{milliseconds(stepping)} / {milliseconds(theirs)}",
             ratio=stepping / theirs,
-            aim={"DBOS": "3 ×", "Temporal": "under 1 ×"}[engine],
+            aim="under 1 ×",
+        )
+    yield from _replays()
+
+
+def _replays() -> Iterator[Figure]:
+    for is_concurrent in (False, True):
+        counts = (500, 5000)
+        few, many = (measure("zenmesh", "replay", str(n), str(n if is_concurrent else 1)).seconds for n in counts)
+        yield Figure(
+            name=f"replaying 5,000 {'concurrent' if is_concurrent else 'consecutive'} steps, beside 500",
+            value=f"{many:.2f} s / {few:.2f} s",
+            ratio=many / few,
+            aim="10 ×",
         )
 
 

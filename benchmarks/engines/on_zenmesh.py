@@ -26,6 +26,27 @@ async def work(task):
         number = await task.step_async(str(step), add_one, number)
     return number
 """
+REPLAYING = """
+import asyncio, time
+
+async def check(number):
+    if number % 10 == 0:
+        raise LookupError(number)
+
+async def work(task):
+    async def step(number):
+        try:
+            await task.step_async(str(number), check, number)
+        except LookupError:
+            pass
+
+    began, (count, at_once) = time.perf_counter(), task.input
+    for first in range(0, count, at_once):
+        await asyncio.gather(*map(step, range(first, first + at_once)))
+    seconds = time.perf_counter() - began
+    await task.sleep_async(3, name="suspension")
+    return seconds
+"""
 ADDING = """
 async def work(task):
     return task.input + 1
@@ -56,6 +77,13 @@ async def steps() -> float:
     return await time_steps(run_task)
 
 
+async def replay(count: int, at_once: int) -> float:
+    """Return the time of a task's second attempt. A tenth of its steps have raised an exception."""
+    lender, borrower = await start(REPLAYING)
+    await lender.lend("work", "worker:work")
+    return await (await borrower.submit("work", [count, at_once])).result(result_type=float)
+
+
 async def batch(count: int, shared: bool = False) -> float:
     lender, *others = await start(ADDING, "third")
     await lender.lend("work", "worker:work", concurrency=BATCH_SLOTS)
@@ -75,4 +103,4 @@ async def shared_batch(count: int) -> float:
 
 
 if __name__ == "__main__":
-    main(waiting, steps, batch, shared_batch)
+    main(waiting, steps, replay, batch, shared_batch)
