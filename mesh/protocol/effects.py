@@ -79,6 +79,7 @@ class RecordKind(IntEnum):
     FLEET_SIGNERS = 113
     FLEET_WRITES = 118
     FLEET_LAST_RESTORED = 127
+    FLEET_UPGRADED = 141
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -106,7 +106,11 @@ class Feature(StrEnum):
     STREAM_RESTARTS = "stream-restarts", "0.10", "removing a failed step's text from a task's stream"
     SHARED_TASKS = "shared-tasks", "0.9", "storing, submitting and running shared tasks"
     LARGE_STEPS = "large-steps", "0.10", "steps whose results exceed 1 MiB"
-    SHARED_MESH = "shared-mesh", "0.10", "`--memory-prefix` and `--topic-prefix` for shared tasks (on every voter)"
+    SHARED_UPGRADE = (
+        "shared-upgrade",
+        "0.10",
+        "replay, large steps, `--memory-prefix` and `--topic-prefix` for shared tasks (on a majority of the voters)",
+    )
     SHARED_SALVAGE = "shared-salvage", "0.10", "contributing its shared tasks to the recovery of a fleet"
     REPLAY = (
         "replay",

@@ -35,7 +35,8 @@ IN_HANDLER: ContextVar[bool] = ContextVar("zenmesh_in_handler", default=False)  
 
 
 def requires_history(what: str) -> Failed:
-    return Failed(f"{what} requires zenmesh 0.10 or newer at the borrower and the lender: upgrade them", retry=False)
+    nodes = "the borrower and the lender, at the borrower's backups, and for a shared task at most of the voters"
+    return Failed(f"{what} requires zenmesh 0.10 or newer at {nodes}: upgrade them", retry=False)
 
 
 @dataclass(kw_only=True)

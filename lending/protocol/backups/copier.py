@@ -18,7 +18,7 @@ from lending.protocol.backups.borrowed import BorrowedWork
 from lending.protocol.backups.handover import TaskTransfer
 from lending.protocol.backups.holding import ToLenders
 from lending.protocol.backups.messages import WorkCopied
-from lending.protocol.backups.stream import Stream
+from lending.protocol.backups.stream import Stream, is_older
 from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.files import Files
 from mesh.protocol.core.context import Context
@@ -72,6 +72,11 @@ class Copier(Service):
         self._handover = handover
         self._backups: dict[PeerId, _Backup] = {}
         self._position = 0  # the number of records written since startup
+        work.store.older_successor = self._older_backup
+
+    def _older_backup(self) -> str:
+        older = (peer for peer in self._backups if is_older(self._context, peer))
+        return next((f"the borrower's backup {peer}" for peer in older), "")
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.WORK_COPIED: Inbound(WorkCopied, self._on_copied)}

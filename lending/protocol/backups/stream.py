@@ -19,6 +19,7 @@ from lending.protocol.borrower.task import Task
 from lending.protocol.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import StoreError
@@ -56,6 +57,9 @@ class Parts:
         return not self._unsent
 
     def send(self, parcel: Parcel, now: Instant, out: Outbox) -> None:
+        if is_older(self._context, self._peer):
+            snapshot = parcel.snapshot and _without_cleanups(parcel.snapshot)
+            parcel = Parcel(_without_cleanups(parcel.records), snapshot, parcel.listed)
         self._offered = directories(self._store, parcel, now)
         for root in self._offered:
             self._files.offer(root, self._peer)
@@ -187,6 +191,22 @@ class Stream:
             else:
                 room -= len(record)
                 yield int(RecordKind.EFFECT), record
+
+
+def is_older(context: Context, peer: PeerId) -> bool:
+    """Whether `peer` is connected, and would misread a history, a large step or a cleanup task."""
+    link = context.links.get(peer)
+    return link is not None and link.established and not {Feature.REPLAY, Feature.LARGE_STEPS} <= set(link.features)
+
+
+def _without_cleanups(records: Sequence[Record]) -> tuple[Record, ...]:
+    """Omit the open cleanup tasks. An older node would run one as a rerun of the cancelled task."""
+
+    def is_open_cleanup(kind: int, body: bytes) -> bool:
+        task = cbor.decode_as(body, Task, len(body)) if kind == RecordKind.TASK else None
+        return task is not None and bool(task.cleans_up) and not task.ended
+
+    return tuple(record for record in records if not is_open_cleanup(*record))
 
 
 def directories(store: TaskStore, parcel: Parcel, now: Instant) -> list[bytes]:

@@ -26,7 +26,7 @@ from lending.protocol.borrower.notices import HandlersRegistered
 from lending.protocol.borrower.step_parts import StepParts
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Effect, Task
-from lending.protocol.large_steps import PARTS_MISSING, is_part
+from lending.protocol.large_steps import PARTS_MISSING, is_part, too_old_message
 from lending.protocol.messages import TaskCancel
 from lending.protocol.senders import Sender, guarded
 from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
@@ -134,6 +134,8 @@ class Steps(Service):
         if answer is not None:
             if too_old := self._parts.check_reader(peer, answer.stored):
                 answer = StepAnswer(request.run, request.number, error=too_old)
+            if request.name.startswith(HISTORY) and self._store.older_successor():
+                answer = replace(answer, no_history=True)
             self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
 
     def _answer(self, peer: PeerId, request: StepRequest | StepPart, now: Instant, out: Outbox) -> StepAnswer | None:
@@ -183,7 +185,8 @@ class Steps(Service):
             return StepAnswer(part.run, part.number, refused=True)
         if (record := self._parts.new_record(task, part, self._context.wall_ms(now))) is not None:
             tally = self._tally(task)
-            if error := self._parts.check_successors() or _check_size(tally, part.data):
+            older = self._store.older_successor()
+            if error := too_old_message(older) if older else _check_size(tally, part.data):
                 if effect is not None:
                     self._store.save_effect(replace(effect, done=True), now, out)
                 raise StepLimit(error)

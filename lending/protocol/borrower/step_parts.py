@@ -1,8 +1,6 @@
-"""Stores the parts of large steps (see `large_steps.py`), and checks that every node involved can handle them."""
+"""Stores the parts of large steps (see `large_steps.py`), and checks that a lender can read them."""
 
 from __future__ import annotations
-
-from collections.abc import Iterator
 
 from lending.protocol.agent_io import StepResult
 from lending.protocol.borrower.store import TaskStore
@@ -53,28 +51,10 @@ class StepParts:
         name = self._context.name_of_peer(lender)
         return too_old_message(f"the lender {name}") if parse_reference(stored.result.value) else ""
 
-    def check_successors(self) -> str:
-        """Return an error if a connected node that may take over this borrower's tasks is too old, or else "".
-
-        Such a node would keep the parts, but might give the task to a lender that cannot read them.
-        """
-        for peer, name in self._successors():
-            link = self._context.links.get(peer)
-            if link is not None and link.established and Feature.LARGE_STEPS not in link.features:
-                return too_old_message(name)
-        return ""
-
     def _is_final(self, task: Task, request: StepRequest | StepPart) -> bool:
         effect = self._store.effect(task.key, _prefix(task, request.once) + request.name)
         stored = None if effect is None else effect.step
         return stored is not None and self.is_complete(task, stored.result, request.once)
-
-    def _successors(self) -> Iterator[tuple[PeerId, str]]:
-        for backup in self._context.own_backups():
-            yield PeerId(backup.peer), f"the borrower's backup {backup.peer}"
-        for member in self._context.chain.members() if self._store.is_shared else ():
-            if member.weight:
-                yield PeerId(member.peer), f"the voter {self._context.name_of(member.swarm)}"
 
 
 def _prefix(task: Task, once: bool) -> str:

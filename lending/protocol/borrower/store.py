@@ -141,6 +141,8 @@ class TaskStore(Service):
         self._states: Counter[TaskState] = Counter()
         self._suspended: set[str] = set()
         self._bytes = 0
+        # Names a node that could take over these tasks but would misread a history or a large step, or returns "".
+        self.older_successor: Callable[[], str] = str
         self.copied_keys: Callable[[], Iterable[str]] = tuple  # on a backup: the keys of the queen's open tasks
         # pending journal writes
         self._unsaved: dict[str, Task] = {}

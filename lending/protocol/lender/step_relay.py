@@ -142,6 +142,7 @@ class StepRelay:
             self._continue(name, entry, False, now, out)
         elif not is_left_over:
             result, index = (answer.stored.result, answer.stored.index) if answer.stored else (None, 0)
+            keeps_history = self._direct.knows(peer, Feature.REPLAY) and not answer.no_history
             order = AnswerStep(
                 run=name,
                 call=entry.call,
@@ -150,7 +151,7 @@ class StepRelay:
                 count=answer.count,
                 error=answer.error,
                 subtask=answer.subtask if entry.request.subtask else None,
-                history=entry.request.name.startswith(HISTORY) and self._direct.knows(peer, Feature.REPLAY),
+                history=entry.request.name.startswith(HISTORY) and keeps_history,
             )
             out.add(Instruct(order=order))
 

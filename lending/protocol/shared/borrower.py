@@ -37,6 +37,7 @@ from lending.protocol.shared.messages import FleetEnvelope, unwrap
 from lending.protocol.shared.restored import RestoredTasks
 from lending.protocol.shared.restrictions import outdated_voter, refusal
 from lending.protocol.shared.to_lenders import FleetDirect, Message
+from lending.protocol.shared.upgrade import FleetUpgrade
 from lending.protocol.usage import Ledger
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, TaskWrite
 from mesh.protocol.core.context import Context, WallReading
@@ -89,6 +90,7 @@ class FleetBorrower:
         files: FleetFiles,
         archive: TaskArchive,
         mesh: MeshAccess,
+        upgrade: FleetUpgrade,
         metrics: TaskMetrics,
         now: Instant,
     ) -> None:
@@ -103,11 +105,14 @@ class FleetBorrower:
         ledger, memory = Ledger(context), dict.fromkeys(mesh.operations, self._use_mesh)
         borrower = borrower_services(context, self.direct, lending, files, ledger, memory, archive)
         self.store = find_service(TaskStore, borrower)
+        self.store.older_successor = upgrade.older_voters
         self._receipts = Receipts(context, self.store, self._execute)
         self.former_leaders = FormerLeaders(context, self.store)
         self.tasks = find_service(Tasks, borrower)
         self._restored = RestoredTasks(self.store, self.tasks)
-        self.services = Services((ledger, self._restored, *borrower, self._receipts, self.former_leaders, mesh))
+        self.services = Services(
+            (ledger, self._restored, *borrower, self._receipts, self.former_leaders, mesh, upgrade)
+        )
         self.tasks.metrics, metrics.held = metrics, []
         self.namespace = b""  # as restored from the log
         self._batch = Batch()
@@ -251,7 +256,7 @@ class FleetBorrower:
         if (handle := self.services.commands.get(type(operation))) is None:
             message = "this operation is not available for shared tasks"
             out.reply(request_id, Failure(kind=FailureKind.USAGE, message=message))
-        elif failure := outdated_voter(self._node, operation):
+        elif failure := outdated_voter(self.store, operation):
             out.reply(request_id, failure)
         else:
             handle(request_id, operation, now, out)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from lending.protocol.borrower.store import TaskStore
 from lending.protocol.commands import TaskSubmit, TaskSubmitMany
 from mesh.protocol.commands import Failure, FailureKind, Operation
-from mesh.protocol.core.context import Context
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.parsing import name_of
 from zenmesh.codes import Code, Coded
@@ -37,20 +37,14 @@ def refusal(operation: Operation) -> Failure | None:
     return Failure(kind=FailureKind.USAGE, message=Coded(Code.NOT_SHAREABLE, message))
 
 
-def outdated_voter(context: Context, operation: Operation) -> Failure | None:
-    """Return the failure for a submission that a connected voter could not continue as the leader, or None."""
+def outdated_voter(store: TaskStore, operation: Operation) -> Failure | None:
+    """Return the failure for a submission that an older leader could not continue, or None."""
     if not isinstance(operation, TaskSubmit | TaskSubmitMany):
         return None
-    if operation.memory_prefix is None and operation.topic_prefix is None:
+    if (operation.memory_prefix is None and operation.topic_prefix is None) or not (older := store.older_successor()):
         return None
-    links = (context.links.of_swarm(voter.swarm) for voter in context.chain.validators().validators)
-    old = [context.name_of_peer(link.peer) for link in links if link and Feature.SHARED_MESH not in link.features]
-    if not old:
-        return None
-    message = (
-        f"a shared task with --memory-prefix or --topic-prefix requires {needed_for(Feature.SHARED_MESH)} on every"
-        f" voter: upgrade {', '.join(sorted(old))}"
-    )
+    needed = needed_for(Feature.SHARED_UPGRADE)
+    message = f"a shared task with --memory-prefix or --topic-prefix requires {needed}: upgrade {older}"
     return Failure(kind=FailureKind.USAGE, message=Coded(Code.NODE_TOO_OLD, message))
 
 

@@ -34,6 +34,10 @@ class LogVoters(Struct, frozen=True, array_like=True):
     def have_majority(self, peers: Container[str]) -> bool:
         return all(2 * sum(voter in peers for voter in voters) > len(voters) for voters in self.sets)
 
+    def need_one_of(self, peers: Container[str]) -> bool:
+        """Whether each set of voters has no majority without at least one of `peers`."""
+        return all(2 * sum(voter in peers for voter in voters) >= len(voters) for voters in self.sets)
+
 
 class LogEntry(Struct, frozen=True, array_like=True):
     """One entry. It has either the state machine's `data`, or the `voters` that apply from this entry on."""
@@ -84,6 +88,7 @@ class LogPromise(Struct, frozen=True, array_like=True):
     last_term: Natural
     voters: LogVoters | None
     is_doubtful: bool = False
+    refuses_older: bool = False
 
 
 class LogFetch(Struct, frozen=True, array_like=True):
@@ -111,6 +116,7 @@ class LogAppend(Struct, frozen=True, array_like=True):
     part: LogSlice
     commit: Natural
     last: Natural
+    refuses_older: bool = False
 
 
 class LogAck(Struct, frozen=True, array_like=True):
@@ -126,6 +132,7 @@ class LogAck(Struct, frozen=True, array_like=True):
     matches: bool
     index: Natural
     leaving: PeerList = ()
+    refuses_older: bool = False
 
 
 class LogSurvey(Struct, frozen=True, array_like=True):

@@ -28,6 +28,7 @@ from mesh.protocol.shared_log.messages import LogVoters
 from mesh.protocol.shared_log.peers import LogPeers
 from mesh.protocol.shared_log.replica import LogReplica
 from wire.errors import Overloaded, RemoteError
+from wire.ids import SwarmId
 from wire.time import SECOND, Instant
 
 _DEADLINE_S = 30  # longer than the voters' clocks may differ
@@ -99,6 +100,8 @@ class Nomination:
         leader, profile = self._replica.leader, self._context.config.profile
         if leader is None or leader.peer == self._context.me.peer or leader.peer not in self._peers.chain_voters():
             return True
+        if self._replica.refuses(leader.peer):
+            return True
         heard_at, patience = self._replica.heard_at, profile.missed_probes * profile.probe
         if not self._peers.is_linked(leader.peer):
             patience = profile.probe
@@ -116,12 +119,17 @@ class Nomination:
         context, leader = self._context, self._replica.leader
         self._due_since = now if self._due_since is None else self._due_since
         rivals = [swarm for swarm in reach(context, now).able if leader is None or swarm != leader.swarm]
+        rivals = [swarm for swarm in rivals if not self._refuses(swarm)]
         if leader is not None and leader.swarm == context.me.swarm:
             turn = 0
         else:
             turn = sum(swarm < context.me.swarm for swarm in rivals)
             turn += len(rivals) if leader is not None and not self._replica.is_current else 0
         return now >= max(self._next_try, self._due_since + turn * context.config.profile.rank_delay)
+
+    def _refuses(self, swarm: SwarmId) -> bool:
+        member = self._context.chain.member(swarm)
+        return member is not None and self._replica.refuses(member.peer)
 
     def _propose(self, now: Instant, out: Outbox) -> None:
         context, secret, leader = self._context, self._peers.secret(), self._replica.leader
@@ -157,6 +165,8 @@ class Nomination:
         if (lead := lead_details(body)) is None:
             details = read_details(body.subject, body.action, body.details)
             return details == SetProtocolVersion(version=CUSTOM_ACTIONS) and not self.obstacle()
+        if self._refuses(SwarmId(body.proposer)):
+            return False
         if leader is None:
             return not lead.founders or not self._replica.storage.last
         is_free = body.proposer == leader.swarm or (not is_leading and self._is_vacant(now))

@@ -74,6 +74,10 @@ class LogPeers:
         link = self._context.links.get(PeerId(peer))
         return link is not None and link.established and feature in link.features
 
+    def is_upgraded(self, peer: str) -> bool:
+        """Whether `peer` is this node, or is connected and could lead an upgraded log."""
+        return peer == self._context.me.peer or self.is_linked(peer, Feature.SHARED_UPGRADE)
+
     def chain_voters(self) -> tuple[str, ...]:
         """Return the peer IDs of the federation's voters, sorted."""
         chain = self._context.chain

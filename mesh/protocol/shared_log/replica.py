@@ -5,6 +5,9 @@ response follows the record that it depends on, so a promise or an acknowledgeme
 
 A replica whose disk may have lost entries is *doubtful* until it has caught up with a leader. Its promise does not
 count towards a majority, because it could hide a committed entry.
+
+An older leader would silently drop the records that it does not know. Once a leader sees that a majority of the
+voters is upgraded, it tells the replicas to refuse older leaders permanently. Older voters still store the log.
 """
 
 from __future__ import annotations
@@ -75,10 +78,16 @@ class LogReplica:
         is_named = leader is not None and (leader.peer, leader.term) == (peer, term)
         if not is_named or term < self.storage.header.promised or self.machine is None or not self._own_log.confirmed:
             return False
+        if self.storage.header.refuses_older and not self._peers.is_upgraded(peer):
+            return False
         self.check_disk(out)
         if term > self.storage.header.promised:
             self.storage.update(out, promised=term)
         return True
+
+    def refuses(self, peer: str) -> bool:
+        """Whether `peer` is connected, and too old to lead this log."""
+        return self.storage.header.refuses_older and self._peers.is_linked(peer) and not self._peers.is_upgraded(peer)
 
     def position(self) -> tuple[int, int]:
         return self.storage.last, self.storage.term_at(self.storage.last)
@@ -87,8 +96,9 @@ class LogReplica:
         if self.promise(peer, prepare.term, out):
             if prepare.has_majority:
                 self.heard_at = now
-            voters, is_doubtful = self.storage.voters, self.storage.header.is_doubtful
-            self._peers.send(peer, LogPromise, prepare.term, *self.position(), voters, is_doubtful, out=out)
+            header = self.storage.header
+            state = *self.position(), self.storage.voters, header.is_doubtful, header.refuses_older
+            self._peers.send(peer, LogPromise, prepare.term, *state, out=out)
 
     def on_fetch(self, peer: PeerId, fetch: LogFetch, now: Instant, out: Outbox) -> None:
         if self.promise(peer, fetch.term, out):
@@ -103,8 +113,11 @@ class LogReplica:
         index = part.after + len(part.entries) if matches else self.storage.retry_point(part)
         if matches and index >= append.last and self.storage.header.is_doubtful:
             self.storage.update(out, is_doubtful=False)
+        if append.refuses_older:
+            self.storage.update(out, refuses_older=True)
         # The acknowledgement goes first, because it proves the secret that `fetch_snapshot` relies on.
-        self._peers.send(peer, LogAck, append.term, append.serial, matches, index, self.leaving(now), out=out)
+        state = matches, index, self.leaving(now), self.storage.header.refuses_older
+        self._peers.send(peer, LogAck, append.term, append.serial, *state, out=out)
         self.fetch_snapshot(peer, None if matches else part, now, out)
         self.is_current = matches and index >= append.commit and self.is_covered
         if matches:

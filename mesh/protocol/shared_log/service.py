@@ -14,7 +14,7 @@ therefore has one instance of the state machine, and one sequence of entries.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from consensus.governance.actions import Expel, SetWeight, read_details
 from consensus.governance.proposals import ProposalBody
@@ -27,6 +27,7 @@ from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, re
 from mesh.protocol.core.shared_leader import Leader, named_leader
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -43,6 +44,7 @@ from mesh.protocol.shared_log.messages import (
     LogPromise,
     LogReport,
     LogSurvey,
+    LogVoters,
     LogWanted,
 )
 from mesh.protocol.shared_log.nomination import Nomination
@@ -111,6 +113,18 @@ class SharedLog(Service):
     def is_leading(self) -> bool:
         """True from `LogMachine.lead` until `LogMachine.step_down`."""
         return self._is_serving
+
+    @property
+    def excludes_older(self) -> bool:
+        """Whether this leader has confirmed that none of its successors can be an older node."""
+        return self._leadership is not None and self._leadership.excludes_older
+
+    def older_voters(self) -> list[str]:
+        """Return the names of the voters that are not known to be upgraded."""
+        return self._names(peer for peer in self._peers.chain_voters() if not self._peers.is_upgraded(peer))
+
+    def _names(self, peers: Iterable[str]) -> list[str]:
+        return sorted(self._context.name_of_peer(PeerId(peer)) for peer in peers)
 
     @property
     def base(self) -> int:
@@ -216,7 +230,12 @@ class SharedLog(Service):
         if problems:
             return f"a majority of the voters is required: {', '.join(problems)}"
         choosing = "the voters, which must all have the secret, are choosing a leader"
-        return reach(self._context, now).refusal or self._own_obstacle() or choosing
+        reason = reach(self._context, now).refusal or self._own_obstacle() or choosing
+        return "; ".join(filter(None, (reason, self._too_old_to_lead())))
+
+    def _too_old_to_lead(self) -> str:
+        names = ", ".join(self._names(filter(self._replica.refuses, self._peers.chain_voters())))
+        return names and f"only a voter with {needed_for(Feature.SHARED_UPGRADE)} can lead: upgrade {names}"
 
     # for the services that change the voters
 
@@ -332,8 +351,11 @@ class SharedLog(Service):
             yield Coded(Code.VOTERS_MISSING, warning)
 
     def _failover_warning(self, leader: Leader, now: Instant) -> str:
-        """Warn if absent voters would keep the others from replacing a leader that is working."""
-        context, seen = self._context, reach(self._context, now)
+        """Warn if older or absent voters would keep the others from replacing a leader that is working."""
+        context, seen, voters = self._context, reach(self._context, now), self._peers.chain_voters()
+        older = set(filter(self._replica.refuses, voters))
+        if LogVoters(voters).have_majority(older) or (older and set(voters) <= {leader.peer, *older}):
+            return f"shared tasks cannot fail over, because {self._too_old_to_lead()}"
         others = [swarm for swarm in seen.able if swarm != leader.swarm]
         if not seen.away or context.fleet_host is None or context.chain.validators().is_quorum(others):
             return ""

@@ -32,6 +32,7 @@ class Header(Struct, frozen=True, array_like=True):
     queen_term: int = 1  # of the node that wrote this; a new term usually follows the loss of a disk
     seal: bytes = b""  # the recovery that has closed this replica (see `salvage.py`)
     is_sealed_by_peer: bool = False
+    refuses_older: bool = False  # it makes no promise to a leader without `Feature.SHARED_UPGRADE`
 
 
 class _Change(Struct, frozen=True, array_like=True):
@@ -164,7 +165,8 @@ class LogStorage:
 
         Terms are block heights, which start again in a new federation, so all entries have the term 0.
         """
-        changes = [_Change(1, Header(base=LogBase(self.base, 0, LogVoters((founder,)))), self.base, ())]
+        header = Header(base=LogBase(self.base, 0, LogVoters((founder,))), refuses_older=True)
+        changes = [_Change(1, header, self.base, ())]
         for number, data in enumerate([*(entry.data for entry in self._entries), *more]):
             changes.append(_Change(number + 2, None, self.base + number, (LogEntry(0, data),)))
         return [(RecordKind.SHARED_LOG, cbor.encode_struct(change)) for change in changes]

@@ -179,12 +179,10 @@ def test_an_old_backup_is_named() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_leader", [False, True])
-def test_an_old_voter_is_named(is_leader: bool) -> None:
+def test_an_old_leader_is_named() -> None:
     worker = SharedWorker(fleet := shared_fleet())
-    observer, old = (fleet.one, fleet.leader) if is_leader else (fleet.leader, fleet.other)
-    make_old(fleet.sim, observer, old)
-    assert f"upgrade the voter {old}" in worker.put("a", IMAGE).error
+    make_old(fleet.sim, fleet.one, fleet.leader)
+    assert f"upgrade the voter {fleet.leader}" in worker.put("a", IMAGE).error
 
 
 @pytest.mark.long

@@ -12,6 +12,7 @@ from lending.protocol.borrower.reruns import TaskFind, TaskRetry
 from lending.protocol.borrower.tree import ShowTree
 from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList
 from mesh.protocol.features import Feature
+from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, pool, refused, show, sim_of, wait
 from tests.support.lenders import forget_feature, tell
 from tests.unit.lending.protocol.test_durable_steps import Worker
@@ -149,6 +150,21 @@ def test_a_cancelled_task_with_handlers_gets_one_cleanup_task(moment: str, monke
     assert (cleanup["state"], cleanup["error_code"]) == ("CANCELLED", "cleaned_up")
     assert cleanup["id"][:8] in str(show(sim, worker.task)["warnings"])
     assert len(ask(sim, "alpha", TaskList())["tasks"]) == 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_old", [False, True])
+def test_an_older_backup_prevents_a_new_history_and_inherits_no_cleanup_task(is_old: bool) -> None:
+    worker = Worker(*backed())
+    worker.put(HAS_HANDLERS, b"null")
+    if is_old:
+        forget_feature(worker.sim, SPARE, Feature.REPLAY)
+    assert worker.answer(worker.send(page_name(0))).history is not is_old
+    worker.cancel()
+    assert cleanup_run(worker).cleanup
+    take_over(worker.sim)
+    states = [task["state"] for task in ask(worker.sim, SPARE, TaskList())["tasks"]]
+    assert (states.count("CANCELLED"), len(states)) == (1, 1 if is_old else 2)
 
 
 def test_the_retry_of_a_failed_cleanup_is_a_cleanup() -> None:

@@ -11,15 +11,12 @@ import msgspec
 import pytest
 
 from lending.protocol.agent_io import AnswerCall, RunCall
-from lending.protocol.commands import TaskSubmit
 from mesh.protocol.events import Notice
-from mesh.protocol.features import Feature
 from mesh.protocol.replication.shared import SharedMemory
 from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
-from zenmesh.codes import code_in
 
 REPLICATION = {kind for kind in MessageType if kind.name.startswith(("BATCH", "SYNC_"))}
 
@@ -167,12 +164,3 @@ def test_a_wrong_leader_that_cannot_be_replaced_keeps_serving_and_writes_once_it
     fleet.sim[fleet.leader].clock_skew_ms = 0
     assert not agent.answer(number).failure
     assert agent.stored("job/state", fleet.one) == 1
-
-
-def test_the_prefixes_are_refused_while_an_older_voter_could_become_the_leader() -> None:
-    fleet = shared_fleet()
-    link = fleet.sim.node(fleet.leader).context.links.get(fleet.sim[fleet.one].peer)
-    link.features = tuple(one for one in link.features if one != Feature.SHARED_MESH)
-    message = fleet.refused(TaskSubmit(type="indexer", topic_prefix="done/")).message
-    assert (code_in(message), fleet.one in message) == ("node_too_old", True)
-    assert fleet.wait(fleet.submit())["state"] == "DONE"
