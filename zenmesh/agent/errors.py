@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TypeVar
 
+from zenmesh.agent.wrapped_errors import unwrap_cause
+
 _UNSTORED = "_zenmesh_unstored"
 
 _Error = TypeVar("_Error", bound=Exception)
@@ -54,9 +56,12 @@ def is_group(error: BaseException) -> bool:
 
 
 def unwrap_group(error: BaseException) -> list[BaseException]:
-    """Return the individual exceptions in an exception group. For any other exception, return just that exception."""
+    """Return the individual exceptions in an exception group. For any other exception, return just that exception.
+
+    A `Failed` that a framework has wrapped replaces its wrapper.
+    """
     if not is_group(error):
-        return [error]
+        return [unwrap_cause(error, Failed)]
     return [leaf for inner in error.exceptions for leaf in unwrap_group(inner)]  # type: ignore[attr-defined]
 
 
