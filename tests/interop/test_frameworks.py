@@ -42,16 +42,25 @@ policy.run()
 '''
 
 
-def test_cases_that_need_no_nodes(tmp_path: Path) -> None:
-    """They share one process, because importing the frameworks takes longer than the cases do."""
+def run_cases(pattern: str, home: Path, **variables: str) -> str:
+    """The cases share one process, because importing the frameworks takes longer than most of them do."""
     options = ["-c", "/dev/null", "--rootdir", CASES, "--noconftest", "--import-mode=importlib", "--tb=native"]
     plugins = ["-p", "anyio.pytest_plugin", "-p", "no:cacheprovider"]
-    command = [pypi.frameworks(), "-m", "pytest", *options, *plugins, *sorted(CASES.glob("*_cases.py"))]
-    environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    isolated = loopback_only(command, home=tmp_path, environment=environment)
-    ran = subprocess.run(isolated, capture_output=True, text=True, timeout=600)
+    command = [pypi.frameworks(), "-m", "pytest", *options, *plugins, *sorted(CASES.glob(pattern))]
+    environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
+    isolated = loopback_only(command, home=home, environment=environment)
+    ran = subprocess.run(isolated, capture_output=True, text=True, timeout=1800)
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert ", 1 skipped" in ran.stdout, "only the conformance suite's MCP case may be skipped"
+    return ran.stdout
+
+
+def test_cases_that_need_no_nodes(tmp_path: Path) -> None:
+    assert ", 1 skipped" in run_cases("*_cases.py", tmp_path), "only the conformance suite's MCP case may be skipped"
+
+
+@pytest.mark.soak
+def test_every_scenario_with_a_crash_at_every_point(tmp_path: Path) -> None:
+    run_cases("scenario_cases.py", tmp_path, ZENMESH_EVERY_CRASH="1")
 
 
 def test_agents_migrate_and_survive_a_kill_without_repeating_finished_calls(tmp_path: Path) -> None:

@@ -1,114 +1,185 @@
-"""Runs a framework's model and tool calls as steps of the current task.
+"""Runs a framework's calls as steps of the current task.
 
-Concurrent calls start in a different order in each attempt, so a step is named after what identifies its call, and
-not after its position. Only calls with the same identity are numbered.
+Concurrent calls can start in a different order in each attempt, so a step is named after what identifies its call,
+and not after its position. Only calls with the same identity are numbered. Their records list a fingerprint of the
+run behind each number, so that a run finds its own number again. The fingerprint cannot be part of the name, because
+instructions and contexts may contain something that differs in every attempt.
 """
 
 from __future__ import annotations
 
 import asyncio
-import copy
 import itertools
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
-from zenmesh.agent import Task
+from zenmesh.agent import Failed, Task
 from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.errors import unstored
+from zenmesh.agent.step_requests import Answer, Reply
+from zenmesh.agent.step_results import split_value
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.agent.suspension import ENCLOSING_STEPS
-from zenmesh.agent.waiting import resolve_awaitable
+from zenmesh.agent.task import ASYNC_RUNNER
 
 Body = Callable[[], Awaitable[Any]]  # performs a call, and returns its result as JSON data
+Record = dict[str, Any]  # a step's stored value: the `result`, and what else a replay needs
+Fingerprint = list[str]  # hashes of a run's context and instructions
+
+T = TypeVar("T")
+
+_MAX_LISTED = 64  # fingerprints in one record
+_GAP = 4  # how many numbers without a record may precede one with a record
+_GRACE_S = 0.25  # how long a record is kept for the run with its fingerprint, once per attempt
+_TIME_OF_DAY = re.compile(r"\d\d?:\d\d(:\d\d(\.\d+)?)?")
+
+_attempts: WeakKeyDictionary[Task, dict[object, Any]] = WeakKeyDictionary()
 
 
-@dataclass(frozen=True, kw_only=True)
-class ToolOptions:
-    """The options of `Task.step` that a tool can set."""
+class Paused(Exception):
+    """Ends a step without a result, because its call is waiting for an approval. A replay runs the call again."""
 
-    once: bool = False
-    happened: Callable[..., object] | None = None
-    timeout: float | None = None
-
-    def __post_init__(self) -> None:
-        if not self.once and (self.happened is not None or self.timeout is not None):
-            raise ValueError("a tool's `happened` and `timeout` options require once=True")
-
-    @classmethod
-    def from_metadata(cls, metadata: Mapping[str, Any] | None) -> ToolOptions:
-        """Read the `zenmesh` entry of a tool's metadata. An unknown option raises TypeError."""
-        return cls(**(metadata or {}).get("zenmesh", {}))
+    def __init__(self) -> None:
+        unstored(self)
 
 
 @dataclass
-class _Attempt:
-    """The steps that the adapters have started in one attempt at a task."""
+class _Numbers:
+    """The numbers of the calls with one identity."""
 
-    names: set[str] = field(default_factory=set)
-    locks: dict[str, asyncio.Lock] = field(default_factory=lambda: defaultdict(asyncio.Lock))
-    once_results: dict[str, Any] = field(default_factory=dict)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    used: set[int] = field(default_factory=set)
+    current: dict[int, Fingerprint] = field(default_factory=dict)
+    stored: dict[int, Fingerprint] = field(default_factory=dict)
+    read: int = 0  # the last number that was looked up
+    found: int = 0  # the last one that had a record
 
+    @property
+    def following(self) -> int:
+        return next(number for number in itertools.count(1) if number not in self.used)
 
-_attempts: WeakKeyDictionary[Task, _Attempt] = WeakKeyDictionary()
+    async def load(self, task: Task, prefix: str, fingerprint: Fingerprint) -> None:
+        """Read the stored fingerprints, unless the next number is known to have this one."""
+        while self.stored.get(self.following) != fingerprint and self.read < max(self.found, self.following) + _GAP:
+            self.read += 1
+            if record := await peek_record(task, f"{prefix}:{self.read}"):
+                self.stored |= {int(number): one for number, one in record.get("runs", {}).items()}
+                self.found = self.read
 
+    def choose(self, fingerprint: Fingerprint) -> int:
+        """Return the next number, unless another one belonged to a more similar run."""
 
-async def run_step(label: str, identity: object, body: Body) -> Any:
-    """Run `body` as a step, or return its stored result. Outside a task, just run it."""
-    if (task := CURRENT_TASK.get()) is None:
-        return await body()
-    # A stored step skips the steps inside it, so those must not affect the numbers of other steps.
-    prefix = _name(label, (identity, ENCLOSING_STEPS.get()))
-    used = _attempts.setdefault(task, _Attempt()).names
-    name = next(name for number in itertools.count(1) if (name := f"{prefix}:{number}") not in used)
-    used.add(name)
-    try:
-        return await _run(task, name, body)
-    except BaseException:
-        used.remove(name)  # the next attempt must find the result of a successful retry under this name
-        raise
+        def rank(number: int) -> tuple[int, int]:
+            return sum(map(str.__eq__, fingerprint, self.stored.get(number, ()))), -number
 
+        return max([self.following, *(self.stored.keys() - self.used)], key=rank)
 
-async def run_once(
-    tool: str,
-    identity: object,
-    body: Body,
-    options: ToolOptions,
-    arguments: Mapping[str, Any],
-    dump: Callable[[Any], Any],
-) -> Any:
-    """Run a once-only tool, or return the result of an earlier call with the same `identity`.
-
-    The identity must not include the ID of the tool call: a model that repeats a call gives it a new ID.
-    `options.happened` receives `arguments`, and `dump` converts its result to the form that `body` returns.
-    """
-    if (task := CURRENT_TASK.get()) is None:
-        return await body()
-
-    async def happened() -> object:
-        assert options.happened is not None
-        result = await resolve_awaitable(options.happened(**arguments))
-        return None if result is None or result is False else {"result": await resolve_awaitable(dump(result))}
-
-    attempt, name = _attempts.setdefault(task, _Attempt()), _name(f"tool:{tool}", identity)
-    async with attempt.locks[name]:
-        if name not in attempt.once_results:
-            attempt.once_results[name] = await _run(
-                task, name, body, once=True, happened=options.happened and happened, timeout=options.timeout
+    async def reserve(self, task: Task, prefix: str, fingerprint: Fingerprint) -> int:
+        """Reserve a call's number."""
+        while True:
+            async with self.lock:
+                if fingerprint:
+                    await self.load(task, prefix, fingerprint)
+                number = self.choose(fingerprint)
+            if self.stored.get(number, fingerprint) == fingerprint:
+                break
+            # The record is another run's, or this run's fingerprint has changed. The other run would soon claim it.
+            if (grace := attempt_local(task, ("grace", asyncio.get_running_loop()), _start_grace_period)).is_set():
+                break
+            await grace.wait()
+        is_taken = any(self.stored.get(other) == fingerprint != self.current[other] for other in self.used)
+        if is_taken and self.stored.get(number) != fingerprint:
+            refuse(
+                "runs with the same prompt have started in a different order than before, and one has received"
+                " another's response. Give each run its own prompt, or its agent its own name"
             )
-    return copy.deepcopy(attempt.once_results[name])
+        self.used.add(number)
+        self.current[number] = fingerprint
+        return number
+
+    def list_near(self, number: int) -> dict[str, Fingerprint]:
+        nearest = sorted(self.current, key=lambda other: abs(other - number))[:_MAX_LISTED]
+        return {str(other): self.current[other] for other in nearest}
 
 
-def _name(label: str, identity: object) -> str:
+def _start_grace_period() -> asyncio.Event:
+    asyncio.get_running_loop().call_later(_GRACE_S, (ended := asyncio.Event()).set)
+    return ended
+
+
+def attempt_local(task: Task, key: object, create: Callable[[], T]) -> T:
+    """Return the value that this attempt has for `key`, and create it on first use."""
+    values = _attempts.setdefault(task, {})
+    if key not in values:
+        values[key] = create()
+    value: T = values[key]
+    return value
+
+
+def refuse(message: str) -> NoReturn:
+    """Fail the task. An exception alone could be reported to the model, or be caught by a fallback."""
+    error = Failed(message, retry=False)
+    if (task := CURRENT_TASK.get()) is not None:
+        task._attempt.abort(error)
+    raise error
+
+
+def fingerprint_run(context_digest: str, instructions: object) -> Fingerprint:
+    """Return what distinguishes a run from others with the same prompt."""
+    return [context_digest[:8], hash_arguments((_TIME_OF_DAY.sub("", ascii(instructions)),))[:8]]
+
+
+def name_step(label: str, identity: object) -> str:
+    """Return the name of a call's step, without a number. Waiting tasks depend on it, so it must not change."""
     return f"{label[:200]}:{hash_arguments((label, identity), with_paths=True)[:16]}"
 
 
-async def _run(task: Task, name: str, body: Body, **options: Any) -> Any:
-    """Run `body` as a step. Its result is wrapped, so that `happened` can report one that is None or False."""
+@asynccontextmanager
+async def number_step(
+    task: Task, label: str, identity: object, fingerprint: Fingerprint | None
+) -> AsyncIterator[tuple[str, Callable[[], Record]]]:
+    """Reserve a name for a call. Also yield a function that returns the fields that its record must include."""
+    # A stored step skips the steps inside it, so those must not affect the numbers of other steps.
+    prefix = name_step(label, (identity, ENCLOSING_STEPS.get()))
+    numbers = attempt_local(task, prefix, _Numbers)
+    number = await numbers.reserve(task, prefix, fingerprint or [])
+    try:
+        yield f"{prefix}:{number}", lambda: {"runs": numbers.list_near(number)} if fingerprint else {}
+    except Paused:
+        raise
+    except BaseException:
+        numbers.used.remove(number)  # a retry of the task must find the result of a repeated call under this name
+        raise
 
-    async def wrapped() -> object:
-        return {"result": await body()}
 
-    stored: Any = await task.step_async(name, wrapped, result_type=Any, **options)
-    return stored["result"]
+async def run_step(label: str, identity: object, body: Body, fingerprint: Fingerprint | None = None) -> Any:
+    """Run `body` as a step, or return its stored result. Outside a task, just run it."""
+    if (task := CURRENT_TASK.get()) is None:
+        return await body()
+    async with number_step(task, label, identity, fingerprint) as (name, fields):
+
+        async def perform() -> Record:
+            return {"result": await body(), **fields()}
+
+        record: Record = await task.step_async(name, perform, result_type=Any)
+    return record["result"]
+
+
+async def peek_record(task: Task, name: str, *, once: bool = False) -> Record | None:
+    """Return the result that an earlier attempt has stored for a step, without replaying it."""
+    requests, reply = task._context.requests, Reply()
+    if not once and len(requests._found) == requests._inherited:
+        return None  # this attempt has replayed every record
+
+    def on_answer(answer: Answer) -> None:
+        requests._found.discard(name)  # or the engine would conclude that the step itself needs no lookup
+        reply(answer)
+
+    requests.send("get_step", name, on_answer, **({"once": True} if once else {}))
+    answer = await requests.receive(name, reply, ASYNC_RUNNER)
+    value = split_value(answer)[0] if answer["found"] else None
+    return value if isinstance(value, dict) and "result" in value else None

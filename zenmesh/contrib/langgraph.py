@@ -6,12 +6,17 @@ async def think(state: MessagesState):
 
 builder.add_node(think).add_node(ToolNode(tools, awrap_tool_call=durable_tools))
 ```
+
+Importing this module also makes graphs with a checkpointer safe to replay.
 """
 
 from __future__ import annotations
 
+import inspect
 import json
+import uuid
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 from langchain_core.callbacks import BaseCallbackHandler
@@ -19,6 +24,7 @@ from langchain_core.messages import (
     AIMessage,
     BaseMessage,
     HumanMessage,
+    SystemMessage,
     ToolMessage,
     convert_to_messages,
     message_to_dict,
@@ -28,14 +34,26 @@ from langchain_core.runnables import Runnable, ensure_config
 from langchain_core.runnables.config import merge_configs, set_config_context
 from langchain_core.tools import StructuredTool, ToolException
 from langgraph.constants import TAG_NOSTREAM
+from langgraph.errors import GraphBubbleUp
 from langgraph.graph.message import push_message
 from langgraph.prebuilt.tool_node import ToolCallRequest
+from langgraph.runtime import get_runtime
+from langgraph.store.memory import InMemoryStore
+from langgraph.types import Command
 
+from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
+from zenmesh.contrib import _langgraph_checkpoints
+from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
+from zenmesh.contrib._objects import Decoder, Encoder, Unstorable, read_contents
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
-from zenmesh.contrib._steps import ToolOptions, run_once, run_step
+from zenmesh.contrib._snapshots import Snapshot
+from zenmesh.contrib._steps import Paused, attempt_local, fingerprint_run, name_step, refuse, run_step
+from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
 
 __all__ = ["call_model", "durable_tools", "remote_tool"]
+
+_langgraph_checkpoints.install()
 
 
 class _ModelTags(BaseCallbackHandler):
@@ -82,7 +100,10 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
     graphs = [part.partition(":")[0] for part in node.get("langgraph_checkpoint_ns", "").split("|")]
     identity = graphs, node.get("langgraph_path"), prompts, calls
     node_name = node.get("langgraph_node")
-    stored = await run_step(f"model:{node_name}" if node_name else "model", identity, request)
+    run = (get_runtime().context, _read_settings(ensure_config())) if node_name else None
+    instructions = [message.content for message in history if isinstance(message, SystemMessage)]
+    fingerprint = fingerprint_run(Snapshot(run).digest(), instructions)
+    stored = await run_step(f"model:{node_name}" if node_name else "model", identity, request, fingerprint)
     if result_type is not None:
         return from_json(stored, result_type)
     message = messages_from_dict([stored])[0]
@@ -92,35 +113,142 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
 
 
 async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallRequest], Awaitable[Any]]) -> Any:
-    """Store the result of each tool call. Pass this to `ToolNode` as `awrap_tool_call`.
+    """Store each tool call's result and changes to the context. Pass this to `ToolNode` as `awrap_tool_call`.
 
     A tool with `metadata={"zenmesh": {"once": True}}` runs at most once per task for the same arguments. That
-    dictionary also accepts `happened` and `timeout`. A `Command` is not stored, so its tool runs in every attempt.
+    dictionary also accepts `key`, `happened` and `timeout`.
     """
     call, options = request.tool_call, ToolOptions.from_metadata(request.tool and request.tool.metadata)
-    name, arguments = call["name"], call["args"]
-    commands: list[object] = []
+    if (task := CURRENT_TASK.get()) is None:
+        return await execute(request)
+    name, arguments, config = call["name"], call["args"], request.runtime.config
+    bubbled: list[BaseException] = []
 
-    async def run() -> object:
-        if isinstance(result := await execute(request), ToolMessage):
+    async def run(interrupts: Interrupts) -> object:
+        try:
+            with interrupts.isolate():
+                result = await execute(request)
+        except OwnInterrupt as interrupt:
+            return {"interrupt": _encode(interrupt.args)}
+        except GraphBubbleUp as error:  # from a graph that the tool has called, which a replay must call again
+            if options.once:
+                refuse(
+                    f"the once-only tool {name!r} calls a graph that was interrupted: make that graph's own tools"
+                    " once-only instead"
+                )
+            bubbled.append(error)
+            raise Paused from None
+        if isinstance(result, ToolMessage) and result.artifact is None:
             return message_to_dict(result)
-        commands.append(result)
-        return None
+        return _dump_object(result, request)
 
     def dump(result: object) -> object:
+        if isinstance(result, Command):
+            return _dump_object(result, request)
         content = result if isinstance(result, str) else json.dumps(to_json(result), ensure_ascii=False)
         return message_to_dict(ToolMessage(content, name=name, tool_call_id=call["id"]))
 
-    if options.once:
-        stored = await run_once(name, arguments, run, options, arguments, dump)
-    else:
-        stored = await run_step(f"tool:{name}", (call["id"], arguments), run)
-    if stored is not None:
-        # A repeated once-only call needs a new message ID, or its result would replace the earlier message.
-        return messages_from_dict([stored])[0].model_copy(update={"tool_call_id": call["id"], "id": None})
-    if options.once:
-        raise TypeError(f"the once-only tool {name!r} returned a Command, which cannot be stored")
-    return commands[0] if commands else await execute(request)
+    async def run_stage(interrupts: Interrupts) -> Any:
+        stage, invocation = len(interrupts.answers), _describe_call(request, partial(run, interrupts))
+        if options.once:
+            return await run_once((arguments, stage) if stage else arguments, invocation, options, dump, stage)
+        identity = (call["id"], arguments, stage) if stage else (call["id"], arguments)
+        try:
+            stored = (await run_tool(f"tool:{name}", identity, invocation))["result"]
+        except Paused:
+            raise bubbled.pop() from None
+        return await run(interrupts) if stored is None else stored  # version 0.9 stored None for a `Command`
+
+    with Interrupts.track(task, config, name_step(name, (call["id"], arguments))) as interrupts:
+        while True:
+            stored = await interrupts.remember(run_stage)
+            if stored is None or "interrupt" not in stored:
+                return _load_tool_result(stored, request)
+            await interrupts.ask(*_decode(name, stored["interrupt"]))
+
+
+def _describe_call(request: ToolCallRequest, body: Callable[[], Awaitable[Any]]) -> Invocation:
+    call, runtime, tool = request.tool_call, request.runtime, request.tool
+    function = getattr(tool, "coroutine", None) or getattr(tool, "func", None) or getattr(tool, "_run", None)
+    shared: dict[str, object] = {"context": runtime.context}
+    if isinstance(runtime.store, InMemoryStore):  # any other store outlives the attempt
+        shared |= {"store": runtime.store._data, "vectors": runtime.store._vectors}
+    subject: object = runtime.context
+    if function is not None and not inspect.signature(function).parameters.keys() <= tool.args.keys():
+        state = read_contents(request.state)
+        shared["state"] = {key: state[key] for key in state if key != "messages"} if isinstance(state, dict) else None
+        subject = subject, shared["state"], _read_settings(runtime.config)
+    return Invocation(
+        tool=call["name"],
+        call_id=call["id"],
+        body=body,
+        function=function,
+        is_threaded=True,  # LangChain runs even an async tool in a task of its own
+        shared=shared,
+        subject=subject,
+        context=runtime,
+        arguments=call["args"],
+    )
+
+
+def _read_settings(config: Any) -> dict[str, object]:
+    """Return the entries of `configurable` that the program has set."""
+    items = config.get("configurable", {}).items()
+    return {name: value for name, value in items if not name.startswith(("__", "checkpoint_"))}
+
+
+def _encode(value: object) -> dict[str, object]:
+    """Return an object as JSON data. One that cannot be stored is available only in this attempt."""
+    try:
+        return {"data": Encoder().encode(value)}
+    except Unstorable as error:
+        _unstored()[key := uuid.uuid4().hex] = value
+        return {"key": key, "class": str(error)}
+
+
+def _decode(tool: str, stored: Any) -> Any:
+    problem = f"it contains an object of the class {stored.get('class')}. Return only data, such as an ID"
+    try:
+        if "data" in stored:
+            return Decoder().decode(stored["data"])
+    except Unstorable as error:
+        problem = str(error)
+    if stored.get("key") not in _unstored():
+        refuse(f"the task cannot resume, because the result of the tool {tool!r} cannot be restored: {problem}")
+    return _unstored()[stored["key"]]
+
+
+def _unstored() -> dict[str, object]:
+    task = CURRENT_TASK.get()
+    assert task is not None
+    return attempt_local(task, _unstored, dict)
+
+
+def _find_messages(value: object) -> list[Any]:
+    return [node.value for node in Snapshot(value).nodes.values() if isinstance(node.value, BaseMessage)]
+
+
+def _dump_object(result: object, request: ToolCallRequest) -> object:
+    """A `Command` may repeat, edit or remove the state's messages, whose IDs differ in every attempt."""
+    used = {message.id for message in _find_messages(result) if message.id}
+    positions = {one.id: index for index, one in enumerate(_find_messages(request.state)) if one.id in used}
+    return {"object": _encode(result), "call": request.tool_call["id"], "positions": positions}
+
+
+def _load_tool_result(stored: Any, request: ToolCallRequest) -> Any:
+    tool, call_id = request.tool_call["name"], request.tool_call["id"]
+    if stored is None:
+        refuse(f"the once-only tool {tool!r} has run, but version 0.9 did not store the Command that it returned")
+    result = _decode(tool, stored["object"]) if "object" in stored else messages_from_dict([stored])[0]
+    positions = stored.get("positions", {})
+    history = _find_messages(request.state) if positions else []
+    for message in _find_messages(result):
+        if message.id in positions:
+            message.id = history[positions[message.id]].id
+        elif isinstance(message, ToolMessage) and (message is result or message.tool_call_id == stored["call"]):
+            # A repeated once-only call needs a new message ID, or its result would replace the earlier message.
+            message.tool_call_id, message.id = call_id, None
+    return result
 
 
 async def remote_tool(type: str, *, description: str | None = None, **options: Any) -> StructuredTool:

@@ -3,31 +3,64 @@
 ```python
 assistant = Agent(name="assistant", model=DurableModel("gpt-5.5"), tools=[durable_tool(find_order)])
 ```
+
+Importing this module also turns `on_handoff` callbacks, and the reads and writes of sessions, into steps.
 """
 
 from __future__ import annotations
 
 import asyncio
 import copy
+import inspect
 import json
-from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import aclosing, contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import partial, wraps
 from typing import Any
 
 import openai
-from agents import FunctionTool, Model, ModelResponse, MultiProvider, Usage, get_current_span
-from agents.tool import ToolOutputFileContent, ToolOutputImage, ToolOutputText
+from agents import FunctionTool, Handoff, Model, ModelResponse, MultiProvider, RunState, Usage, get_current_span
+from agents.agent_tool_state import (
+    _questions_to_offer,
+    drop_agent_tool_run_result,
+    get_agent_tool_state_scope,
+    peek_agent_tool_run_result,
+)
+from agents.run import AgentRunner
+from agents.run_context import RunContextWrapper
+from agents.tool import (
+    _SYNC_FUNCTION_TOOL_MARKER,
+    ToolOutputFileContent,
+    ToolOutputImage,
+    ToolOutputText,
+    _FailureHandlingFunctionToolInvoker,
+    default_tool_error_function,
+)
 from agents.tool_context import ToolContext
+from agents.usage import _response_usage_to_usage
 from openai.types.responses import ResponseOutputItem, ResponseStreamEvent
 
+from zenmesh.agent import AnswerTimeout, Failed
+from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
+from zenmesh.agent.wrapped_errors import unwrap_cause
+from zenmesh.contrib import _openai_sessions
+from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
-from zenmesh.contrib._steps import ToolOptions, run_once, run_step
+from zenmesh.contrib._snapshots import Snapshot
+from zenmesh.contrib._steps import Fingerprint, Paused, fingerprint_run, refuse, run_step
+from zenmesh.contrib._tools import Invocation, ToolOptions, read_closure, run_once, run_tool
 
 __all__ = ["DurableModel", "durable_tool", "remote_tool"]
 
 _RESPONSE_FIELDS = ("response_id", "request_id", "raw_usage", "checkpoint_reason", "end_turn")
 _FINAL_EVENTS = ("response.completed", "response.incomplete", "response.failed")
+_OBJECT = "zenmesh_object"  # the only key of a stored output that is not JSON data
+
+_RUN_CONTEXT: ContextVar[object] = ContextVar("zenmesh_run_context", default=None)  # the SDK does not tell a model
+_USAGE: ContextVar[_Usage | None] = ContextVar("zenmesh_usage", default=None)  # that of the current tool call
 
 
 class _Stored(openai.BaseModel):
@@ -44,8 +77,8 @@ class _Unfinished(Exception):
 class DurableModel(Model):
     """Wraps a model, or the name of one, and stores each of its responses. Outside a task, nothing is stored.
 
-    A request is identified by its input and by the agent's name, so editing the instructions does not repeat it. If
-    different agents have the same name and run concurrently on the same input, give each model its own `name`.
+    A request is identified by its input and by the agent's name, so editing the instructions does not repeat it.
+    `name` replaces the agent's name.
     """
 
     def __init__(self, model: Model | str, *, name: str | None = None) -> None:
@@ -74,9 +107,12 @@ class DurableModel(Model):
             fields = {name: getattr(response, name) for name in _RESPONSE_FIELDS}
             return {"output": list(map(_dump, response.output)), "usage": to_json(response.usage), "fields": fields}
 
-        stored = await run_step("model", self._identify(system_instructions, input), request)
+        stored = await run_step(
+            "model", self._identify(system_instructions, input), request, _fingerprint(system_instructions)
+        )
         output = _Stored.model_construct(output=stored["output"]).output
-        return ModelResponse(output=output, usage=from_json(stored["usage"], Usage), **stored["fields"])
+        _count_response(usage := from_json(stored["usage"], Usage))
+        return ModelResponse(output=output, usage=usage, **stored["fields"])
 
     async def stream_response(
         self, system_instructions: str | None, input: Any, *args: Any, **kwargs: Any
@@ -94,7 +130,8 @@ class DurableModel(Model):
                 raise _Unfinished
             return events
 
-        step = asyncio.create_task(run_step("model_stream", self._identify(system_instructions, input), request))
+        identity = self._identify(system_instructions, input)
+        step = asyncio.create_task(run_step("model_stream", identity, request, _fingerprint(system_instructions)))
         step.add_done_callback(lambda _: live.put_nowait(None))
         try:
             while (event := await live.get()) is not None:
@@ -102,6 +139,8 @@ class DurableModel(Model):
             with suppress(_Unfinished):
                 stored = await step
                 final = final or _Stored.model_construct(events=stored).events
+                used = final[-1].response.usage if final[-1].type == "response.completed" else None
+                _count_response(_response_usage_to_usage(used) if used else Usage(requests=1))
             for event in final:
                 yield event
         finally:
@@ -121,33 +160,151 @@ def durable_tool(
     once: bool = False,
     happened: Callable[..., object] | None = None,
     timeout: float | None = None,
+    key: Callable[..., object] | None = None,
 ) -> FunctionTool:
-    """Return a copy of a function tool that stores the result of each call.
+    """Return a copy of a function tool that stores the result of each call, and its changes to the run's context.
 
-    With `once`, the tool runs at most once per task for the same arguments. `happened` receives the model's arguments
-    as keyword arguments. See `Task.step` for the meaning of these options.
+    With `once`, the tool runs at most once per task for the same arguments, or for the same result of `key`. Both
+    `key` and `happened` receive the model's arguments by keyword, optionally after the context. See `Task.step` for
+    the meaning of the other options.
     """
-    options = ToolOptions(once=once, happened=happened, timeout=timeout)
-    if callable(tool.needs_approval):  # the SDK validates that callback's arguments only for its own invoker
-        raise ValueError("a durable tool cannot have a needs_approval callback: call task.ask_async in the tool")
-
-    def dump(output: object) -> object:
-        return _dump_output(output) if tool.output_json_schema is None else to_json(output)
-
-    async def invoke(context: ToolContext[Any], text: str) -> Any:
-        async def call() -> object:
-            return dump(await tool.on_invoke_tool(context, text))
-
-        if once:
-            arguments = parsed if isinstance(parsed := _parse_arguments(text), dict) else {}
-            return await run_once(
-                tool.qualified_name, text if parsed is None else parsed, call, options, arguments, dump
-            )
-        return await run_step(f"tool:{tool.qualified_name}", (context.tool_call_id, text), call)
-
     durable = copy.copy(tool)
-    durable.on_invoke_tool = invoke
+    durable.on_invoke_tool = _DurableInvoker(
+        tool, ToolOptions(once=once, happened=happened, timeout=timeout, key=key)
+    )
     return durable
+
+
+class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
+    """Invokes a tool in a step. The SDK validates the arguments of a `needs_approval` callback only for this base."""
+
+    def __init__(self, tool: FunctionTool, options: ToolOptions) -> None:
+        self._tool, self._options, invoker = tool, options, tool.on_invoke_tool
+        self._is_decorated = type(invoker) is _FailureHandlingFunctionToolInvoker
+        super().__init__(invoker._invoke_tool_impl if self._is_decorated else invoker, None)
+        self._function = getattr(tool, "__wrapped__", None if self._is_decorated else invoker)
+
+    def __agents_bind_function_tool__(self, function_tool: FunctionTool) -> _DurableInvoker:
+        return self
+
+    async def __call__(self, context: ToolContext[Any], text: str) -> Any:
+        tool, parsed = self._tool, _parse_arguments(text)
+        if CURRENT_TASK.get() is None:
+            return await tool.on_invoke_tool(context, text)
+        usage = _Usage(context.usage if tool._is_agent_tool else None)
+        call = Invocation(
+            tool=tool.qualified_name,
+            call_id=context.tool_call_id,
+            body=partial(self._invoke, context, text, usage),
+            function=self._function,
+            is_threaded=getattr(tool.on_invoke_tool, _SYNC_FUNCTION_TOOL_MARKER, False),
+            shared={"context": context.context},
+            subject=context.context if self._takes_context else None,
+            context=context,
+            arguments=parsed if isinstance(parsed, dict) else {},
+            usage=usage,
+        )
+        if self._options.once:
+            return _load_output(await run_once(text if parsed is None else parsed, call, self._options, self._dump))
+        try:
+            while True:
+                record = await run_tool(f"tool:{tool.qualified_name}", (context.tool_call_id, text), call)
+                # Version 0.9 stored None for a sub-agent that was waiting for an approval.
+                if not (tool._is_agent_tool and record.keys() == {"result"} and record["result"] is None):
+                    break
+        except Paused:
+            return None  # the runner ignores it, and finds the sub-agent's interruptions
+        if _is_waiting_for_approval(context):  # a replay has skipped the sub-agent's run after the approval
+            drop_agent_tool_run_result(context.tool_call, scope_id=get_agent_tool_state_scope(context))
+        return _load_output(record["result"])
+
+    @property
+    def _takes_context(self) -> bool:
+        """Whether the function has a parameter that the model does not supply."""
+        if self._function is None:
+            return True
+        return not inspect.signature(self._function).parameters.keys() <= {
+            *self._tool.params_json_schema.get("properties", ())
+        }
+
+    async def _invoke(self, context: ToolContext[Any], text: str, usage: _Usage) -> object:
+        tool = self._tool
+        errors: list[Exception] = []
+
+        async def invoke_function(context: ToolContext[Any], text: str) -> object:
+            try:
+                return await self._invoke_tool_impl(context, text)
+            except Exception as error:
+                errors.append(error)
+                raise
+
+        invoker = tool.on_invoke_tool
+        if self._is_decorated:
+            invoker = _FailureHandlingFunctionToolInvoker(
+                invoke_function, invoker._on_handled_error, function_tool=tool
+            )
+        token = _USAGE.set(usage)
+        try:
+            output = await invoker(context, text)
+        finally:
+            _USAGE.reset(token)
+        is_default = (
+            tool._use_default_failure_error_function or tool._failure_error_function is default_tool_error_function
+        )
+        for error in errors if is_default else ():
+            failure = unwrap_cause(error, Failed)
+            if isinstance(failure, Failed) and not isinstance(failure, AnswerTimeout):
+                raise failure  # the SDK would only tell the model that the tool has failed
+        if _is_waiting_for_approval(context):
+            if self._options.once:
+                refuse(
+                    f"the once-only tool {tool.name!r} is an agent that needs an approval: make that agent's own"
+                    " tools once-only instead"
+                )
+            if not usage.responses:
+                refuse(
+                    f"the agent behind the tool {tool.name!r} needs an approval, but its responses are not stored:"
+                    " wrap its model in DurableModel"
+                )
+            raise Paused
+        return self._dump(output)
+
+    def _dump(self, output: object) -> object:
+        return _dump_output(output) if self._tool.output_json_schema is None else to_json(output)
+
+
+def _is_waiting_for_approval(context: ToolContext[Any]) -> bool:
+    """Return whether the SDK has an interrupted run of a sub-agent for this call."""
+    call, scope = context.tool_call, get_agent_tool_state_scope(context)
+    return call is not None and bool(_questions_to_offer(peek_agent_tool_run_result(call, scope_id=scope)))
+
+
+@dataclass
+class _Usage:
+    """The usage of the stored responses inside a tool call. The SDK adds an agent tool's to the run's `total`."""
+
+    total: Any  # None for other tools
+    parent: _Usage | None = field(default_factory=_USAGE.get)
+    own: Any = field(default_factory=Usage)
+    responses: int = 0
+
+    def add(self, usage: object) -> None:
+        self.responses += 1
+        self.own.add(usage)
+        if self.total is not None and self.parent is not None:
+            self.parent.add(usage)
+
+    def dump(self) -> object:
+        return to_json(self.own) if self.total is not None and self.responses else None
+
+    def load(self, data: object) -> None:
+        self.total.add(usage := from_json(data, Usage))
+        self.add(usage)
+
+
+def _count_response(usage: object) -> None:
+    if (current := _USAGE.get()) is not None:
+        current.add(usage)
 
 
 async def remote_tool(type: str, *, description: str | None = None, **options: Any) -> FunctionTool:
@@ -164,6 +321,12 @@ async def remote_tool(type: str, *, description: str | None = None, **options: A
             return f"Error: {error}"
 
     return FunctionTool(remote.name, remote.description, remote.parameters, invoke, strict_json_schema=False)
+
+
+def _fingerprint(instructions: str | None) -> Fingerprint | None:
+    return (
+        None if CURRENT_TASK.get() is None else fingerprint_run(Snapshot(_RUN_CONTEXT.get()).digest(), instructions)
+    )
 
 
 def _current_agent_name() -> str | None:
@@ -189,16 +352,28 @@ def _dump(item: Any) -> Any:
 
 
 def _dump_output(output: object) -> object:
-    """Return a tool's output as JSON data that the SDK presents to the model in the same way."""
-    structured = (ToolOutputText, ToolOutputImage, ToolOutputFileContent)
-    if isinstance(output, structured):
-        return to_json(output)
-    if isinstance(output, list | tuple) and any(isinstance(item, structured) for item in output):
-        return to_json(output)
+    """Return a tool's output as JSON data. One that cannot be stored becomes the text that the model receives."""
     with suppress(TypeError, ValueError):
-        if json.loads(json.dumps(output, allow_nan=False)) == output:
+        if json.loads(json.dumps(output, allow_nan=False)) == output and not _is_object(output):
             return output
-    return str(output)
+    with suppress(Unstorable):
+        data = Encoder().encode(output)
+        if str(Decoder().decode(data)) == str(output):
+            return {_OBJECT: data}
+    structured = (ToolOutputText, ToolOutputImage, ToolOutputFileContent)
+    items = output if isinstance(output, list | tuple) else [output]
+    return to_json(output) if any(isinstance(item, structured) for item in items) else str(output)
+
+
+def _load_output(stored: Any) -> Any:
+    try:
+        return Decoder().decode(stored[_OBJECT]) if _is_object(stored) else stored
+    except Unstorable as error:
+        refuse(f"the stored output of a tool cannot be restored: {error}")
+
+
+def _is_object(stored: object) -> bool:
+    return isinstance(stored, dict) and stored.keys() == {_OBJECT}
 
 
 def _append_event(events: list[dict[str, Any]], event: dict[str, Any]) -> None:
@@ -209,3 +384,69 @@ def _append_event(events: list[dict[str, Any]], event: dict[str, Any]) -> None:
         events[-1]["delta"] += event["delta"]
     else:
         events.append(event)
+
+
+def _find_context(input: object, context: object) -> object:
+    if context is None and isinstance(input, RunState):
+        context = input._context
+    return context.context if isinstance(context, RunContextWrapper) else context
+
+
+def _wrap_handoff(handoff: Any) -> Any:
+    """Return a handoff's `on_invoke_handoff`. In a task, its `on_handoff` callback runs as a step, like a tool."""
+    invoke = vars(handoff)["on_invoke_handoff"]
+    if CURRENT_TASK.get() is None or not (isinstance(invoke, partial) and invoke.args):
+        return invoke
+    variables = read_closure(invoke.args[0])  # those of the SDK's `handoff` function
+    if variables.get("on_handoff") is None or "agent" not in variables:
+        return invoke
+
+    async def invoke_in_step(context: RunContextWrapper[Any], text: str | None = None) -> object:
+        async def run() -> None:
+            await invoke(context, text)
+
+        call = Invocation(
+            tool=handoff.tool_name,
+            call_id=None,
+            body=run,
+            function=variables["on_handoff"],
+            is_threaded=False,
+            shared={"context": context.context},
+            subject=context.context,
+            context=context,
+            arguments={},
+        )
+        await run_tool(f"handoff:{handoff.tool_name}", text, call)
+        return variables["agent"]
+
+    return invoke_in_step
+
+
+def _install() -> None:
+    """Wrap the parts of the SDK that have no hook. A streamed run copies `_RUN_CONTEXT` when it starts its tasks."""
+    run, run_streamed = AgentRunner.run, AgentRunner.run_streamed
+
+    @contextmanager
+    def publishing(input: object, options: dict[str, Any]) -> Iterator[None]:
+        token = _RUN_CONTEXT.set(_find_context(input, options.get("context")))
+        try:
+            yield
+        finally:
+            _RUN_CONTEXT.reset(token)
+
+    @wraps(run)
+    async def run_in_context(self: object, starting_agent: object, input: object, **options: Any) -> Any:
+        with publishing(input, options):
+            return await run(self, starting_agent, input, **_openai_sessions.wrap_session(options))
+
+    @wraps(run_streamed)
+    def stream_in_context(self: object, starting_agent: object, input: object, **options: Any) -> Any:
+        with publishing(input, options):
+            return run_streamed(self, starting_agent, input, **_openai_sessions.wrap_session(options))
+
+    AgentRunner.run, AgentRunner.run_streamed = run_in_context, stream_in_context
+    Handoff.on_invoke_handoff = property(_wrap_handoff, lambda one, value: vars(one).update(on_invoke_handoff=value))
+    _openai_sessions.install()
+
+
+_install()

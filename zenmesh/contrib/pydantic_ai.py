@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from pydantic_ai import ModelRetry, Tool
+from pydantic_ai import ModelRetry, RunUsage, Tool
 from pydantic_ai.durable_exec import (
     JSON_CODEC,
     BaseDurabilityCapability,
@@ -30,12 +30,14 @@ from pydantic_ai.durable_exec import (
     ToolsetCallToolParams,
     WorkspaceCallParams,
 )
-from pydantic_ai.messages import ModelMessage, ToolCallPart, UserPromptPart
+from pydantic_ai.messages import ModelMessage, SystemPromptPart, ToolCallPart, UserPromptPart
 
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import to_json
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
-from zenmesh.contrib._steps import Body, ToolOptions, run_once, run_step
+from zenmesh.contrib._snapshots import Snapshot
+from zenmesh.contrib._steps import Body, fingerprint_run, run_step
+from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
 
 __all__ = ["ZenmeshDurability", "remote_tool"]
 
@@ -44,7 +46,7 @@ class ZenmeshDurability(BaseDurabilityCapability[Any]):
     """The capability that stores an agent's model responses and tool results. Outside a task, it has no effect.
 
     A tool with `metadata={"zenmesh": {"once": True}}` runs at most once per task for the same arguments. That
-    dictionary also accepts `happened` and `timeout`.
+    dictionary also accepts `key`, `happened` and `timeout`.
     """
 
     engine_spec = DurabilityEngineSpec(
@@ -108,12 +110,53 @@ class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
         if isinstance(operation_id, ModelRequestId):
             # The name omits the model, so that a later attempt finds the response of a fallback model.
             name = f"{self._agent_name}__model.{'request_stream' if operation_id.streaming else 'request'}"
-        elif isinstance(operation_id, ToolsetCallToolId):
-            definition = params.tool_def if isinstance(params, DynamicToolsetCallToolParams) else params.tool.tool_def
-            if (options := ToolOptions.from_metadata(definition.metadata)).once:
-                identity = name, _arguments_as_sent(params), params.ctx.tool_call_approved
-                return await run_once(params.name, identity, body, options, params.tool_args, _dump_tool_result)
+            parts = params.model_request_parameters.instruction_parts or ()
+            system = [part for one in params.messages for part in one.parts if isinstance(part, SystemPromptPart)]
+            instructions = [part.content for part in (*parts, *system)]
+            fingerprint = fingerprint_run(Snapshot(params.run_context.deps).digest(), instructions)
+            return await run_step(name, _identify(params), body, fingerprint)
+        if isinstance(operation_id, ToolsetCallToolId):
+            return await _call_tool(name, params, body)
         return await run_step(name, _identify(params), body)
+
+
+async def _call_tool(name: str, params: Any, body: Body) -> object:
+    context, tool = params.ctx, getattr(params, "tool", None)
+    schema = getattr(getattr(tool, "call_func", None), "__self__", None)  # only a function toolset's tool has one
+    call = Invocation(
+        tool=params.name,
+        call_id=context.tool_call_id,
+        body=body,
+        function=getattr(schema, "function", None),
+        is_threaded=not getattr(tool, "is_async", isinstance(params, ToolsetCallToolParams)),
+        shared={"deps": context.deps},
+        subject=context.deps if getattr(schema, "takes_ctx", True) else None,
+        context=context,
+        arguments=params.tool_args,
+        usage=_Usage(context.usage),
+    )
+    options = ToolOptions.from_metadata((params.tool_def if tool is None else tool.tool_def).metadata)
+    if not options.once:
+        return (await run_tool(name, _identify(params), call))["result"]
+    identity = name, _arguments_as_sent(params), context.tool_call_approved
+    result = await run_once(identity, call, options, _dump_tool_result)
+    if options.key and context.tool_call_approved and result["kind"] == "approval_required":
+        return await run_once(identity, call, options, _dump_tool_result, stage=1)
+    return result
+
+
+class _Usage:
+    """A sub-agent need not be durable, so only the run's total shows what it has used."""
+
+    def __init__(self, total: Any) -> None:
+        self._total, self._requests = total, total.requests
+
+    def dump(self) -> object:
+        return None if self._total.requests == self._requests else JSON_CODEC.dump(RunUsage, self._total)
+
+    def load(self, data: object) -> None:
+        if (stored := JSON_CODEC.load(RunUsage, data)).requests > self._total.requests:
+            self._total.incr(stored - self._total)
 
 
 def _identify(params: Any) -> object:

@@ -37,9 +37,11 @@ class Engine:
 
     async def _execute(self, submission, steps):
         self._executions.append(execution := Execution(submission))
-        execution.steps = steps
+        for (once, name), step in steps.items():
+            execution.store(once, name, step)
         run = await anyio.to_thread.run_sync(execution.execute)
-        return EngineRun(str(len(self._executions) - 1), run.error or run.result, [name for _, name in steps])
+        names = [name for _, name in execution.steps]
+        return EngineRun(str(len(self._executions) - 1), run.error or run.result, names)
 
 
 class TestZenmesh(DurableEngineSuite):

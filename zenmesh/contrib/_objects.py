@@ -1,0 +1,235 @@
+"""Reads the data in a program's objects, and converts such objects to JSON and back without calling their code.
+
+Containers, pydantic models and instances of the program's own classes are *open*: their contents can be read and
+replaced. Everything else is either a value, such as a date, or opaque, such as an API client or a function.
+"""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import datetime
+import decimal
+import enum
+import json
+import math
+import site
+import sys
+import sysconfig
+import uuid
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import cache
+from pathlib import PurePath
+from types import CellType, MemberDescriptorType, SimpleNamespace
+from typing import Any
+
+from pydantic import BaseModel, TypeAdapter
+
+Contents = dict[Any, Any] | list[Any] | set[Any]  # the attributes or items of an open object
+
+SCALARS = (str, int, float, bytes, type(None))
+VALUES = (*SCALARS, enum.Enum, decimal.Decimal, uuid.UUID, PurePath, datetime.date, datetime.time, datetime.timedelta)
+_CONTAINERS = (dict, list, deque, bytearray, tuple, set, frozenset)
+_PLAIN = (*_CONTAINERS, OrderedDict, Counter, defaultdict, SimpleNamespace)
+_FACTORIES = {kind.__name__: kind for kind in (list, dict, set, int, float, str)}  # of a `defaultdict`
+_DATA_CLASSES = ("langgraph.store.base.Item", "langgraph.types.Command", "langgraph.types.Send")
+_LIBRARIES = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
+_own_packages = {"__main__"}
+
+
+class Unstorable(Exception):
+    """An object cannot be converted to JSON and back. The message names its class."""
+
+
+def register_package(function: object) -> None:
+    """Treat the package that defines a tool as the program's own, even if it is installed like a library."""
+    package = (getattr(function, "__module__", None) or "").partition(".")[0]
+    if package not in ("agents", "pydantic_ai", "langgraph", "langchain_core", "zenmesh", *sys.stdlib_module_names):
+        _own_packages.add(package)
+
+
+def is_open(kind: type) -> bool:
+    """Return whether instances of a class have contents."""
+    if issubclass(kind, (*VALUES, type, BaseException)):
+        return False
+    if issubclass(kind, (*_CONTAINERS, BaseModel, SimpleNamespace, CellType)):
+        return True
+    return kind.__module__.partition(".")[0] in _own_packages or _is_data_class(kind.__module__, kind.__qualname__)
+
+
+@cache
+def _is_data_class(module: str, name: str) -> bool:
+    package, file = module.partition(".")[0], getattr(sys.modules.get(module), "__file__", None) or ""
+    is_library = package in ("zenmesh", *sys.stdlib_module_names) or file.startswith(_LIBRARIES)
+    return not (is_library or "site-packages" in file) or f"{module}.{name}" in _DATA_CLASSES
+
+
+def read_contents(value: Any) -> Contents | None:
+    """Return a shallow copy of an open object's contents, or None for any other object."""
+    if type(value) in SCALARS or not is_open(type(value)):
+        return None
+    if isinstance(value, dict):
+        return dict(value)
+    if isinstance(value, _CONTAINERS):
+        return set(value) if isinstance(value, set | frozenset) else list(value)
+    if isinstance(value, BaseModel):
+        fields = {name: item for name, item in vars(value).items() if name in type(value).model_fields}
+        return {**fields, **(value.__pydantic_extra__ or {}), **(value.__pydantic_private__ or {})}
+    if isinstance(value, CellType):
+        return {"cell_contents": value.cell_contents}
+    slots = (
+        name for kind in type(value).__mro__ for name, one in vars(kind).items() if type(one) is MemberDescriptorType
+    )
+    attributes = {name: getattr(value, name) for name in slots if name[-2:] != "__" and hasattr(value, name)}
+    return {**attributes, **getattr(value, "__dict__", {})}
+
+
+def set_member(target: Any, key: Any, value: object) -> None:
+    """Set an item or an attribute. Validators and setters are bypassed, because they have already seen the value."""
+    if isinstance(target, BaseModel) and key in target.__private_attributes__:
+        setattr(target, key, value)
+    elif isinstance(target, BaseModel):
+        is_extra = key not in type(target).model_fields and target.__pydantic_extra__ is not None
+        (target.__pydantic_extra__ if is_extra else vars(target))[key] = value  # type: ignore[index]
+        target.__pydantic_fields_set__.add(key)
+    elif isinstance(target, dict):
+        target[key] = value
+    else:
+        object.__setattr__(target, key, value)
+
+
+class Encoder:
+    """Converts objects to JSON data. An object that occurs twice is still one object after decoding.
+
+    `paths` has the locations of objects that the decoder already has, by their `id`.
+    """
+
+    def __init__(self, paths: Mapping[int, tuple[Any, ...]] | None = None) -> None:
+        self._paths = paths or {}
+        self._numbers: dict[int, int] = {}
+
+    def encode(self, value: Any) -> Any:
+        """Return `value` as JSON data. Raises `Unstorable`."""
+        if type(value) is float and not math.isfinite(value):
+            return {"float": repr(value)}
+        if type(value) is bytes:
+            return {"bytes": base64.b64encode(value).decode()}
+        if type(value) is str and value != value.encode(errors="replace").decode():
+            return {"escaped": json.dumps(value)}
+        if value is None or type(value) in (str, int, float, bool):
+            return value
+        if id(value) in self._paths:
+            return {"path": [Encoder().encode(key) for key in self._paths[id(value)]]}
+        if id(value) in self._numbers:
+            return {"again": self._numbers[id(value)]}
+        name = f"{type(value).__module__}:{type(value).__qualname__}"
+        if (contents := read_contents(value)) is None:
+            return {"class": name, "value": _dump_value(value)}
+        record: dict[str, Any] = {"class": name}
+        if _find_class(name) is not type(value) or not _can_create(type(value)):
+            raise Unstorable(type(value).__qualname__)
+        if not isinstance(value, tuple | frozenset):
+            record["number"] = self._numbers[id(value)] = len(self._numbers)
+        if isinstance(value, deque):
+            record["maxlen"] = value.maxlen
+        elif isinstance(value, BaseModel):
+            record["set"] = sorted(value.model_fields_set)
+        elif isinstance(value, defaultdict):
+            if value.default_factory not in _FACTORIES.values():
+                raise Unstorable("defaultdict with a custom factory")
+            record["factory"] = value.default_factory.__name__  # type: ignore[union-attr]
+        if isinstance(contents, dict):
+            return {**record, "members": [[self.encode(key), self.encode(item)] for key, item in contents.items()]}
+        return {**record, "items": [self.encode(item) for item in contents]}
+
+
+class Decoder:
+    """Reverses an `Encoder`. It imports no module. `resolve` returns the existing object at a path."""
+
+    def __init__(self, resolve: Callable[[list[Any]], Any] | None = None) -> None:
+        self._resolve = resolve
+        self._objects: dict[int, Any] = {}
+
+    def decode(self, data: Any) -> Any:
+        """Return the object that `data` describes. Raises `Unstorable` if its class no longer exists."""
+        match data:
+            case {"float": text}:
+                return float(text)
+            case {"bytes": text}:
+                return base64.b64decode(text)
+            case {"escaped": text}:
+                return json.loads(text)
+            case {"path": path} if self._resolve is not None:
+                return self._resolve([self.decode(key) for key in path])
+            case {"again": number}:
+                return self._objects[number]
+            case {"class": name}:
+                kind = _find_class(name)
+                if kind is None or not (_is_value_class if "value" in data else _can_create)(kind):
+                    raise Unstorable(f"the class {name} has not been imported")
+                return _adapter(kind).validate_json(data["value"]) if "value" in data else self._create(kind, data)
+        return data
+
+    def _create(self, kind: Any, data: dict[str, Any]) -> Any:
+        if issubclass(kind, tuple | frozenset):
+            base: Any = tuple if issubclass(kind, tuple) else frozenset
+            return base.__new__(kind, [self.decode(item) for item in data["items"]])
+        value: Any
+        if issubclass(kind, BaseModel):
+            value = object.__new__(kind)
+            extra: object = {} if kind.model_config.get("extra") == "allow" else None
+            private: object = {} if kind.__private_attributes__ else None
+            value.__setstate__({"__pydantic_fields_set__": set(), "__pydantic_extra__": extra, "__dict__": {}})
+            object.__setattr__(value, "__pydantic_private__", private)
+        elif kind is deque:
+            value = deque(maxlen=data["maxlen"])
+        elif kind is defaultdict:
+            value = defaultdict(_FACTORIES[data["factory"]])
+        else:
+            value = kind() if kind in _PLAIN else object.__new__(kind)
+        self._objects[data["number"]] = value
+        for key, item in data.get("members", ()):
+            set_member(value, self.decode(key), self.decode(item))
+        if "items" in data:
+            (value.update if kind is set else value.extend)([self.decode(item) for item in data["items"]])
+        if "set" in data:
+            value.__pydantic_fields_set__.intersection_update(data["set"])
+        return value
+
+
+def _can_create(kind: type) -> bool:
+    """Return whether an instance consists only of its contents. That of a subclass of `list` or `Thread` does not."""
+    if kind in _PLAIN or issubclass(kind, tuple | BaseModel):
+        return True
+    bases = [base for base in kind.__mro__ if base.__module__ not in ("abc", "typing") and base is not object]
+    is_plain = all(is_open(base) or base.__name__.endswith("Mixin") for base in bases)
+    return bool(bases) and is_plain and not issubclass(kind, (*_CONTAINERS, CellType))
+
+
+def _is_value_class(kind: type) -> bool:
+    return issubclass(kind, VALUES) or dataclasses.is_dataclass(kind) or hasattr(kind, "__get_pydantic_core_schema__")
+
+
+def _dump_value(value: object) -> str:
+    kind: Any = type(value)
+    with suppress(Exception):  # a serializer may raise anything
+        if _is_value_class(kind) and _find_class(f"{kind.__module__}:{kind.__qualname__}") is kind:
+            text = _adapter(kind).dump_json(value, warnings="error")
+            if _adapter(kind).validate_json(text) == value:
+                return text.decode()
+    raise Unstorable(kind.__qualname__)
+
+
+@cache
+def _adapter(kind: type) -> TypeAdapter[Any]:
+    return TypeAdapter(kind)
+
+
+def _find_class(name: str) -> type | None:
+    module, _, path = name.partition(":")
+    found: Any = sys.modules.get(module)
+    for part in path.split("."):
+        found = getattr(found, "__dict__", {}).get(part)
+    return found if isinstance(found, type) else None

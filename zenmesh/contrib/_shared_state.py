@@ -1,0 +1,230 @@
+"""Records what each tool call changes in its run's context, so that a replay can skip the call and keep the changes.
+
+Calls run concurrently, so a change must be attributed to its call. The context is compared whenever a call's
+coroutine resumes or suspends. A change that happens in between, as in a thread, may belong to any call that is
+running. To keep that rare, a new call briefly waits for those that may be changing the context.
+
+A call that finishes stores all that has changed in the objects that it touched. If that may include the changes of an
+unfinished call, the record names that call, and the task fails if it runs again and changes the context again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import types
+import uuid
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Literal, NoReturn
+
+from zenmesh.contrib._objects import Unstorable
+from zenmesh.contrib._snapshots import Snapshot, apply_changes, are_same
+
+PATIENCE_S = 0.5  # how long a call waits for others; they may be waiting for it, or for a person
+_RESTORE_S = 0.1  # how long it waits for calls whose changes a replay may be about to restore
+
+_ENCLOSING_CALL: ContextVar[ToolCall | None] = ContextVar("zenmesh_tool_call", default=None)
+
+
+@dataclass(eq=False)
+class ToolCall:
+    """A tool call that may change the objects in `before`."""
+
+    name: str  # of its step
+    tool: str
+    is_threaded: bool  # whether it runs outside the coroutine that awaits it
+    before: Snapshot  # without the changes that it has to store
+    seen: Snapshot  # with all the changes that have been attributed
+    parent: ToolCall | None
+    phase: Literal["looking up", "waiting", "running", "storing"] = "looking up"
+    has_changed: bool = False
+    others: set[str] = field(default_factory=set)  # the calls that have changed its objects while it was running
+    raced: dict[int, str] = field(default_factory=dict)  # by object: the tool that changed it during the lookup
+
+    @property
+    def lineage(self) -> list[ToolCall]:
+        """This call, and the calls that enclose it."""
+        return [self, *self.parent.lineage] if self.parent else [self]
+
+
+class SharedState:
+    """The tool calls in progress in one attempt. `refuse` fails the task."""
+
+    def __init__(self, refuse: Callable[[str], NoReturn]) -> None:
+        self._refuse = refuse
+        self._id, self._counter = uuid.uuid4().hex[:16], itertools.count()
+        self._restored: dict[tuple[int, str], tuple[object, int]] = {}  # each object's last record, by attempt
+        self._calls: list[ToolCall] = []
+        self._progress = asyncio.Event()
+        self._changed: dict[str, str] = {}  # the tool of each call that has changed something, by step name
+        self._included: set[str] = set()  # the calls whose changes may be part of a restored record
+
+    @contextmanager
+    def enter(self, name: str, tool: str, snapshot: Snapshot, *, is_threaded: bool) -> Iterator[ToolCall]:
+        """Track a call until its step has ended."""
+        self._calls.append(call := ToolCall(name, tool, is_threaded, snapshot, snapshot, _ENCLOSING_CALL.get()))
+        try:
+            yield call
+        finally:
+            self._calls.remove(call)
+            self._notify()
+
+    async def run(self, call: ToolCall, body: Callable[[], Awaitable[Any]]) -> Any:
+        """Run the tool. Call `finish` next, even if it raises."""
+        call.phase = "waiting"
+        self._notify()
+        await self._wait_while(lambda: any(one.phase == "looking up" for one in self._peers(call)), _RESTORE_S)
+        await self._wait_while(lambda: self._must_wait(call), PATIENCE_S)
+        for other in self._sharing(call, "running"):
+            self._observe(other)
+        call.before = call.seen = Snapshot(call.before.root)
+        call.phase = "running"
+        self._notify()
+        token = _ENCLOSING_CALL.set(call)
+        try:
+            return await self._watch(call, body())
+        finally:
+            with suppress(ValueError):  # the garbage collector closes an abandoned coroutine in another context
+                _ENCLOSING_CALL.reset(token)
+
+    def finish(self, call: ToolCall) -> dict[str, Any]:
+        """Return the record of a call's changes, which is empty if there are none."""
+        self._observe(call)
+        call.phase = "storing"
+        self._notify()
+        if not call.has_changed or not (changed := call.before.find_changed()):
+            return {}
+        # The earlier changes of concurrent calls to the same objects must be restored first, so they are included.
+        older = {}
+        for other in self._siblings(call):
+            for key in other.before.nodes.keys() & changed:
+                if not are_same(other.before.nodes[key].contents, call.before.nodes[key].contents):
+                    older[key] = other.before.nodes[key]
+                    call.others.add(other.name)
+        before = Snapshot(call.before.root, {**call.before.nodes, **older}) if older else call.before
+        self._hand_over(call, changed)
+        changes = before.describe_changes(key for key in changed if key in before.nodes)
+        return {"changes": changes, "others": sorted(call.others), "order": [self._id, next(self._counter)]}
+
+    def restore(self, call: ToolCall, record: dict[str, Any]) -> None:
+        """Repeat the changes of a call that an earlier attempt has finished."""
+        if not record:
+            return
+        for other in self._sharing(call, "running"):
+            self._observe(other)
+        self._included.update(record.get("others", ()))
+        for name in self._included & self._changed.keys():
+            self._refuse_overlap(self._changed[name])
+        current = Snapshot(call.before.root)
+        try:
+            apply_changes(current.root, record["changes"])
+        except Unstorable as error:
+            self._refuse(
+                f"the task cannot resume, because a change that the tool {call.tool!r} made cannot be restored:"
+                f" {error}. Keep only data in a tool's context, such as an ID instead of a function or a client"
+            )
+        (attempt, number), changed = record["order"], current.find_changed()
+        for key in changed:
+            if key in call.raced:
+                self._refuse_overlap(call.raced[key])
+            if self._restored.get((key, attempt), (None, -1))[1] > number:
+                self._refuse(
+                    f"the task cannot resume, because the changes of the tool {call.tool!r} and of another tool are"
+                    " being replayed in a different order. Start runs that share a context in the same order in"
+                    " every attempt"
+                )
+            self._restored[key, attempt] = current.nodes[key].value, number
+        self._hand_over(call, changed)
+        self._blame(call, call.lineage[1:])
+
+    async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
+        if condition():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    while condition():
+                        await self._progress.wait()
+
+    def _must_wait(self, call: ToolCall) -> bool:
+        earlier = self._calls[: self._calls.index(call)]
+        return any(
+            (other.phase == "waiting" and other in earlier)
+            or (other.phase == "running" and other.is_threaded)
+            or (other.has_changed and other.parent is call.parent)
+            for other in self._peers(call)
+        )
+
+    @types.coroutine
+    def _watch(self, call: ToolCall, awaitable: Awaitable[Any]) -> Generator[Any, Any, Any]:
+        """Await `awaitable`, and attribute the changes that happen while its own code is running."""
+        steps, resume, value = awaitable.__await__(), "send", None
+        while True:
+            is_concurrent = any(other.phase == "running" for other in self._peers(call))
+            if is_concurrent:
+                self._observe(call)
+            try:
+                request = getattr(steps, resume)(value)
+            except StopIteration as stop:
+                return stop.value
+            finally:
+                if is_concurrent or call.name in self._included:
+                    self._observe(call, is_author=True)
+            try:
+                resume, value = "send", (yield request)
+            except BaseException as error:
+                resume, value = "throw", error
+
+    def _observe(self, call: ToolCall, *, is_author: bool = False) -> None:
+        """Attribute any new changes to `call`'s objects."""
+        if not (changed := call.seen.find_changed()):
+            return
+        for other in self._peers(call):
+            if other.phase == "looking up":
+                other.raced |= dict.fromkeys(changed, call.tool)
+        running = [one for one in self._sharing(call, "running") if one.seen.nodes.keys() & changed]
+        self._blame(call, [call, *(one for one in running if one.is_threaded or not is_author)])
+
+    def _blame(self, call: ToolCall, authors: list[ToolCall]) -> None:
+        authors = [one for author in authors for one in author.lineage]
+        for other in {call, *self._sharing(call)}:
+            if other.phase == "running":
+                other.seen = Snapshot(other.seen.root)
+                other.others.update(one.name for one in authors if _are_peers(one, other))
+        for author in authors:
+            author.has_changed = True
+            self._changed[author.name] = author.tool
+            if author.name in self._included:
+                self._refuse_overlap(author.tool)
+
+    def _hand_over(self, call: ToolCall, changed: list[int]) -> None:
+        """Remove the changes that `call` stores from those that concurrent calls will store."""
+        for other in self._siblings(call):
+            kept = {key: node for key, node in other.before.nodes.items() if key not in changed}
+            other.before = Snapshot(other.before.root, kept)
+
+    def _refuse_overlap(self, tool: str) -> NoReturn:
+        self._refuse(
+            f"the task cannot resume, because the tool {tool!r} was interrupted while it and another tool were"
+            " changing the same context. Change the context after the tool's last `await`, or disable parallel tool"
+            " calls"
+        )
+
+    def _sharing(self, call: ToolCall, phase: str | None = None) -> list[ToolCall]:
+        calls = (other for other in self._calls if other is not call and phase in (None, other.phase))
+        return [other for other in calls if not other.seen.mutable.isdisjoint(call.seen.mutable)]
+
+    def _peers(self, call: ToolCall) -> list[ToolCall]:
+        return [other for other in self._sharing(call) if _are_peers(call, other)]
+
+    def _siblings(self, call: ToolCall) -> list[ToolCall]:
+        return [other for other in self._sharing(call, "running") if other.parent is call.parent]
+
+    def _notify(self) -> None:
+        self._progress.set()
+        self._progress = asyncio.Event()
+
+
+def _are_peers(one: ToolCall, other: ToolCall) -> bool:
+    return one not in other.lineage and other not in one.lineage

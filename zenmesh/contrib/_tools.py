@@ -1,0 +1,263 @@
+"""Runs a framework's tool calls as steps, together with their changes to the run's context."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import dis
+import inspect
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cache
+from types import CellType, CodeType
+from typing import Any, Protocol
+
+from zenmesh.agent import Task
+from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.waiting import resolve_awaitable
+from zenmesh.contrib._objects import register_package
+from zenmesh.contrib._shared_state import SharedState
+from zenmesh.contrib._snapshots import Snapshot
+from zenmesh.contrib._steps import (
+    Body,
+    Paused,
+    Record,
+    attempt_local,
+    fingerprint_run,
+    name_step,
+    number_step,
+    peek_record,
+    refuse,
+)
+
+_STATE = "zenmesh_state"  # the attribute of a tool's exception that has the tool's changes
+
+
+@dataclass(frozen=True, kw_only=True)
+class ToolOptions:
+    """The options of `Task.step` that a tool can set, and the function that returns a call's business key."""
+
+    once: bool = False
+    happened: Callable[..., object] | None = None
+    timeout: float | None = None
+    key: Callable[..., object] | None = None
+
+    def __post_init__(self) -> None:
+        if not self.once and (self.happened, self.timeout, self.key) != (None, None, None):
+            raise ValueError("a tool's `happened`, `timeout` and `key` options require once=True")
+        if self.key is not None and not callable(self.key):
+            raise TypeError("a tool's `key` option must be a function of the tool's arguments")
+
+    @classmethod
+    def from_metadata(cls, metadata: Mapping[str, Any] | None) -> ToolOptions:
+        """Read the `zenmesh` entry of a tool's metadata. An unknown option raises TypeError."""
+        return cls(**(metadata or {}).get("zenmesh", {}))
+
+
+class Usage(Protocol):
+    """A run's token counts, to which a tool adds those of a sub-agent."""
+
+    def dump(self) -> Any:
+        """Return what the call has added as JSON data, or None."""
+
+    def load(self, data: Any) -> None:
+        """Add the counts of a stored call."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Invocation:
+    """A call of a tool."""
+
+    tool: str
+    call_id: str | None
+    body: Body
+    function: object  # the user's function, if it is known
+    is_threaded: bool  # whether the function runs outside the coroutine of `body`
+    shared: Mapping[str, object]  # what the framework lets the tool change, by name
+    subject: object  # the part of the run that can tell the tool on whose behalf it acts
+    context: object  # the framework's context object, for `key` and `happened`
+    arguments: Mapping[str, Any]
+    usage: Usage | None = None
+
+
+@dataclass
+class _Action:
+    """What this attempt knows about a once-only step."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    subjects: list[tuple[str, list[object]]] = field(default_factory=list)  # before and after the first call
+    record: Record | None = None
+
+
+async def run_tool(label: str, identity: object, call: Invocation) -> Record:
+    """Run a tool as a step, or restore its changes. Return its record."""
+    if (task := CURRENT_TASK.get()) is None:
+        return {"result": await call.body()}
+    register_package(call.function)
+    fingerprint = fingerprint_run(Snapshot(call.subject).digest(), None)
+    async with number_step(task, label, identity, fingerprint) as (name, fields):
+        return await _run(task, name, call, fields)
+
+
+async def run_once(
+    identity: object, call: Invocation, options: ToolOptions, dump: Callable[[Any], Any], stage: int = 0
+) -> Any:
+    """Run a once-only tool, or return the result of an earlier call with the same key or `identity`.
+
+    The identity must not include the ID of the call or anything about the run: a model that repeats a call gives it a
+    new ID, and a run may be repeated after an error. `dump` converts the result of `happened` like that of the tool.
+    A tool that has stopped to ask for approval continues in its next `stage`.
+    """
+    if (task := CURRENT_TASK.get()) is None:
+        return await call.body()
+    register_package(call.function)
+    name, subject = name_step(f"tool:{call.tool}", identity), _describe_subject(call)
+    if options.key is not None:
+        key = await resolve_awaitable(_bind(options.key, call)())
+        if key is None or Snapshot(key).opaque:
+            refuse(f"the key of the tool {call.tool!r} must be data, such as a string, and not {type(key).__name__}")
+        keyed = name_step(f"tool:{call.tool}", ("key", key, stage))
+        action = attempt_local(task, keyed, _Action)
+    else:
+        action = attempt_local(task, name, _Action)
+    check = options.happened and _bind(options.happened, call)
+
+    async def happened() -> object:
+        assert check is not None
+        result = await resolve_awaitable(check())
+        return None if result is None or result is False else {"result": await resolve_awaitable(dump(result))}
+
+    def verify(record: Record) -> None:
+        is_another_call = options.key is None and record.get("call", call.call_id) != call.call_id
+        if is_another_call and subject[0] not in record["subjects"]:
+            _refuse_repeat(call.tool)
+
+    async with action.lock:
+        if options.key is None and action.subjects and not any(_is_same(subject, one) for one in action.subjects):
+            _refuse_repeat(call.tool)
+        if action.record is None:
+            if options.key is not None and not await _adopt_unkeyed(task, name, call, subject[0]):
+                name = keyed
+            action.subjects.append(subject)
+
+            def fields() -> Record:
+                return {"call": call.call_id, "subjects": [subject[0], _describe_subject(call)[0]]}
+
+            try:
+                extra = {"once": True, "happened": check and happened, "timeout": options.timeout}
+                action.record = await _run(task, name, call, fields, verify, **extra)
+            finally:
+                action.subjects.append(_describe_subject(call))
+    return copy.deepcopy(action.record["result"])
+
+
+async def _run(
+    task: Task,
+    name: str,
+    call: Invocation,
+    fields: Callable[[], Record],
+    verify: Callable[[Record], None] = lambda record: None,
+    **options: Any,
+) -> Record:
+    """Run a step. Its result is wrapped, so that `happened` can report one that is None or False."""
+    state = attempt_local(task, asyncio.get_running_loop(), lambda: SharedState(refuse))
+    snapshot = Snapshot({**read_closure(call.function), **call.shared})
+    has_run = False
+    with state.enter(name, call.tool, snapshot, is_threaded=call.is_threaded) as tracked:
+
+        async def perform() -> Record:
+            nonlocal has_run
+            has_run = True
+            try:
+                result = await state.run(tracked, call.body)
+            except Paused:
+                raise
+            except Exception as error:
+                vars(error).pop(_STATE, None)  # that of a nested tool
+                if changes := state.finish(tracked):
+                    vars(error)[_STATE] = changes
+                raise
+            record = {"result": result, **fields()}
+            if changes := state.finish(tracked):
+                record["state"] = changes
+            if call.usage and (usage := call.usage.dump()):
+                record["usage"] = usage
+            return record
+
+        try:
+            record: Record = await task.step_async(name, perform, result_type=Any, **options)
+        except Exception as error:
+            if not has_run:
+                state.restore(tracked, vars(error).get(_STATE, {}))
+            raise
+        if not has_run:
+            verify(record)
+            state.restore(tracked, record.get("state", {}))
+            if call.usage and "usage" in record:
+                call.usage.load(record["usage"])
+    return record
+
+
+async def _adopt_unkeyed(task: Task, name: str, call: Invocation, digest: str) -> bool:
+    """Return whether this call has already run under `name`, before a new release gave its tool a key."""
+    record, adopted = await peek_record(task, name, once=True), attempt_local(task, _adopt_unkeyed, set[str])
+    if record is None or name in adopted:
+        return False
+    if record.get("call", call.call_id) != call.call_id and digest not in record["subjects"]:
+        return False
+    adopted.add(name)
+    return True
+
+
+def _describe_subject(call: Invocation) -> tuple[str, list[object]]:
+    """Return a hash of the data that can tell a tool on whose behalf it acts, and the opaque objects among that data.
+
+    Lists and sets in the closure are left out, because they usually collect results.
+    """
+    closure = read_closure(call.function).items()
+    captured = {name: value for name, value in closure if not isinstance(value, list | set | CellType)}
+    snapshot = Snapshot((call.subject, captured))
+    return snapshot.digest(), [one for one in snapshot.opaque if not callable(one)]
+
+
+def _is_same(one: tuple[str, list[object]], other: tuple[str, list[object]]) -> bool:
+    return one[0] == other[0] and list(map(id, one[1])) == list(map(id, other[1]))
+
+
+def _refuse_repeat(tool: str) -> None:
+    refuse(
+        f"the once-only tool {tool!r} was called again with the same arguments but a different context, so it is"
+        " unclear whether this is a new action. Give the tool a `key` option that returns the action's business key,"
+        " such as the customer and the order"
+    )
+
+
+def _bind(function: Callable[..., object], call: Invocation) -> Callable[[], object]:
+    """Bind a call's arguments by keyword. A function with one more parameter first receives the context."""
+    with suppress(ValueError):  # some built-in functions have no signature
+        for first in list(inspect.signature(function).parameters.values())[:1]:
+            is_positional = first.kind in (first.POSITIONAL_ONLY, first.POSITIONAL_OR_KEYWORD)
+            if is_positional and first.name not in call.arguments and first.default is first.empty:
+                return lambda: function(call.context, **call.arguments)
+    return lambda: function(**call.arguments)
+
+
+def read_closure(function: Any) -> dict[str, object]:
+    """Return the variables that a function uses from enclosing functions, and the object to which it is bound.
+
+    A variable that the function assigns is represented by its cell.
+    """
+    variables: dict[str, object] = {"self": function.__self__} if inspect.ismethod(function) else {}
+    function = inspect.unwrap(function) if callable(function) else None
+    for number, cell in enumerate(getattr(function, "__closure__", None) or ()):
+        name = function.__code__.co_freevars[number]
+        with suppress(ValueError):  # the variable has no value yet
+            value = cell.cell_contents
+            variables[name] = cell if name in _find_assigned(function.__code__) else value
+    return variables
+
+
+@cache
+def _find_assigned(code: CodeType) -> frozenset[str]:
+    return frozenset(one.argval for one in dis.get_instructions(code) if one.opname == "STORE_DEREF")
