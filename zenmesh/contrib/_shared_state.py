@@ -15,7 +15,7 @@ import itertools
 import types
 import uuid
 from collections.abc import Awaitable, Callable, Generator, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, NoReturn
@@ -159,22 +159,24 @@ class SharedState:
     @types.coroutine
     def _watch(self, call: ToolCall, awaitable: Awaitable[Any]) -> Generator[Any, Any, Any]:
         """Await `awaitable`, and attribute the changes that happen while its own code is running."""
-        steps, resume, value = awaitable.__await__(), "send", None
-        while True:
-            is_concurrent = any(other.phase == "running" for other in self._peers(call))
-            if is_concurrent:
-                self._observe(call)
-            try:
-                request = getattr(steps, resume)(value)
-            except StopIteration as stop:
-                return stop.value
-            finally:
-                if is_concurrent or call.name in self._included:
-                    self._observe(call, is_author=True)
-            try:
-                resume, value = "send", (yield request)
-            except BaseException as error:
-                resume, value = "throw", error
+        # If a refusal left it suspended, the garbage collector would unwind it in the context of another task.
+        with closing(awaitable.__await__()) as steps:
+            resume, value = "send", None
+            while True:
+                is_concurrent = any(other.phase == "running" for other in self._peers(call))
+                if is_concurrent:
+                    self._observe(call)
+                try:
+                    request = getattr(steps, resume)(value)
+                except StopIteration as stop:
+                    return stop.value
+                finally:
+                    if is_concurrent or call.name in self._included:
+                        self._observe(call, is_author=True)
+                try:
+                    resume, value = "send", (yield request)
+                except BaseException as error:
+                    resume, value = "throw", error
 
     def _observe(self, call: ToolCall, *, is_author: bool = False) -> None:
         """Attribute any new changes to `call`'s objects."""

@@ -31,7 +31,7 @@ from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.contrib import _shared_state
 from zenmesh.testing import run_with_crashes_async, run_worker_async
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")]
 
 LEDGER: list[Any] = []  # the outside world
 IMAGE = random.Random(1).randbytes(3000)
@@ -60,10 +60,8 @@ def framework(request, monkeypatch):
     monkeypatch.setattr(_shared_state, "PATIENCE_S", 30)  # the outcome must not depend on the machine's load
     LEDGER.clear()
     gc.freeze()  # the frameworks' modules would make each collection slow
-    gc.disable()  # closing an abandoned coroutine changes the context variables of whichever attempt is running
     yield request.param(Model())
-    gc.collect()
-    gc.enable()
+    gc.collect()  # reports any coroutine that an adapter has abandoned
 
 
 async def interrupt_everywhere(
