@@ -27,7 +27,7 @@ from tests.support.gateways import gateway
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation, Home
 from tests.support.scripted_model import Say, ScriptedModel, Shell
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 FILES, TURNS = 5000, 5
 REQUESTS = 200

@@ -30,7 +30,7 @@ from tests.support.coding import KEY, lend
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
 from tests.support.scripted_model import Answer, Say, ScriptedModel, Shell, Step
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 FILES, TURNS = 5_000, 7
 PAUSE_S = 2.5  # before each turn, to simulate a user reading and typing

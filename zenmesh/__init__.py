@@ -91,7 +91,7 @@ _DEFINED_IN = {
     "AsyncSubscription": "client.async_client",
     "AsyncTask": "client.async_client",
     "Client": "client.client",
-    "Conversation": "conversation.conversation",
+    "Conversation": "coding.conversation.conversation",
     "Plan": "plans.plan",
     "Event": "client.task",
     "Memory": "client.memory",
@@ -121,7 +121,7 @@ if TYPE_CHECKING:
     from zenmesh.client.submission import TaskOptions
     from zenmesh.client.task import Event, Task
     from zenmesh.client.transport import Transport
-    from zenmesh.conversation.conversation import Conversation
+    from zenmesh.coding.conversation.conversation import Conversation
     from zenmesh.local import AsyncLocalFederation, LocalFederation, start_node, stop_node
     from zenmesh.plans.plan import Plan
 else:

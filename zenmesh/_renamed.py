@@ -15,7 +15,8 @@ from typing import Any
 # Folders that moved whole. The tables below name their modules by the new folder.
 FOLDERS = {f"bootstrap.{name}": f"frontends.{name}" for name in ("acp", "chat", "cli", "demo", "hive", "mcp", "web")}
 FOLDERS["bootstrap.live_chaos"] = "chaos.live"
-FOLDERS["bootstrap.pulls"] = "zenmesh.conversation.pulls"
+FOLDERS["bootstrap.pulls"] = "zenmesh.coding.conversation.pulls"
+FOLDERS["zenmesh.handover"] = "zenmesh.coding.handover"
 FOLDERS |= {"mesh.agents": "lending.agents", "mesh.protocol.work": "lending.protocol"}
 FOLDERS |= {f"lending.agents.{name}": f"lending.{name}" for name in ("gateway", "ray", "sandbox")}
 FOLDERS["lending.agents.acp"] = "lending.coding.acp"
@@ -121,9 +122,9 @@ MODULES = {
     "bootstrap.identity": "bootstrap.identity.identity",
     "bootstrap.keyfiles": "bootstrap.home.keyfiles",
     "bootstrap.lan_discover": "bootstrap.client.lan_discover",
-    "bootstrap.client.offers": "zenmesh.conversation.offers",
+    "bootstrap.client.offers": "zenmesh.coding.conversation.offers",
     "bootstrap.system.directories": "zenmesh.common.directories",
-    "frontends.chat.wishes": "zenmesh.conversation.opening",
+    "frontends.chat.wishes": "zenmesh.coding.conversation.opening",
     "frontends.cli.work.task_events": "frontends.text.task_events",
     "frontends.mcp.quoting": "zenmesh.common.quoting",
     "bootstrap.multiaddrs": "bootstrap.home.multiaddrs",
@@ -312,8 +313,8 @@ NAMES = {
     "chaos.simulator.trace": {"Record": "TraceRecord", "type_name": "wire.frame.type_name"},
     "lending.coding.acp.prompts": {"TITLE": "SESSION_TITLE"},
     "lending.coding.presets": {
-        "PRESETS": "zenmesh.presets.PRESETS",
-        "LONGEST_ANSWER": "zenmesh.presets.preset.LONGEST_ANSWER",
+        "PRESETS": "zenmesh.coding.presets.PRESETS",
+        "LONGEST_ANSWER": "zenmesh.coding.presets.preset.LONGEST_ANSWER",
     },
     "frontends.cli.lending.lend_program": {"ASK_S": "lending.sandbox.tool_search.ASK_S"},
     "frontends.cli.lending.lend_tools": {"find_tools": "lending.sandbox.tool_search.find_tools"},
@@ -677,8 +678,8 @@ NAMES = {
     },
     "mesh.runtime.words": {"say": "write_prefixed_text", "hear": "read_prefixed_text"},
     "wire.errors": {"Overtaken": "Stale"},
-    "zenmesh.conversation.offers": {"takes_only_words": "accepts_no_files"},
-    "zenmesh.conversation.opening": {"Wishes": "ConversationOptions"},
+    "zenmesh.coding.conversation.offers": {"takes_only_words": "accepts_no_files"},
+    "zenmesh.coding.conversation.opening": {"Wishes": "ConversationOptions"},
     "zenmesh.files.borrower.admission": {"Admission": "ChangeFilter"},
     "frontends.chat.patches": {"MAX_WIDTH": "zenmesh.files.git.visible.MAX_LINE"},
     "frontends.chat.talk": {"ONLY_WORDS": "LENDER_PROJECT_NOTE", "Talk": "ChatController"},
@@ -872,7 +873,7 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "lending.protocol.usage": {
         "Ledger.spent_today": lambda ledger: lambda *given, **named: ledger.usage_today(*given, **named).total
     },
-    "zenmesh.presets.preset": {
+    "zenmesh.coding.presets.preset": {
         "Preset.variables": lambda preset: partial(_load("lending.coding.presets.variables_of"), preset)
     },
     "zenmesh.files.borrower.patch": {

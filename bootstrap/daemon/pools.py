@@ -47,8 +47,8 @@ from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from wire.errors import ConfigError, ZenmeshError
 from zenmesh.codes import Code, Coded
+from zenmesh.coding.images.names import ANY
 from zenmesh.common import own_files
-from zenmesh.images.names import ANY
 
 if TYPE_CHECKING:  # importing the module costs nearly 1 MB
     from zenmesh.results import PoolImages, PoolStatus, Reloaded

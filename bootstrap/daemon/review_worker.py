@@ -128,10 +128,10 @@ class ReviewWorker:
 
 def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
     """Create the branch for an accepted change, or return the existing one. This call blocks."""
+    from zenmesh.coding.handover.masking import Secrets
     from zenmesh.files.project.own_repository import OwnRepository
     from zenmesh.files.project.proposal import Proposal
     from zenmesh.files.project.starting import AcceptedChange, merged
-    from zenmesh.handover.masking import Secrets
 
     name = order.branch or f"zenmesh/{re.sub(r'[^a-z0-9_-]', '-', order.asker)}-{order.review[:8]}"
     try:

@@ -32,7 +32,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import holds_root_key
 from mesh.storage.files import FILE_MODE, POSIX, disk_errors, replace_file
 from wire.errors import ConfigError
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 MANIFEST = "MANIFEST"
 ARCHIVED_CONFIG = "config.archived.toml"  # where the archive's config.toml is saved if the home already has one

@@ -51,9 +51,9 @@ from mesh.protocol.peers.relay_address import MAX_RELAYS, parse_relay
 from wire.errors import ConfigError, UsageError
 from wire.text import clean, escape, saved_text
 from zenmesh.codes import Code, Coded
+from zenmesh.coding.images.names import ANY, rule_of
+from zenmesh.coding.presets import PRESETS, listed
 from zenmesh.common.project_names import LETTERS, MAX_NAME, default_name
-from zenmesh.images.names import ANY, rule_of
-from zenmesh.presets import PRESETS, listed
 
 DEFAULT_PORT = 4150
 DEFAULT_LISTEN = (f"/ip4/0.0.0.0/tcp/{DEFAULT_PORT}", f"/ip6/::/tcp/{DEFAULT_PORT}")

@@ -29,8 +29,8 @@ from lending.gateway.price_table import PACKAGE, version_in
 from lending.gateway.private.tokens import BUNDLE, TRUST
 from lending.sandbox.tools import interpreter_of
 from wire.errors import ZenmeshError
+from zenmesh.coding.presets.preset import Preset
 from zenmesh.common.directories import data_directory
-from zenmesh.presets.preset import Preset
 
 NODE = 26  # the major version that the agents are tested with
 RATTLER = "py-rattler==0.30.0"  # conda's own library. It is large, so it is only downloaded when needed

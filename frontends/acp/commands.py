@@ -9,8 +9,8 @@ from acp import schema
 from frontends.acp.editor import Editor
 from frontends.acp.user import EditorUser
 from zenmesh import Conversation, UsageError
-from zenmesh.conversation import commands as shared
-from zenmesh.conversation.words import UserMessage
+from zenmesh.coding.conversation import commands as shared
+from zenmesh.coding.conversation.words import UserMessage
 
 COMMANDS = {  # the description, and the hint for the argument
     **{name: (one.help.capitalize(), one.argument) for name, one in shared.COMMANDS.items()},

@@ -14,9 +14,9 @@ from acp import schema
 from frontends.acp.markdown import label
 from zenmesh import Client, Rejected, UsageError
 from zenmesh.client.submission import as_list
+from zenmesh.coding.conversation.offers import Offer, coding_offers
 from zenmesh.common.policy import allowed_text
 from zenmesh.common.settings import offered_by
-from zenmesh.conversation.offers import Offer, coding_offers
 
 DEFAULT, PLAN = "default", "plan"
 MODES = {

@@ -16,8 +16,8 @@ from frontends.acp.paths import local_path
 from wire.text import counted
 from zenmesh import Task, ZenmeshError
 from zenmesh.client.async_client import in_thread
+from zenmesh.coding.conversation.preview import previewed
 from zenmesh.common.manifest import KIB, MIB, Kind
-from zenmesh.conversation.preview import previewed
 from zenmesh.files import Change
 from zenmesh.files.git.unreadable import Form, form_of
 from zenmesh.files.git.visible import decoded, visible, visible_lines

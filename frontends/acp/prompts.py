@@ -23,7 +23,7 @@ from frontends.acp.editor import Editor
 from frontends.acp.paths import inside
 from zenmesh import UsageError
 from zenmesh.client.async_client import in_thread
-from zenmesh.conversation.mentions import private_files
+from zenmesh.coding.conversation.mentions import private_files
 from zenmesh.files.trees.errors import as_directory_error
 
 MAX_INLINE = 16_000  # characters of resources to inline in the prompt; the rest are attached

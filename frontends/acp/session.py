@@ -22,16 +22,16 @@ from frontends.text.turns import has_decision, request_lines, review_lines
 from zenmesh import Client, Conversation, Task, TaskFailed, UsageError, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.restrictions import user_settings
+from zenmesh.client.settings_file import UserSettings
 from zenmesh.client.submission import TaskOptions
 from zenmesh.codes import Serious
-from zenmesh.conversation.conversation import limits_after
-from zenmesh.conversation.mentions import offer_instructions
-from zenmesh.conversation.opening import ConversationOptions
-from zenmesh.conversation.requested import RequestWatch
-from zenmesh.conversation.standby import request_standby
-from zenmesh.conversation.words import UserMessage
+from zenmesh.coding.conversation.conversation import limits_after
+from zenmesh.coding.conversation.mentions import offer_instructions
+from zenmesh.coding.conversation.opening import ConversationOptions
+from zenmesh.coding.conversation.requested import RequestWatch
+from zenmesh.coding.conversation.standby import request_standby
+from zenmesh.coding.conversation.words import UserMessage
 from zenmesh.files.git import git
-from zenmesh.personal.settings_file import UserSettings
 
 Connect = Callable[..., Client]  # takes `on_warning`
 

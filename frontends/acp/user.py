@@ -13,8 +13,8 @@ from frontends.acp.editor import Editor
 from zenmesh import Conversation, UsageError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.task import ENDED
-from zenmesh.conversation.conversation import warn_of_rejected_edits
-from zenmesh.conversation.user import User
+from zenmesh.coding.conversation.conversation import warn_of_rejected_edits
+from zenmesh.coding.conversation.user import User
 from zenmesh.files import Change
 from zenmesh.files.git.visible import readable
 

@@ -28,7 +28,7 @@ from frontends.chat.talk import ChatController
 from frontends.chat.view import StrayOutput, View
 from wire.text import counted
 from zenmesh import Client, UsageError
-from zenmesh.conversation.opening import ConversationOptions
+from zenmesh.coding.conversation.opening import ConversationOptions
 
 AGAIN_S = 2.0  # a second Ctrl-C within this time exits the chat
 _SHIFT_ENTER = "\x1b[27;"  # prompt_toolkit reads these codes as a plain Enter

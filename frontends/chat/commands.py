@@ -16,8 +16,8 @@ from frontends.chat.talk import ChatController
 from frontends.chat.user import ChatUser
 from zenmesh import UsageError
 from zenmesh.client.submission import MAX_ATTACHMENTS
-from zenmesh.conversation import commands as shared
-from zenmesh.conversation.mentions import file_named
+from zenmesh.coding.conversation import commands as shared
+from zenmesh.coding.conversation.mentions import file_named
 
 EXITS = ("/exit", "/quit")
 KEYS = {

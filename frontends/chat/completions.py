@@ -16,9 +16,9 @@ from prompt_toolkit.document import Document
 from frontends.chat.commands import COMMANDS, EXITS
 from frontends.text.controls import replace_control_chars
 from zenmesh import ZenmeshError
+from zenmesh.coding.personal.sending import Named, Personal
+from zenmesh.coding.presets import PRESETS
 from zenmesh.files.git import git
-from zenmesh.personal.sending import Named, Personal
-from zenmesh.presets import PRESETS
 
 FRESH_S = 5  # how long a file list is cached
 MATCHES = 50

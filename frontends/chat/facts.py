@@ -18,10 +18,10 @@ from wire.text import counted, shortened
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.session import without_none
 from zenmesh.client.submission import as_list
+from zenmesh.coding.conversation.conversation import limits_after
+from zenmesh.coding.conversation.offers import offline_members
+from zenmesh.coding.conversation.requested import current_requests
 from zenmesh.common.manifest import shown
-from zenmesh.conversation.conversation import limits_after
-from zenmesh.conversation.offers import offline_members
-from zenmesh.conversation.requested import current_requests
 from zenmesh.files.borrower.switching import branch_text
 
 if TYPE_CHECKING:

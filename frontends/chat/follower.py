@@ -25,8 +25,8 @@ from frontends.text.turns import answered_text, has_decision, request_lines, rev
 from zenmesh import Busy, Client, Conversation, NotMember, NotRunning, Task, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import is_rewind
-from zenmesh.conversation.conversation import has_own_check
-from zenmesh.conversation.requested import OPEN, RequestWatch, progress_of, stage_of
+from zenmesh.coding.conversation.conversation import has_own_check
+from zenmesh.coding.conversation.requested import OPEN, RequestWatch, progress_of, stage_of
 
 if TYPE_CHECKING:
     from zenmesh.files import Change

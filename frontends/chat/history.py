@@ -10,7 +10,7 @@ from pathlib import Path
 
 from prompt_toolkit.history import History
 
-from zenmesh.conversation.prompts import file_of
+from zenmesh.coding.conversation.prompts import file_of
 from zenmesh.files.borrower import origins
 
 KEPT = 1000

@@ -22,7 +22,7 @@ from wire.text import counted
 from zenmesh import UsageError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import MAX_ATTACHMENTS
-from zenmesh.conversation.command_output import KEPT, attachment_of
+from zenmesh.coding.conversation.command_output import KEPT, attachment_of
 
 _QUIET_S = 0.1  # a background process may keep the pipe open, so the reader also polls whether the shell has exited
 

@@ -23,11 +23,11 @@ from wire.text import counted, shortened
 from zenmesh import Client, Conversation, Rejected, TaskOptions, UsageError, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import as_list
+from zenmesh.coding.conversation import mentions
+from zenmesh.coding.conversation.offers import Offer, coding_offers, who_pays
+from zenmesh.coding.conversation.opening import ConversationOptions
+from zenmesh.coding.conversation.words import UserMessage
 from zenmesh.common.settings import SETTINGS
-from zenmesh.conversation import mentions
-from zenmesh.conversation.offers import Offer, coding_offers, who_pays
-from zenmesh.conversation.opening import ConversationOptions
-from zenmesh.conversation.words import UserMessage
 from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
 
 if TYPE_CHECKING:

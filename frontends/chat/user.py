@@ -15,7 +15,7 @@ from frontends.chat.patches import show_patch
 from frontends.chat.view import View
 from wire.text import counted
 from zenmesh import Conversation
-from zenmesh.conversation.user import User, waiting
+from zenmesh.coding.conversation.user import User, waiting
 
 if TYPE_CHECKING:
     from zenmesh.files import Change

@@ -14,7 +14,7 @@ from rich.cells import chop_cells
 
 from lending.coding.acp.project_tools import Json, ProjectTools
 from zenmesh import Rejected
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 Call = Callable[[str, Json], Json]
 AsTool = Callable[[Callable[..., str]], Callable[..., Awaitable[str]]]

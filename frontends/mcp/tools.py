@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any, Literal
 
 from zenmesh import Client, Task, UsageError, WaitTimeout
+from zenmesh.coding.conversation.conversation import next_turn
+from zenmesh.coding.conversation.requested import current_requests
 from zenmesh.common.consent import CONSENT
 from zenmesh.common.quoting import MAX_BYTES, quoted
-from zenmesh.conversation.conversation import next_turn
-from zenmesh.conversation.requested import current_requests
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.visible import files_of

@@ -12,8 +12,8 @@ from frontends.text.costs import usd_text
 from frontends.text.turns import commit_text, question_lines
 from wire.text import counted
 from zenmesh.codes import OF_FILES
+from zenmesh.coding.presets import PRESETS
 from zenmesh.common.old_sentences import NOTE_TAG, note_in
-from zenmesh.presets import PRESETS
 
 if TYPE_CHECKING:
     from rich.text import Text

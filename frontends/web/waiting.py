@@ -7,7 +7,7 @@ from typing import TypedDict
 import msgspec
 
 from zenmesh import Client
-from zenmesh.conversation.waiting import waiting
+from zenmesh.coding.conversation.waiting import waiting
 from zenmesh.results import Waiting
 
 

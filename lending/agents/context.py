@@ -56,9 +56,9 @@ from lending.workspaces.warm import WarmWorkspaces
 from lending.workspaces.workspace import Retention, Workspace
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh.coding.presets import PRESETS
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.manifest import read_root
-from zenmesh.presets import PRESETS
 
 LOGGER = logging.getLogger("zenmesh.agents")
 

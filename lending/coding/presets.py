@@ -1,4 +1,4 @@
-"""Applies a pool's and its gateway's settings to the pool's preset. The presets are in `zenmesh.presets`."""
+"""Applies a pool's and its gateway's settings to the pool's preset. The presets are in `zenmesh.coding.presets`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from lending.gateway.addresses import lacks_betas
 from lending.gateway.apis import APIS, PLACEHOLDER_KEY
 from lending.gateway.timeouts import AGENT_SILENCE_S
 from lending.protocol.agent_io import Pool, efforts_of
-from zenmesh.presets.preset import Environment, PoolSettings, Preset
+from zenmesh.coding.presets.preset import Environment, PoolSettings, Preset
 
 
 def variables_of(preset: Preset, pool: Pool) -> Environment:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from lending.gateway.addresses import MAX_REFUSED
 from lending.protocol.agent_io import Pool
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 LOGGER = logging.getLogger("zenmesh.agents")
 

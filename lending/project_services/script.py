@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from lending.protocol.agent_io import Service
-from zenmesh.project.shell import strict
+from zenmesh.coding.project.shell import strict
 
 FAILED = 125  # the exit status if a service does not become ready; the command is not run in that case
 SAVED = ".local/services"  # in the home, where it counts as installed and is not transferred with the history

@@ -22,11 +22,11 @@ from lending.protocol.spending import NO_LIMITS, Limits, Quota, Usage
 from lending.protocol.streams import Written
 from lending.protocol.task_events import Name
 from lending.protocol.tracing import RunTrace
-from zenmesh.presets import PRESETS, declared_by
-from zenmesh.presets.preset import Ability as Ability
-from zenmesh.project.needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
-from zenmesh.project.services import MAX_READY_S, MAX_SERVICES, SERVICE_NAME
-from zenmesh.project.shell import hiding_filter
+from zenmesh.coding.presets import PRESETS, declared_by
+from zenmesh.coding.presets.preset import Ability as Ability
+from zenmesh.coding.project.needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
+from zenmesh.coding.project.services import MAX_READY_S, MAX_SERVICES, SERVICE_NAME
+from zenmesh.coding.project.shell import hiding_filter
 
 if TYPE_CHECKING:  # agents and commands import this module, and must start fast
     from zenmesh import results

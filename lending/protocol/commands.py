@@ -15,7 +15,7 @@ from lending.protocol.messages import MAX_ATTACHMENTS, MAX_CONTEXT, MAX_VALUE, C
 from lending.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
 from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from wire.errors import UsageError
-from zenmesh.project.services import MAX_SERVICES
+from zenmesh.coding.project.services import MAX_SERVICES
 
 MAX_WAIT_S = 60
 MAX_BATCH = 1000  # tasks in one call

@@ -18,8 +18,8 @@ import msgspec
 from lending.sandbox.tool_search import find_tools
 from lending.sandbox.tools import needs_of
 from wire.errors import UsageError
+from zenmesh.coding.project.needs import lend_options
 from zenmesh.common.structs import prepare
-from zenmesh.project.needs import lend_options
 
 
 class Consent(msgspec.Struct, frozen=True):

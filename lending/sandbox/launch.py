@@ -19,7 +19,7 @@ from lending.gateway.control import uses_gateway
 from lending.gateway.messages import SOCKET
 from lending.protocol.agent_io import Mode, Pool
 from lending.sandbox.images import lender
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 GATEWAY_DIR = "/run/gateway"
 GATEWAY_PORT = 14150  # on the sandbox's own loopback interface

@@ -15,8 +15,8 @@ from lending.gateway.own_settings import own_indexes
 from lending.protocol.agent_io import Lack, Pool, Project
 from lending.sandbox.packages import index_host
 from lending.sandbox.program import Setup
+from zenmesh.coding.project.needs import effect_of, lend_options
 from zenmesh.common.checker import CHECKER
-from zenmesh.project.needs import effect_of, lend_options
 
 
 def lack_in(setup: Setup, project: Project) -> Lack | None:

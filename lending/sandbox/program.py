@@ -45,9 +45,9 @@ from lending.sandbox.settings import YARNRC, settings_variables
 from lending.sandbox.system import SYSTEM, closed_path, follow_visible_links
 from lending.sandbox.tools import ToolMounts, activation_scripts, needs_of
 from lending.workspaces.workspace import Retention, Workspace
+from zenmesh.coding.personal.places import links_of
+from zenmesh.coding.presets import PRESETS
 from zenmesh.common.release_imports import FILES, RELEASE_VARIABLE
-from zenmesh.personal.places import links_of
-from zenmesh.presets import PRESETS
 
 # The environment variables that an agent inherits from the node. Others may be secret; a pool lists any extra ones.
 INHERITED = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR")

@@ -30,6 +30,9 @@ from lending.storage.chunks import ChunkStore
 from lending.workspaces.added_tests import only_adds_tests
 from wire.errors import UsageError, ZenmeshError
 from zenmesh.codes import Code, code_in
+from zenmesh.coding.images.choosing import choose
+from zenmesh.coding.images.names import allows, lack_of
+from zenmesh.coding.project.project_file import FILE, settings_in
 from zenmesh.common.manifest import shown
 from zenmesh.common.structs import prepare
 from zenmesh.common.test_files import touched_tests
@@ -40,9 +43,6 @@ from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import Proposal
 from zenmesh.files.project.starting import AcceptedChange, lacking, mergeable, merged
 from zenmesh.files.trees.errors import UnusableChange, some
-from zenmesh.images.choosing import choose
-from zenmesh.images.names import allows, lack_of
-from zenmesh.project.project_file import FILE, settings_in
 
 LOGGER = logging.getLogger("zenmesh.agents")
 

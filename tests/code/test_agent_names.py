@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 
 from tests.code.sources import PACKAGES, Source, modules
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 NAME = re.compile("|".join(PRESETS), re.IGNORECASE)
 NO_AGENTS = re.compile(
@@ -36,7 +36,9 @@ def names_in(source: Source) -> Iterator[str]:
 
 
 def test_no_code_outside_the_presets_names_an_agent() -> None:
-    sources = [one for one in modules(*PACKAGES) if NAME.search(one.text) and not one.within("zenmesh/presets")]
+    sources = [
+        one for one in modules(*PACKAGES) if NAME.search(one.text) and not one.within("zenmesh/coding/presets")
+    ]
     assert [name for source in sources for name in names_in(source)] == []
 
 

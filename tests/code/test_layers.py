@@ -45,7 +45,10 @@ def test_no_front_end_reaches_a_private_attribute_of_zenmesh() -> None:
         nodes = (node for source in sources for node in ast.walk(source.tree))
         return {ast.unparse(one) for one in nodes if isinstance(one, ast.Attribute) and one.attr.startswith("_")}
 
-    own = {name.removeprefix("self.") for name in private("zenmesh/client", "zenmesh/conversation", "zenmesh/plans")}
+    own = {
+        name.removeprefix("self.")
+        for name in private("zenmesh/client", "zenmesh/coding/conversation", "zenmesh/plans")
+    }
     reached = (name.rpartition(".") for name in private("frontends"))
     assert [(owner, name) for owner, _, name in reached if owner != "self" and name in own and name[1] != "_"] == []
 
@@ -74,6 +77,14 @@ def test_node_starts_without_importing_optional_modules() -> None:
     rare = {"tomlkit", "zenmesh.files.project", "zenmesh.files.borrower.survey"}
     rare |= {"httpx", "rich", "certifi", "urllib.request"}  # 10 MB, of the gateway's own process
     assert not rare & loaded_by("bootstrap.daemon.daemon")
+
+
+def test_importing_the_client_and_the_agent_library_loads_no_code_for_coding_agents() -> None:
+    """The import contract exempts some imports because they are inside functions."""
+    names = [source.module for source in modules("zenmesh/agent", "zenmesh/client")]
+    loaded = loaded_by(", ".join([*names, "zenmesh.contrib._remote", "zenmesh.contrib._steps", "zenmesh.local"]))
+    assert "zenmesh.client.async_client" in loaded
+    assert "zenmesh.coding" not in loaded
 
 
 def test_pure_packages_import_neither_trio_nor_libp2p() -> None:

@@ -24,7 +24,7 @@ from tests.support.forges import PASSWORD, TOKEN, MockForge, gitea
 from tests.support.processes import Federation, patiently
 from tests.support.terminal import DOWN, ENTER, Terminal
 from tests.support.trees import write
-from zenmesh.conversation.pulls.description import BEGIN
+from zenmesh.coding.conversation.pulls.description import BEGIN
 from zenmesh.files.git.inert import BREAK
 
 pytestmark = pytest.mark.processes

@@ -33,7 +33,7 @@ from tests.support.documents import documents
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
 from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 

@@ -28,8 +28,8 @@ from tests.support.coding import KEY, TURN_S, git, lend, repository, typed, wait
 from tests.support.earlier import Earlier
 from tests.support.processes import Federation
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Raw, Say, ScriptedModel, Shell
-from zenmesh.presets import PRESETS
-from zenmesh.presets.preset import Ability
+from zenmesh.coding.presets import PRESETS
+from zenmesh.coding.presets.preset import Ability
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 
@@ -366,7 +366,7 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
     for package in PACKAGES:
         shutil.copytree(ROOT / package, source / package)
     shutil.copy(ROOT / "zenmesh_launcher.py", source)
-    shutil.copy(okapi_preset.__file__, source / "zenmesh/presets/okapi.py")
+    shutil.copy(okapi_preset.__file__, source / "zenmesh/coding/presets/okapi.py")
     programs.mkdir()
     (programs / "okapi").write_text(f"#!{os.path.realpath(sys.executable)}\n{Path(okapi_agent.__file__).read_text()}")
     (programs / "okapi").chmod(0o755)

@@ -17,7 +17,7 @@ from tests.support.coding import KEY, TURN_S, repository
 from tests.support.scripted_model import Call, Say, ScriptedModel, Shell
 from tests.support.talking import Turn
 from zenmesh import files
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 pytestmark = pytest.mark.processes
 

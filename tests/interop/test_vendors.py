@@ -14,7 +14,7 @@ from tests.support.cases import in_soak
 from tests.support.coding import KEY, lend, submit, typed, wait_idle, without_trial
 from tests.support.processes import Federation
 from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 

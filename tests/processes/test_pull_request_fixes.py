@@ -25,8 +25,8 @@ from tests.support.small_forge import SmallForge
 from tests.support.trees import repository, sh
 from tests.support.users import typed
 from zenmesh import Client, Conversation
-from zenmesh.conversation import notes
-from zenmesh.conversation.feedback import request_fix
+from zenmesh.client import notes
+from zenmesh.coding.conversation.feedback import request_fix
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 

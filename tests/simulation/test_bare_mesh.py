@@ -15,4 +15,4 @@ def test_a_federation_joins_replicates_publishes_and_decides_without_importing_l
     assert happened["memory"]["value"] == "grow"
     assert [(one["swarm"], one["value"]) for one in happened["messages"]["items"]] == [("oak", "rain")]
     assert happened["decision"]["status"] == "APPROVED"
-    assert [name for name in happened["modules"] if name.startswith(("lending", "zenmesh.presets"))] == []
+    assert [name for name in happened["modules"] if name.startswith(("lending", "zenmesh.coding.presets"))] == []

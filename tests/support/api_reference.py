@@ -25,7 +25,7 @@ from mesh.api.schemas import Schema, components, request_schema, result_schema, 
 from tests.support.command_results import LOCAL_RESULTS, Failed
 from tests.support.settings_table import tables
 from zenmesh import results
-from zenmesh.conversation.pulls.pull import PullRequest
+from zenmesh.coding.conversation.pulls.pull import PullRequest
 from zenmesh.results import RESULTS
 
 ROOT = Path(__file__).parents[2]

@@ -10,7 +10,7 @@ from unittest import mock
 from lending.agents.run import git_program
 from tests.support.trees import MemoryChunks, as_git_sees, sh
 from zenmesh import files
-from zenmesh.files.borrower import committing
+from zenmesh.coding.git import committing
 from zenmesh.files.lender.git_lending import receive_git
 
 _GIT_PROGRAM = git_program.__loader__.get_code(git_program.__name__)

@@ -9,7 +9,7 @@ import subprocess
 from functools import cache
 from pathlib import Path
 
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 CACHE = Path(os.environ.get("ZENMESH_INTEROP_CACHE") or "~/.cache/zenmesh-interop").expanduser().absolute()
 OLDEST_NODE = max(preset.node for preset in PRESETS.values())

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from unittest.mock import AsyncMock, Mock
 
 from zenmesh import Conversation
-from zenmesh.conversation.commands import COMMANDS
+from zenmesh.coding.conversation.commands import COMMANDS
 
 
 def typed(conversation: Conversation, name: str, line: str, *answers: str) -> str:

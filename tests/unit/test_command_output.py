@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.trees import repository
-from zenmesh.conversation.command_output import SENT, attachment_of
+from zenmesh.coding.conversation.command_output import SENT, attachment_of
 
 
 def test_output_is_masked_and_has_no_control_characters(tmp_path):

@@ -8,7 +8,7 @@ import pytest
 from zenmesh import Rejected
 from zenmesh.client import restrictions
 from zenmesh.client.submission import option_fields
-from zenmesh.conversation.conversation import Conversation
+from zenmesh.coding.conversation.conversation import Conversation
 
 CODER = {"offers": [{"type": "coder", "coding_agent": "claude"}], "agents": []}
 

@@ -11,13 +11,13 @@ from lending.storage.chunks import ChunkStore
 from tests.support.outcomes import mentions
 from zenmesh import UsageError, files
 from zenmesh.client.restrictions import user_settings, with_defaults
+from zenmesh.coding.conversation.opening import ConversationOptions
+from zenmesh.coding.personal import front_matter, receiving, sending
+from zenmesh.coding.personal.rules import admit
+from zenmesh.coding.personal.sending import Personal
+from zenmesh.coding.presets import PRESETS
+from zenmesh.coding.presets.preset import Places
 from zenmesh.common.settings import Derived
-from zenmesh.conversation.opening import ConversationOptions
-from zenmesh.personal import front_matter, receiving, sending
-from zenmesh.personal.rules import admit
-from zenmesh.personal.sending import Personal
-from zenmesh.presets import PRESETS
-from zenmesh.presets.preset import Places
 
 SKILL = "---\nname: tides\ndescription: Reads tide tables\n---\nLook at the moon.\n"
 NO_WRITERS = "Read, Grep, Glob, WebFetch, WebSearch, Skill, TodoWrite"
@@ -94,7 +94,9 @@ def test_options_and_conversation_settings_override_the_file(home, monkeypatch):
     assert with_defaults(settings, [], {"max_usd": 1, "history": False}, None) == (["coder"], own | {"max_usd": 1})
     assert "model" not in with_defaults(settings, ["other"], {}, None)[1]
     assert with_defaults(settings, [], {}, Derived.TURN) == ([], {"max_usd": 5, "personal": {}})
-    monkeypatch.setattr("zenmesh.conversation.opening.Conversation", lambda client, id_=None, **options: options)
+    monkeypatch.setattr(
+        "zenmesh.coding.conversation.opening.Conversation", lambda client, id_=None, **options: options
+    )
     requested = ConversationOptions(home, settings=settings)
     assert requested.resumed(None, "last") == {"type": None, "personal": {}}
     assert requested.new(None, requested.type) == {"type": "coder", "repo": home, "start_in": None, **own}

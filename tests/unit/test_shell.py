@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from zenmesh.project.shell import hiding_filter, strict
+from zenmesh.coding.project.shell import hiding_filter, strict
 
 SHELLS = ["sh", *filter(shutil.which, ["bash"])]
 FAILING = [

@@ -42,9 +42,9 @@ from zenmesh.client.transport import Transport
 from zenmesh.client.typed_values import check_result_type
 from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import warnings_in
+from zenmesh.common.command_text import check_commands
 from zenmesh.common.waiting import Deadline, blocking, undo_if_cancelled
 from zenmesh.errors import MessagesMissed, NoQuorum, Rejected, UsageError
-from zenmesh.project.command_text import check_commands
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -200,7 +200,7 @@ class Client:
         options = restricted(self._session, as_list(type), options, parent, keep_limits=is_chat)
         own = None
         if options.get("repo") or (last_turn and last_turn.get("repo")):
-            from zenmesh.conversation.project import Project
+            from zenmesh.coding.conversation.project import Project
 
             own = Project(self._session, as_list(type), options, parent, is_chat=is_chat)
             fields |= own.fields
@@ -210,7 +210,7 @@ class Client:
         if own:
             own.remember(task.info)
         if last_turn is None and (handover := options.get("handover")):
-            from zenmesh.handover import authorship
+            from zenmesh.coding.handover import authorship
 
             authorship.remember(task.id, handover[1])
         for warning in warnings_in(task.info, task.id):
@@ -358,7 +358,7 @@ class Client:
         conversation used. `directory` is where you will resume the session, and defaults to the directory that was
         sent. The result includes the command that resumes it.
         """
-        from zenmesh.handover.inbound import export
+        from zenmesh.coding.handover.inbound import export
 
         self.task(self.conversation(id, directory=directory)["last_turn"]["id"]).wait_for_checkpoint()
         return export(self._session, self.conversation(id, directory=directory), program, directory)
@@ -370,9 +370,10 @@ class Client:
         `id` is interpreted as in `conversation`. The conversation's prompts are also removed from your chat history,
         and its applied changes can no longer be undone.
         """
-        from zenmesh.conversation import notes, prompts
+        from zenmesh.client import notes
+        from zenmesh.coding.conversation import prompts
+        from zenmesh.coding.handover import authorship
         from zenmesh.files.borrower import journal
-        from zenmesh.handover import authorship
 
         if id == listing.LAST:
             id = listing.last_in(self._session, None)["id"]
@@ -455,7 +456,7 @@ class Client:
         options = restricted(self._session, [type], options)
         common: dict[str, object] = {"type": type}
         if options.get("repo"):
-            from zenmesh.conversation.project import Project
+            from zenmesh.coding.conversation.project import Project
 
             common |= Project(self._session, [type], options).fields
         return common | option_fields(self._session, options)

@@ -16,7 +16,7 @@ from zenmesh.common.settings import Derived, TaskOptions
 from zenmesh.errors import Rejected
 
 if TYPE_CHECKING:
-    from zenmesh.personal.settings_file import UserSettings
+    from zenmesh.client.settings_file import UserSettings
 
 CAPS = ("max_usd", "max_tokens", "conversation_usd")
 RESTRICTIONS = ("to", "exclude", *CAPS)
@@ -29,8 +29,8 @@ def user_settings(warn: Callable[[str], None] = lambda _: None, *, ignored: bool
     """
     if ignored or os.environ.get("ZENMESH_SOCKET"):
         return None
+    from zenmesh.client.settings_file import UserSettings
     from zenmesh.common.directories import settings_file
-    from zenmesh.personal.settings_file import UserSettings
 
     return UserSettings(settings_file(), warn)
 

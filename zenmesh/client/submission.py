@@ -15,13 +15,13 @@ from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.target import StrPath
 from zenmesh.client.typed_values import dump_input
 from zenmesh.codes import Code, Coded, Serious
+from zenmesh.common.command_text import check_commands
 from zenmesh.common.keys import RANDOM_BYTES, default_key
 from zenmesh.common.settings import SETTINGS
 from zenmesh.common.settings import TaskOptions as TaskOptions
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import blocking, run_foreign
 from zenmesh.errors import Rejected, UsageError
-from zenmesh.project.command_text import check_commands
 
 if TYPE_CHECKING:
     from zenmesh.files import Chunks, Preview
@@ -176,7 +176,7 @@ def _handover(session: Session, options: TaskOptions) -> dict[str, str] | None:
     """Upload the imported history that a new conversation starts with, and return the `handover` field."""
     if (handover := options.get("handover")) is None:
         return None
-    from zenmesh.handover.state import pack
+    from zenmesh.coding.handover.state import pack
 
     return {"coding_agent": handover[0], "root": pack(*handover, session.chunks()).hex()}
 
@@ -221,7 +221,7 @@ def _personal(session: Session, options: TaskOptions) -> str | None:
     """Upload the personal files specified in `options`, and return their root hash."""
     if not (named := options.get("personal")):
         return None
-    from zenmesh.personal.sending import Personal
+    from zenmesh.coding.personal.sending import Personal
 
     personal = Personal(named)
     if remarks := personal.remarks:
@@ -243,8 +243,8 @@ def can_steer(session: Session) -> bool:
 
 def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | None) -> Preview:
     """List the files that `option_fields` would upload."""
+    from zenmesh.coding.personal.sending import Personal, shown
     from zenmesh.files import preview
-    from zenmesh.personal.sending import Personal, shown
 
     def send(store: Chunks) -> bytes:
         if (root := file_fields(session, options, last_turn, lambda: store).get("files")) is None:

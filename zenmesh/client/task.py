@@ -27,9 +27,9 @@ from zenmesh.common.waiting import Deadline, blocking, call_back, pause
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
+    from zenmesh.coding.handover.masking import Secrets
     from zenmesh.files import Branch, Change
     from zenmesh.files.borrower.branch import Describe
-    from zenmesh.handover.masking import Secrets
     from zenmesh.results import OpenQuestion, TaskEvent, TaskInfo, TaskTree
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
@@ -615,7 +615,7 @@ class Task:
 
         Secrets are searched for in the conversation's messages, and in untracked files in the directory `place`.
         """
-        from zenmesh.handover.masking import Secrets
+        from zenmesh.coding.handover.masking import Secrets
 
         secrets = Secrets()
         secrets.add_untracked_files(place)
@@ -759,8 +759,8 @@ def _follow_excludes(turn: Mapping[str, Any]) -> None:
 
     Does nothing if the settings file is disabled for the turn's conversation.
     """
+    from zenmesh.client import notes
     from zenmesh.client.restrictions import own_excludes
-    from zenmesh.conversation import notes
     from zenmesh.files.borrower import origins
 
     if patterns := own_excludes(ignored=not notes.recall(turn).restricted):

@@ -13,6 +13,8 @@ from enum import Enum
 from os import PathLike
 from typing import Any, Literal, NamedTuple, TypedDict
 
+PERSONAL_KINDS = ("instructions", "skills", "subagents", "commands")
+
 
 class TaskOptions(TypedDict, total=False):
     """The keyword arguments shared by `Client.submit`, `Client.map` and `Conversation`. All are optional.
@@ -61,7 +63,7 @@ class TaskOptions(TypedDict, total=False):
     - `read_only`: only ask a question. Nothing is changed or reviewed.
     - `attached`: you are available to answer the agent's questions.
     - `start_in`: in a chat, the agent's working directory within the repository.
-    - `handover`: the history to start a new conversation with. See `zenmesh.handover.outbound.prepare`.
+    - `handover`: the history to start a new conversation with. See `zenmesh.coding.handover.outbound.prepare`.
 
     The agent's permissions:
 

@@ -17,7 +17,6 @@ from zenmesh.codes import prefixed
 from zenmesh.common.waiting import Deadline, blocking, call_back
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.plans.plan_file import PlanFile, Step
-from zenmesh.plans.steps import step_fields, with_merges, with_restrictions, with_types
 
 if TYPE_CHECKING:
     from zenmesh.files import Branch
@@ -134,6 +133,7 @@ def run(
     If the plan is invalid, this raises UsageError with the line number of each error.
     """
     from zenmesh.plans.base import Bases
+    from zenmesh.plans.steps import step_fields, with_merges, with_restrictions, with_types
 
     state = next((plan["state"] for plan in session.retry("plan/list")["plans"] if plan["name"] == file.name), None)
     last_run = session.retry("plan/show", {"name": file.name})["steps"] if state else []
@@ -173,7 +173,7 @@ def _remember(plan: PlanInfo, file: PlanFile, *, restricted: bool) -> None:
     Two things are saved locally: the plan file's path, and a flag that indicates whether the steps are subject to the
     restrictions in the user's settings file.
     """
-    from zenmesh.conversation import notes
+    from zenmesh.client import notes
     from zenmesh.files.borrower import origins
 
     for step in _last_steps(plan):

@@ -13,10 +13,10 @@ from typing import Any
 
 from zenmesh.client.submission import as_list
 from zenmesh.client.task import printable
+from zenmesh.common.command_text import find_stray_character
 from zenmesh.common.settings import Setting, offered_by
+from zenmesh.common.toml_files import parse_toml, read_toml_text
 from zenmesh.errors import UsageError
-from zenmesh.project.command_text import find_stray_character
-from zenmesh.project.project_file import parse_toml, read_toml_text
 
 MAX_BYTES = 900 * 1024  # all steps are sent in one request
 MAX_FAULTS = 20  # maximum number of errors reported

@@ -12,13 +12,13 @@ from zenmesh.client.projects import find_project, projects_in
 from zenmesh.client.restrictions import has_coding_agent, within
 from zenmesh.client.session import Session
 from zenmesh.client.submission import TaskOptions, as_list, file_fields, place_fields, type_fields
+from zenmesh.coding.images.choosing import with_image
+from zenmesh.coding.project.project_file import known_to_node, project_fields
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.policy import allowed_text
 from zenmesh.common.settings import SETTINGS, Derived, inherit, offered_by
 from zenmesh.errors import Rejected, UsageError
-from zenmesh.images.choosing import with_image
 from zenmesh.plans.plan_file import PlanFile, Step, suggestion
-from zenmesh.project.project_file import known_to_node, project_fields
 
 if TYPE_CHECKING:
     from zenmesh.plans.base import Bases

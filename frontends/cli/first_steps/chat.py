@@ -24,11 +24,11 @@ from zenmesh.client.projects import at_project
 from zenmesh.client.restrictions import user_settings, with_defaults
 from zenmesh.client.submission import as_list
 from zenmesh.client.target import is_home
-from zenmesh.presets import MOVABLE, listed
+from zenmesh.coding.presets import MOVABLE, listed
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
-    from zenmesh.conversation.opening import ConversationOptions
+    from zenmesh.coding.conversation.opening import ConversationOptions
 
 PIPE_S = 3.0  # how long to wait for piped input if the command line also has a prompt
 
@@ -83,7 +83,7 @@ def chat(
     project: shared.ProjectOption = None,
 ) -> int:
     """Chat with a coding agent about this repository."""
-    from zenmesh.conversation.opening import ConversationOptions
+    from zenmesh.coding.conversation.opening import ConversationOptions
 
     if last and resume:
         raise UsageError("--continue cannot be used with --resume")
@@ -178,7 +178,7 @@ def _check_terminal(*, apply: bool) -> None:
 
 
 def _takes_only_words(home: str | None, credentials: str | None, type_: str, to: Sequence[str]) -> bool:
-    from zenmesh.conversation.offers import accepts_no_files
+    from zenmesh.coding.conversation.offers import accepts_no_files
 
     with suppress(ZenmeshError):  # the chat reports the error later
         return accepts_no_files(node_of(home, credentials), type_, to)
@@ -262,7 +262,7 @@ def _send(node: Client, chat_options: ConversationOptions, id_: str | None, type
 
 def begin(node: Client, options: ConversationOptions) -> Conversation:
     """Start a conversation without prompting the user. Exactly one coding agent must match the options."""
-    from zenmesh.conversation.offers import coding_offers
+    from zenmesh.coding.conversation.offers import coding_offers
 
     types = sorted({offer.type for offer in coding_offers(node, options.type, as_list(options.options.get("to")))})
     if len(types) > 1:
@@ -276,7 +276,7 @@ def _warn_of_unsent_files(conversation: Conversation, chat_options: Conversation
     This function never prompts. If the user agreed to send a file in an earlier interactive chat, that choice still
     applies.
     """
-    from zenmesh.conversation.mentions import include_instructions, missing_files
+    from zenmesh.coding.conversation.mentions import include_instructions, missing_files
 
     if conversation.id is not None and conversation.info()["directory"] != str(chat_options.directory):
         return

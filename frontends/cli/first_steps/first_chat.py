@@ -18,8 +18,8 @@ from bootstrap.home.format import FILE, holder_of, locate
 from frontends.cli.asking import ask, home_of, warn
 from frontends.cli.console import say
 from wire.errors import ConfigError, NotRunning, UsageError
+from zenmesh.coding.presets import PRESETS
 from zenmesh.common.checker import CHECKER
-from zenmesh.presets import PRESETS
 
 if TYPE_CHECKING:
     from lending.gateway.apis import Api

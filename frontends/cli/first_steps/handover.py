@@ -12,11 +12,11 @@ from frontends.text.times import ago
 from wire.text import counted, shortened
 from zenmesh import Client, Rejected, UsageError
 from zenmesh.client.submission import as_list
-from zenmesh.conversation.offers import Offer, coding_offers
-from zenmesh.conversation.opening import ConversationOptions
-from zenmesh.handover.messages import Role
-from zenmesh.handover.outbound import Outbound, first_prompt, prepare
-from zenmesh.presets import MOVABLE, PRESETS, listed
+from zenmesh.coding.conversation.offers import Offer, coding_offers
+from zenmesh.coding.conversation.opening import ConversationOptions
+from zenmesh.coding.handover.messages import Role
+from zenmesh.coding.handover.outbound import Outbound, first_prompt, prepare
+from zenmesh.coding.presets import MOVABLE, PRESETS, listed
 
 
 def prepared(source: str, options: ConversationOptions) -> Outbound:

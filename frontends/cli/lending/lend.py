@@ -15,7 +15,7 @@ from frontends.cli.options import HomeOption, JsonOption, between
 from frontends.cli.slow_notice import notice_if_slow
 from wire.errors import UsageError
 from wire.text import counted
-from zenmesh.presets import PRESETS, listed
+from zenmesh.coding.presets import PRESETS, listed
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home

@@ -42,11 +42,11 @@ from lending.sandbox.sandbox import Sandbox, wants_closed
 from lending.sandbox.tool_search import find_tools
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.codes import Code
+from zenmesh.coding.images.registry import has_login
+from zenmesh.coding.presets import PRESETS
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.old_sentences import gaps_in
 from zenmesh.common.version import node_too_old
-from zenmesh.images.registry import has_login
-from zenmesh.presets import PRESETS
 
 LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # defaults for new closed pools
 _PROGRAM = ("preset", "command", "mode", "readable", "efforts")

@@ -20,7 +20,7 @@ from lending.sandbox.system import SYSTEM
 from lending.sandbox.tool_search import ask_program
 from lending.sandbox.tools import interpreter_of
 from wire.errors import UsageError
-from zenmesh.presets.preset import Preset
+from zenmesh.coding.presets.preset import Preset
 
 _PYTHON = re.compile(r"(python|pypy)[\d.]*")
 # Scripts that make an interpreter print its real paths, because PATH may resolve to a pyenv, asdf or Volta shim.

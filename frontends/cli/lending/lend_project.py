@@ -15,6 +15,7 @@ from lending.workspaces.knows import known_files
 from lending.workspaces.works_on import project_in
 from wire.errors import UsageError
 from zenmesh.client.restrictions import own_excludes
+from zenmesh.coding.project.project_file import FILE
 from zenmesh.common.manifest import Kind, shown
 from zenmesh.files import DirectoryError
 from zenmesh.files.borrower.survey import DirectoryScan
@@ -23,7 +24,6 @@ from zenmesh.files.project.commit_packing import file_of, rows_of
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import some
 from zenmesh.files.trees.paths import IGNORE_FILE
-from zenmesh.project.project_file import FILE
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:

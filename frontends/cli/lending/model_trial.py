@@ -35,7 +35,7 @@ from lending.protocol.spending import NO_USAGE, Usage, dollars
 from lending.sandbox.sandbox import Sandbox
 from lending.storage.chunks import ChunkStore
 from zenmesh import files
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 PROMPT = "This is a test of the connection. Use no tools. Answer with the word OK."
 TURN_S = 300  # a model on a CPU needs minutes to read an agent's instructions

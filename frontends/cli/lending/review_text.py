@@ -15,7 +15,7 @@ from frontends.text.costs import cost_text
 from frontends.text.times import duration_text
 from frontends.text.turns import size_text
 from wire.text import shortened
-from zenmesh.project.project_file import FILE
+from zenmesh.coding.project.project_file import FILE
 
 BRIEF = 48  # characters of a request in the list
 

@@ -18,8 +18,8 @@ from lending.gateway.named_prices import named_price
 from lending.gateway.price_table import PACKAGE, Rates, rates_in, version_in
 from lending.protocol.agent_io import Engine, Pool
 from wire.errors import UsageError, ZenmeshError
-from zenmesh.presets import PRESETS
-from zenmesh.presets.preset import Preset
+from zenmesh.coding.presets import PRESETS
+from zenmesh.coding.presets.preset import Preset
 
 LATEST = "latest"
 

@@ -53,8 +53,8 @@ from mesh.runtime.interfaces import Scope, interface_addresses
 from mesh.storage.slow_syncs import SLOW_DISK_ADVICE, SLOW_S
 from wire.errors import ConfigError, NotRunning, ZenmeshError
 from zenmesh.codes import Code, code_in
+from zenmesh.coding.images.names import allows
 from zenmesh.common.coded_rows import warnings_in
-from zenmesh.images.names import allows
 
 FREE_BYTES = 256 * 1024 * 1024
 CLOCK_MS = 1_000

@@ -12,8 +12,8 @@ from frontends.cli.maintenance.doctor_machine import Finding
 from lending.gateway.named_prices import NAME_A_PRICE
 from lending.gateway.price_table import PACKAGE, version_in
 from zenmesh.codes import Code
+from zenmesh.coding.presets import PRESETS
 from zenmesh.common.coded_rows import warnings_in
-from zenmesh.presets import PRESETS
 
 _UPDATE = "run `zenmesh lent update` to get the latest version"
 

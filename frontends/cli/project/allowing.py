@@ -8,8 +8,8 @@ from frontends.cli.asking import Result, home_of, warn
 from frontends.cli.console import can_ask, confirm
 from zenmesh import UsageError
 from zenmesh.client.target import is_home
+from zenmesh.coding.project.needs import lend_options
 from zenmesh.common.checker import CHECKER
-from zenmesh.project.needs import lend_options
 
 
 def allow(home: str | None, top: Path, settings: Result) -> None:

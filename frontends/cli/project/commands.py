@@ -25,13 +25,13 @@ from frontends.cli.work.tasks import SILENT_S
 from wire.errors import FailureKind
 from zenmesh import Client, NotRunning, Task, UsageError
 from zenmesh.client.session import session_of, without_none
+from zenmesh.coding.conversation.offers import STARTING_S, offline_members
+from zenmesh.coding.conversation.trial import submit_trial
+from zenmesh.coding.images.names import parse
+from zenmesh.coding.project.needs import lend_options
+from zenmesh.coding.project.project_file import FILE, project_fields
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import TaskOptions
-from zenmesh.conversation.offers import STARTING_S, offline_members
-from zenmesh.conversation.trial import submit_trial
-from zenmesh.images.names import parse
-from zenmesh.project.needs import lend_options
-from zenmesh.project.project_file import FILE, project_fields
 
 LOG_LINES = 30
 LOOK_S = 0.2

@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from frontends.cli.project.managers import Directory
+from zenmesh.coding.images import devcontainer
+from zenmesh.coding.images.names import parse
+from zenmesh.coding.project.needs import are_variables
 from zenmesh.common.text import counted
 from zenmesh.errors import UsageError
-from zenmesh.images import devcontainer
-from zenmesh.images.names import parse
-from zenmesh.project.needs import are_variables
 
 _LIFECYCLE = ("onCreateCommand", "updateContentCommand", "postCreateCommand")  # in execution order
 _VARIABLE = re.compile(r"\$\{(\w+)(?::?-([^}]*))?\}|\$(\w+)")

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from frontends.cli.project.containers import Container, container_in
 from frontends.cli.project.managers import WORD, Directory, Manager, managers_in
+from zenmesh.coding.project.needs import HOST, MAX_NEEDS, are_names
 from zenmesh.errors import UsageError
-from zenmesh.project.needs import HOST, MAX_NEEDS, are_names
 
 MAX_PARTS = 12  # the maximum number of package managers in one project
 

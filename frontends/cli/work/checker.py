@@ -15,9 +15,9 @@ from frontends.cli.asking import Result, home_of, warn
 from wire.errors import ZenmeshError
 from zenmesh.client.session import without_none
 from zenmesh.client.target import is_home
+from zenmesh.coding.project.project_file import project_fields
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.test_files import commands_in
-from zenmesh.project.project_file import project_fields
 
 if TYPE_CHECKING:
     from lending.protocol.agent_io import Pool

@@ -17,7 +17,7 @@ from frontends.text.times import ago
 from frontends.text.turns import changes_text, last_turn_text
 from mesh.protocol.features import Feature, needed_for
 from wire.text import counted, shortened
-from zenmesh.presets import MOVABLE, listed
+from zenmesh.coding.presets import MOVABLE, listed
 
 TITLE = 40  # characters in the list
 _COPIES = {

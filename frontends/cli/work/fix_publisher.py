@@ -14,7 +14,7 @@ from zenmesh.client.target import StrPath
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
-    from zenmesh.conversation.pulls.destination import Destination
+    from zenmesh.coding.conversation.pulls.destination import Destination
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,9 +26,9 @@ class CommittingPublisher(pulls.Publisher):
     def task(
         self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
     ) -> Result:
-        from zenmesh.conversation.drafts import Drafts
-        from zenmesh.conversation.feedback import commit_fix
-        from zenmesh.conversation.pulls.own_branch import OwnBranch
+        from zenmesh.coding.conversation.drafts import Drafts
+        from zenmesh.coding.conversation.feedback import commit_fix
+        from zenmesh.coding.conversation.pulls.own_branch import OwnBranch
 
         with pulls.explained(f"/pr in `zenmesh chat --resume {task.id[:8]}`"):
             branch = commit_fix(self.conversation, warn, prompts=self.options.prompts)
@@ -44,7 +44,7 @@ def publisher_for(node: Client, turn: Task, to: Destination, publisher: pulls.Pu
     A fix is committed on the pull request's branch while that is checked out, as `pr fix --pr` would have done.
     """
     from zenmesh import Conversation
-    from zenmesh.conversation.pulls.notes import PullRequestRecord
+    from zenmesh.coding.conversation.pulls.notes import PullRequestRecord
     from zenmesh.files.git import git
 
     is_fix = to.open is not None and PullRequestRecord.read(to.open.url).fix_turn == turn.id

@@ -32,8 +32,8 @@ from zenmesh.client.restrictions import restrictions
 from zenmesh.client.session import session_of
 from zenmesh.client.submission import as_list
 from zenmesh.codes import Code
+from zenmesh.coding.conversation.offers import coding_offers
 from zenmesh.common.coded_rows import field_code
-from zenmesh.conversation.offers import coding_offers
 from zenmesh.files.trees.errors import some
 from zenmesh.plans.plan_file import PlanFile
 from zenmesh.plans.steps import works_on

@@ -25,9 +25,9 @@ from zenmesh.codes import Coded
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
-    from zenmesh.conversation.opening import ConversationOptions
-    from zenmesh.conversation.pulls.fixing import Feedback
-    from zenmesh.conversation.pulls.status import PullRequestStatus
+    from zenmesh.coding.conversation.opening import ConversationOptions
+    from zenmesh.coding.conversation.pulls.fixing import Feedback
+    from zenmesh.coding.conversation.pulls.status import PullRequestStatus
 
 _NUMBER = re.compile(r"#?([1-9][0-9]{0,6})")  # eight digits are a task ID, as other commands print it
 _SEARCHED = 50  # the newest conversations that are searched for a pull request number
@@ -153,8 +153,8 @@ def fix(
     --pr, a merge conflict is resolved first, in a turn of its own. --pr commits and pushes the result.
     """
     from frontends.cli.work.tasks import deliver
-    from zenmesh.conversation import feedback as fixes
-    from zenmesh.conversation.conversation import check_ended
+    from zenmesh.coding.conversation import feedback as fixes
+    from zenmesh.coding.conversation.conversation import check_ended
 
     if apply and pr:
         raise UsageError("--apply cannot be used with --pr")
@@ -204,8 +204,8 @@ def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) ->
 
     A problem raises OperationFailed if --pr was given. Otherwise it is printed as a warning.
     """
-    from zenmesh.conversation.pulls.hook import has_hook
-    from zenmesh.conversation.pulls.pushing import check_push
+    from zenmesh.coding.conversation.pulls.hook import has_hook
+    from zenmesh.coding.conversation.pulls.pushing import check_push
 
     try:
         check_push(status.to)
@@ -229,7 +229,7 @@ def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) ->
 def _options(type_: str | None, options: TaskOptions, no_settings: bool) -> ConversationOptions:
     from frontends.cli.first_steps.chat import directory_of
     from zenmesh.client.restrictions import user_settings
-    from zenmesh.conversation.opening import ConversationOptions
+    from zenmesh.coding.conversation.opening import ConversationOptions
 
     return ConversationOptions(
         directory_of(None, needed=False), type_, options, settings=user_settings(warn, ignored=no_settings)
@@ -243,7 +243,7 @@ def _find(
 
     Return the selected conversation's ID, if any, the conversation used for the lookup, and the feedback.
     """
-    from zenmesh.conversation.feedback import read_feedback
+    from zenmesh.coding.conversation.feedback import read_feedback
 
     def read(name: str | None) -> tuple[Conversation, Feedback]:
         found = _conversation(node, options, name)
@@ -270,7 +270,7 @@ def _find(
 
 def _conversations_of(node: Client, options: ConversationOptions, number: int) -> list[str]:
     """Return the IDs of the conversations in this directory that worked on a pull request with this number."""
-    from zenmesh.conversation.pulls.notes import PushRecords
+    from zenmesh.coding.conversation.pulls.notes import PushRecords
     from zenmesh.files.git import git
 
     found: list[str] = []
@@ -310,8 +310,8 @@ def _conversation_for(
     or a new one is created if there is none.
     """
     from frontends.cli.first_steps.chat import begin
-    from zenmesh.conversation.feedback import belongs_to
-    from zenmesh.conversation.pulls.notes import PullRequestRecord
+    from zenmesh.coding.conversation.feedback import belongs_to
+    from zenmesh.coding.conversation.pulls.notes import PullRequestRecord
 
     if id_ is not None:
         return options.resumed(node, id_)
@@ -330,7 +330,7 @@ def _has_terminal() -> bool:
 
 
 def _show(feedback: Feedback, write: Callable[[str], None]) -> None:
-    from zenmesh.conversation.feedback import rows_of
+    from zenmesh.coding.conversation.feedback import rows_of
 
     for row in rows_of(feedback):
         write(row.text)
@@ -339,7 +339,7 @@ def _show(feedback: Feedback, write: Callable[[str], None]) -> None:
 
 
 def _as_json(feedback: Feedback) -> PullStatus:
-    from zenmesh.conversation.pulls.excerpts import tail_of
+    from zenmesh.coding.conversation.pulls.excerpts import tail_of
 
     status, new = feedback.status, {comment.id for comment in feedback.comments}
     return PullStatus(

@@ -1,6 +1,6 @@
 """Implements the `--pr` options: their validation, the confirmation prompt before a push, and the output.
 
-The pull request logic itself is in `zenmesh.conversation.pulls`.
+The pull request logic itself is in `zenmesh.coding.conversation.pulls`.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from zenmesh.client.task import optional_path
 
 if TYPE_CHECKING:
     from zenmesh import Plan
-    from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
-    from zenmesh.conversation.pulls.pull import Pull, PullRequest
+    from zenmesh.coding.conversation.pulls.destination import Destination, PullRequestOptions
+    from zenmesh.coding.conversation.pulls.pull import Pull, PullRequest
     from zenmesh.files import Branch
     from zenmesh.plans.plan_file import PlanFile
     from zenmesh.results import Review
@@ -67,7 +67,7 @@ class Publisher:
             if base is not None or allow or draft:
                 raise UsageError("--pr-draft, --pr-base and --pr-allow require --pr")
             return None
-        from zenmesh.conversation.pulls.destination import PullRequestOptions
+        from zenmesh.coding.conversation.pulls.destination import PullRequestOptions
 
         allowed = frozenset(kind.strip() for one in allow or () for kind in one.split(","))
         if unknown := sorted(allowed.difference(KINDS)):
@@ -80,8 +80,8 @@ class Publisher:
         Pass `may_exist=True` if the task may have been submitted before. This skips the validation of the requested
         branch name, because the earlier submission may already have created the branch.
         """
-        from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import PullRequestOptions
+        from zenmesh.coding.conversation.pulls import sources
+        from zenmesh.coding.conversation.pulls.destination import PullRequestOptions
 
         if repo is None and turn is None:
             raise UsageError("--pr requires a repository: add --repo DIR")
@@ -97,8 +97,8 @@ class Publisher:
         self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
     ) -> Result:
         """Create a branch and a pull request for a task's changes, and return their details as a JSON object."""
-        from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.pull import NothingNew, Pull
+        from zenmesh.coding.conversation.pulls import sources
+        from zenmesh.coding.conversation.pulls.pull import NothingNew, Pull
 
         with explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
             to = sources.task_destination(task, optional_path(repo), self.options)
@@ -116,8 +116,8 @@ class Publisher:
         return {"branch": branch_row(branch), "pull_request": saved[0] if saved else None}
 
     def check_plan(self, file: PlanFile) -> None:
-        from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import PullRequestEnded
+        from zenmesh.coding.conversation.pulls import sources
+        from zenmesh.coding.conversation.pulls.destination import PullRequestEnded
 
         if not (places := dict.fromkeys(step.repo for step in file.steps if step.repo)):
             raise UsageError(
@@ -135,7 +135,7 @@ class Publisher:
             raise UsageError(f'{ended[0]}, as branch = "NAME" at the top of {file.path}')
 
     def branches(self, plan: Plan) -> dict[str, Branch]:
-        from zenmesh.conversation.pulls import sources
+        from zenmesh.coding.conversation.pulls import sources
 
         return sources.plan_branches(plan)
 
@@ -144,9 +144,9 @@ class Publisher:
 
         Nothing is pushed until the user has approved all of the pull requests.
         """
-        from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import PullRequestEnded
-        from zenmesh.conversation.pulls.pull import Pull
+        from zenmesh.coding.conversation.pulls import sources
+        from zenmesh.coding.conversation.pulls.destination import PullRequestEnded
+        from zenmesh.coding.conversation.pulls.pull import Pull
 
         pulls, links = dict[str, Pull](), list[str]()
         with explained(f"`zenmesh plan run {file.path} --keep-base --pr`"):
@@ -160,21 +160,21 @@ class Publisher:
             return dict(zip(pulls, self._publish(list(pulls.values()), links), strict=True))
 
     def check_review(self, review: Result, base: str) -> None:
-        from zenmesh.conversation.pulls import sources
+        from zenmesh.coding.conversation.pulls import sources
 
         with explained():
             sources.review_destination(cast("Review", review), base, self.options)
 
     def review(self, review: Result, base: str) -> PullRequest:
-        from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.pull import Pull
+        from zenmesh.coding.conversation.pulls import sources
+        from zenmesh.coding.conversation.pulls.pull import Pull
 
         with explained(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
             to = sources.review_destination(cast("Review", review), base, self.options)
             return self._publish([Pull(to, sources.review_work(cast("Review", review), to))])[0]
 
     def _publish(self, pulls: list[Pull], links: Sequence[str] = ()) -> list[PullRequest]:
-        from zenmesh.conversation.pulls.pull import publish
+        from zenmesh.coding.conversation.pulls.pull import publish
 
         sys.stdout.flush()
         for pull in pulls:
@@ -221,7 +221,7 @@ def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
     `place` is the repository that the error concerns. `again` is a command to suggest to the user, which retries the
     failed step without running the agent again.
     """
-    from zenmesh.conversation.pulls.destination import PullRequestEnded
+    from zenmesh.coding.conversation.pulls.destination import PullRequestEnded
 
     try:
         yield

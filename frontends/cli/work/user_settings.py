@@ -13,7 +13,7 @@ from frontends.cli.console import say
 from wire.text import counted
 
 if TYPE_CHECKING:
-    from zenmesh.personal.settings_file import UserSettings
+    from zenmesh.client.settings_file import UserSettings
 
 NoSettingsOption = Annotated[
     bool, typer.Option("--no-settings", help="Ignore your settings file, including its defaults and personal files.")
@@ -27,7 +27,7 @@ def offer_personal(settings: UserSettings | None, check: Callable[[], object] = 
     """
     if settings is None or "personal" in settings.values:
         return
-    from zenmesh.personal.sending import Personal, shown, usual_places
+    from zenmesh.coding.personal.sending import Personal, shown, usual_places
 
     if not (found := list(usual_places())):
         return

@@ -24,7 +24,7 @@ def waiting_at(node: Client) -> list[Waiting]:
     Errors are ignored because `status` must still work for an old node, a node without a federation, and a node with
     a corrupt archive.
     """
-    from zenmesh.conversation.waiting import waiting
+    from zenmesh.coding.conversation.waiting import waiting
 
     try:
         return waiting(node)
@@ -34,7 +34,7 @@ def waiting_at(node: Client) -> list[Waiting]:
 
 def open_requests_at(node: Client) -> list[ChangeRequest]:
     """Fetch the open change requests that the node has sent or received."""
-    from zenmesh.conversation.requested import current_requests
+    from zenmesh.coding.conversation.requested import current_requests
 
     return [row for row in current_requests(node) if row["waits_for"]]
 

@@ -20,11 +20,11 @@ from lending.agents.context import AgentContext
 from lending.agents.run.steps import run_step
 from lending.common.threads import in_thread
 from lending.sandbox.program import keeps_process
+from zenmesh.coding.presets import PRESETS
 from zenmesh.files import DirectoryError, has_history
 from zenmesh.files.lender.git_lending import LentRepository, has_in_git, receive_git, stamp_of_refs
 from zenmesh.files.lender.updating import Difference
 from zenmesh.files.trees.errors import left_out
-from zenmesh.presets import PRESETS
 
 RESTORE_S, UPDATE_S, COLLECT_S = 300.0, 60.0, 60.0
 MAX_OUTPUT = 400  # the maximum bytes of an error message

@@ -10,7 +10,7 @@ import trio
 from lending.agents.context import AgentContext
 from lending.protocol.agent_io import RunProgress, RunTask
 from lending.sandbox.images.manifests import BadImage, ImageUnavailable
-from zenmesh.images.names import parse
+from zenmesh.coding.images.names import parse
 
 LINE_S = 10.0  # the minimum interval between output lines about one stage of a pull
 

@@ -18,13 +18,13 @@ from pathlib import Path
 from lending.agents.context import AgentContext
 from lending.agents.run.run_files import RunFiles
 from lending.sandbox.packages import installs_in
+from zenmesh.coding.presets import PRESETS
 from zenmesh.files.lender.fingerprints import NO_FILES, fingerprints
 from zenmesh.files.lender.left_behind import whole_directories
 from zenmesh.files.lender.lending import paths_in
 from zenmesh.files.lender.moving import move_out
 from zenmesh.files.trees.disk import names_in, opened, parent_of
 from zenmesh.files.trees.paths import parents
-from zenmesh.presets import PRESETS
 
 HOME = b"/home/agent/"
 _SETTINGS = re.compile(rb"\..*(?:rc|\.(?:cfg|ini|toml|ya?ml))")  # for example .npmrc, which tools read automatically

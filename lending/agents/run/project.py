@@ -44,6 +44,7 @@ from lending.sandbox.settings import write_settings
 from lending.workspaces.kept_workspaces import EntryInfo, Key
 from lending.workspaces.workspace import Tell
 from wire.manifest import read_root
+from zenmesh.coding.project.shell import strict
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.manifest import Kind, shown
 from zenmesh.files.git.returned import differing, tree_id
@@ -54,7 +55,6 @@ from zenmesh.files.trees.disk import names_in, opened
 from zenmesh.files.trees.errors import DirectoryError, left_out, some
 from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import entries_of
-from zenmesh.project.shell import strict
 
 Step = Callable[[tuple[str, ...], Show], Awaitable[Ended]]  # runs a command within the limits of its run
 

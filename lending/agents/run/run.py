@@ -60,11 +60,11 @@ from lending.workspaces import recovery
 from lending.workspaces.interrupted import attempt_name
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh.coding.presets import PRESETS
 from zenmesh.common.old_sentences import NOTE_TAG
 from zenmesh.files.git.returned import tree_id
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.errors import UnusableChange
-from zenmesh.presets import PRESETS
 
 MEASURE_S = LOOK_S  # the minimum interval between measurements of an agent's disk usage
 MEASURE_SHARE = 10  # the interval is also at least this many times the duration of the last measurement

@@ -36,6 +36,7 @@ from lending.workspaces.warm import Hold
 from lending.workspaces.workspace import Tell
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh.coding.personal.places import DIRECTORY as PERSONAL
 from zenmesh.common.manifest import Kind, ManifestError, hashes_of, read_root, shown
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
@@ -46,7 +47,6 @@ from zenmesh.files.lender.updating import changed_files, update
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.disk import opened, parent_of, walk
 from zenmesh.files.trees.store import Contents, Entries
-from zenmesh.personal.places import DIRECTORY as PERSONAL
 
 NEW_WORKSPACE = (
     "This workspace is new. Your edits are here, but files that git ignores, such as installed packages and build "

@@ -26,11 +26,11 @@ from lending.protocol.agent_io import (
 )
 from wire.errors import ZenmeshError
 from zenmesh import files
-from zenmesh.personal import receiving
-from zenmesh.personal.places import DIRECTORY as PERSONAL
-from zenmesh.personal.places import links_of
-from zenmesh.presets import PRESETS
-from zenmesh.presets.preset import Places
+from zenmesh.coding.personal import receiving
+from zenmesh.coding.personal.places import DIRECTORY as PERSONAL
+from zenmesh.coding.personal.places import links_of
+from zenmesh.coding.presets import PRESETS
+from zenmesh.coding.presets.preset import Places
 
 MAX_ATTACHED = 256 << 20  # the maximum total size of a run's attachments, in bytes
 _DIRECTORY = "attached"  # beside the sockets, where the agent cannot write

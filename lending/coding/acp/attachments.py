@@ -17,8 +17,8 @@ from pathlib import Path
 from acp import schema
 
 from lending.coding.acp.process import TurnFailed
-from zenmesh.presets import declared_by, dialect_of
-from zenmesh.presets.preset import Ability
+from zenmesh.coding.presets import declared_by, dialect_of
+from zenmesh.coding.presets.preset import Ability
 
 MAX_TEXT = 100_000  # the largest text file that is sent inline, in bytes
 MAX_INLINE = 5 << 20  # the largest image or PDF that is sent inline, in bytes; vendors reject larger ones

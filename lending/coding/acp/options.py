@@ -10,7 +10,7 @@ from acp import schema
 from acp.client.connection import ClientSideConnection
 
 from lending.coding.acp.process import TurnFailed
-from zenmesh.presets.preset import PLAIN_ACP, Dialect
+from zenmesh.coding.presets.preset import PLAIN_ACP, Dialect
 
 PLAN = "plan"
 _CATEGORIES = {"model": "model", "effort": "thought_level", "mode": "mode"}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from acp import schema
 
-from zenmesh.presets.preset import PLAIN_ACP, Dialect
+from zenmesh.coding.presets.preset import PLAIN_ACP, Dialect
 
 MAX_PLAN = 150_000  # characters
 _CHANGING = ("edit", "delete", "move", "execute")

@@ -17,8 +17,8 @@ import acp
 from acp.client.connection import ClientSideConnection
 
 from lending.coding.acp.vendor import Spawned
-from zenmesh.presets import declared_by, dialect_of
-from zenmesh.presets.preset import Ability, Dialect
+from zenmesh.coding.presets import declared_by, dialect_of
+from zenmesh.coding.presets.preset import Ability, Dialect
 
 LINGER_S = 0.3  # the time to exit after its input closes, before SIGTERM
 EXIT_S = 2.0  # the time to save its history after SIGTERM, before SIGKILL

@@ -12,7 +12,7 @@ import acp
 from acp import schema
 from acp.client.connection import ClientSideConnection
 
-from zenmesh.presets.preset import PLAIN_ACP, SESSION_TITLE, Dialect
+from zenmesh.coding.presets.preset import PLAIN_ACP, SESSION_TITLE, Dialect
 
 CHOOSING = ("/model", "/effort")  # an agent's commands that change the option of that name
 ANNOUNCE_S = 5.0  # how long an agent has to announce its commands, which it does just after opening a session

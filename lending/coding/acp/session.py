@@ -19,7 +19,7 @@ from lending.coding.acp.process import EXIT_S, Agent, TurnFailed, explained, sta
 from lending.coding.acp.prompts import Commands, McpServer, new_session
 from lending.coding.acp.record import Record
 from lending.coding.acp.vendor import Spawned
-from zenmesh.presets.preset import Ability
+from zenmesh.coding.presets.preset import Ability
 
 START_S = 120.0  # the timeout for the agent to start and open a session
 

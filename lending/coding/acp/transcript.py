@@ -15,7 +15,7 @@ from acp import schema
 from lending.coding.acp.tool_calls import MAX_TITLE as MAX_TITLE
 from lending.coding.acp.tool_calls import ToolCall, Update
 from lending.protocol.task_events import MAX_TODOS, Event, Partial, Plan, Question, Todo, Todos, decode, encode
-from zenmesh.presets.preset import PLAIN_ACP, Dialect
+from zenmesh.coding.presets.preset import PLAIN_ACP, Dialect
 
 MAX_LINE = 1000  # characters; a longer paragraph is shown in parts
 MAX_ANSWER = 150_000  # characters; as JSON they stay below the limit of a result

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # per answer; the cached tokens are part of the input tokens
 OUTPUT_TOKENS, THOUGHT_TOKENS = 40, 10  # per answer; the thought tokens are part of the output tokens

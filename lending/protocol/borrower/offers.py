@@ -34,8 +34,8 @@ from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
+from zenmesh.coding.images.names import lack_of
 from zenmesh.common.policy import access_text, forbidden_text, withdrawn_text
-from zenmesh.images.names import lack_of
 
 FAILURES = 3  # in a row
 FIRST_PAUSE = seconds(10)

@@ -28,7 +28,7 @@ from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
-from zenmesh.images.names import lack_of
+from zenmesh.coding.images.names import lack_of
 
 HEAD_START = seconds(0.05)  # offers to a waiting borrower are delayed by this much for each rank ahead of it
 OFFERS_PAUSE = seconds(2)  # the minimum interval between free-agent updates to a member that is not waiting

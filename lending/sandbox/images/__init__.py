@@ -1,4 +1,4 @@
-"""Uses a container image as the root of the closed sandbox. The borrower's side is in `zenmesh/images/`.
+"""Uses a container image as the root of the closed sandbox. The borrower's side is in `zenmesh/coding/images/`.
 
     store.py      the node's unpacked images, within a disk limit
     pulling.py    skopeo and umoci, each in its own sandbox

@@ -25,9 +25,9 @@ from lending.sandbox.sandbox import Mount, Sandbox
 from lending.sandbox.seccomp import closed_filter
 from wire.errors import ZenmeshError
 from zenmesh import files
-from zenmesh.images import logins
-from zenmesh.images.names import Reference
-from zenmesh.images.registry import inspect_arguments, reason_in, tls_option
+from zenmesh.coding.images import logins
+from zenmesh.coding.images.names import Reference
+from zenmesh.coding.images.registry import inspect_arguments, reason_in, tls_option
 
 PROGRAMS = ("skopeo", "umoci")
 INSTALL = "on Debian: apt install skopeo umoci"

@@ -18,8 +18,8 @@ from lending.sandbox.accounts import with_own_account
 from lending.sandbox.images.manifests import BadImage
 from lending.sandbox.sandbox import Mount
 from zenmesh import files
+from zenmesh.coding.presets import PRESETS
 from zenmesh.files.trees.disk import opened, walk
-from zenmesh.presets import PRESETS
 
 MAX_ENTRIES = 500  # the most entries in a directory whose entries are mounted individually
 MAX_VARIABLES = 500

@@ -30,7 +30,7 @@ from lending.sandbox.sandbox import Sandbox
 from lending.workspaces.trash import Trash
 from wire.errors import ZenmeshError
 from zenmesh import files
-from zenmesh.images.names import Reference, allows, parse
+from zenmesh.coding.images.names import Reference, allows, parse
 
 DIRECTORY = "images"  # in the agents' private directory
 SPARE_DISK = 512 << 20  # bytes that a pull must leave free. Agents are stopped at half this amount

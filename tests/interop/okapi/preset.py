@@ -1,6 +1,6 @@
 """Okapi, a made-up coding agent. The conformance test adds this file, and no other, to a copy of the source."""
 
-from zenmesh.presets.preset import Ability, Dialect, Places, Preset
+from zenmesh.coding.presets.preset import Ability, Dialect, Places, Preset
 
 PRESET = Preset(
     title="Okapi",

@@ -23,14 +23,33 @@ from tests.support.processes import Home
 pytestmark = pytest.mark.processes
 
 
-def test_a_plain_task_needs_no_conversation_code(alpha: Home) -> None:
+def test_plain_tasks_load_no_code_for_coding_agents(alpha: Home, tmp_path: Path) -> None:
+    settings, files = tmp_path / "config/zenmesh/settings.toml", tmp_path / "files"
+    settings.parent.mkdir(parents=True)
+    settings.write_text('exclude = ["*.log"]\n[personal]\nskills = "~/skills"\n')
+    files.mkdir()
+    (files / "a.txt").write_text("a")
     program = """
-import sys, zenmesh
+import asyncio, sys, zenmesh
+from zenmesh.client.restrictions import own_excludes
+
+async def submit():
+    async with zenmesh.AsyncClient(sys.argv[1]) as node:
+        await (await node.submit("count", text="one")).result()
+
+assert own_excludes() == ("*.log",)
+asyncio.run(submit())
 with zenmesh.connect(sys.argv[1]) as node:
     node.submit("count", text="one two").result()
-print([name for name in sys.modules if name.startswith("zenmesh.conversation")])
+    list(node.map("count", ["one", "two"]))
+    task = node.submit("count", text="one two", dir=sys.argv[2], want_files=True)
+    task.result()
+    task.changes()
+print([name for name in sys.modules if name.startswith("zenmesh.coding")])
 """
-    assert subprocess.check_output([sys.executable, "-c", program, alpha.directory], text=True) == "[]\n"
+    command = [sys.executable, "-c", program, alpha.directory, files]
+    environment = os.environ | {"XDG_CONFIG_HOME": str(tmp_path / "config")}
+    assert subprocess.check_output(command, env=environment, text=True) == "[]\n"
 
 
 def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, tmp_path: Path) -> None:

@@ -17,13 +17,13 @@ from tests.docs.test_commands_in_docs import all_commands
 from tests.support.commands import command, machine
 from tests.support.documents import ROOT
 from wire.errors import UsageError
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 pytestmark = pytest.mark.long
 
 SOURCES = (
     *("frontends/cli/project/*.py", "frontends/cli/lending/lend*.py", "frontends/cli/maintenance/doctor*.py"),
-    *("lending/sandbox/**/*.py", "lending/gateway/*.py", "zenmesh/images/*.py", "bootstrap/daemon/pools.py"),
+    *("lending/sandbox/**/*.py", "lending/gateway/*.py", "zenmesh/coding/images/*.py", "bootstrap/daemon/pools.py"),
 )
 ADVICE = re.compile(r"`zenmesh ([^`]+)`")
 

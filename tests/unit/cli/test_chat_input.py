@@ -12,7 +12,7 @@ from prompt_toolkit.document import Document
 from frontends.chat.completions import Completions
 from tests.support.coding import repository
 from zenmesh import Client, Conversation
-from zenmesh.conversation.mentions import file_named, include_instructions, missing_files, named_files
+from zenmesh.coding.conversation.mentions import file_named, include_instructions, missing_files, named_files
 
 NAMES = "src/shop/Cart.py", "docs/to do.md", ".claude/commands/db/reset.md", "CLAUDE.local.md", "scan.png", "a.log"
 

@@ -14,8 +14,8 @@ from frontends.cli.project import commands
 from frontends.cli.project.proposal import propose
 from lending.gateway.mirrors.names import NPM
 from tests.support.commands import command, conforms
+from zenmesh.coding.project.project_file import FILE, settings_in
 from zenmesh.errors import UsageError
-from zenmesh.project.project_file import FILE, settings_in
 
 TESTS = '{"scripts": {"test": "vitest run"}}'
 VENV = "python3 -m venv .venv && .venv/bin/pip install"

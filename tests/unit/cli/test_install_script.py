@@ -11,7 +11,7 @@ import pytest
 from bootstrap.system.agents import install_agent, installed_command
 from tests.support.commands import command, machine
 from wire.errors import ZenmeshError
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 ROOT = Path(__file__).parents[3]
 BASICS = ("sh", "cat", "chmod", "cmp", "cp", "dirname", "grep", "id", "mkdir", "mktemp", "mv", "rm", "sed", "uname")

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.outcomes import raises
 from zenmesh import Rejected
-from zenmesh.conversation.offers import coding_offers
+from zenmesh.coding.conversation.offers import coding_offers
 
 
 def test_an_agent_on_its_lenders_project_is_named_and_the_checker_is_not():

@@ -16,13 +16,13 @@ from lending.protocol.agent_io import Pool
 from lending.sandbox.images import manifests
 from lending.sandbox.sandbox import Sandbox
 from tests.support.outcomes import raises
-from zenmesh.conversation.project import Project
+from zenmesh.coding.conversation.project import Project
+from zenmesh.coding.images.choosing import with_image
+from zenmesh.coding.images.devcontainer import image_in
+from zenmesh.coding.images.names import allows, parse, rule_of
+from zenmesh.coding.images.registry import pinned
+from zenmesh.coding.project.project_file import project_fields
 from zenmesh.errors import UsageError
-from zenmesh.images.choosing import with_image
-from zenmesh.images.devcontainer import image_in
-from zenmesh.images.names import allows, parse, rule_of
-from zenmesh.images.registry import pinned
-from zenmesh.project.project_file import project_fields
 
 OLD = f"sha256:{'0' * 64}"
 NOW = f"sha256:{hashlib.sha256(b'{}').hexdigest()}"

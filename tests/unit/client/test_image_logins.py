@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from zenmesh.images.logins import FILE, login_option
+from zenmesh.coding.images.logins import FILE, login_option
 
 PROGRAM = """#!/bin/sh
 [ "$1 $(cat)" = "get images.test" ] && echo '{"Username": "Aladdin", "Secret": "open sesame"}'

@@ -23,7 +23,7 @@ from tests.support.coding import repository
 from tests.support.editors import Screen, active, embedded, image, link, plain, words
 from tests.support.outcomes import mentions, raises
 from zenmesh import UsageError
-from zenmesh.conversation.offers import Offer
+from zenmesh.coding.conversation.offers import Offer
 
 HOSTILE = "\x1b[2J<img src=x> ![a](//example.org/a.png)"
 DATABASE = kinds.Field(name="db", text="Which database?", options=(kinds.Option(label="A"), kinds.Option(label="B")))

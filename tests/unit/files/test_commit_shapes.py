@@ -6,9 +6,9 @@ from tests.support.git_talk import Committer
 from tests.support.outcomes import raises
 from tests.support.trees import LINES, repository, sh, write
 from zenmesh import files
-from zenmesh.files.borrower import committing
+from zenmesh.coding.git import committing
+from zenmesh.coding.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.borrower.own_merge import start_merge
-from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 
 pytestmark = pytest.mark.long
 

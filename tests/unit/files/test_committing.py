@@ -9,8 +9,8 @@ from tests.support.outcomes import mentions, raises
 from tests.support.trees import LINES, repository, write
 from zenmesh import files
 from zenmesh.codes import code_in
-from zenmesh.files.borrower import committing
-from zenmesh.files.git.own_commit import CommitFailed, OwnGit
+from zenmesh.coding.git import committing
+from zenmesh.coding.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
 

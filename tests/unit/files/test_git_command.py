@@ -10,12 +10,12 @@ from tests.support.git_talk import Committer
 from tests.support.outcomes import raises
 from tests.support.trees import LINES, repository, sh, write
 from zenmesh import files
-from zenmesh.conversation.hooks import Hooks
-from zenmesh.conversation.pulls.hook import has_hook
-from zenmesh.conversation.pulls.programs import Programs
-from zenmesh.conversation.pulls.remotes import Remotes
+from zenmesh.coding.conversation.hooks import Hooks
+from zenmesh.coding.conversation.pulls.hook import has_hook
+from zenmesh.coding.conversation.pulls.programs import Programs
+from zenmesh.coding.conversation.pulls.remotes import Remotes
+from zenmesh.coding.git.own_commit import OwnGit
 from zenmesh.files.git import git
-from zenmesh.files.git.own_commit import OwnGit
 
 pytestmark = pytest.mark.long
 

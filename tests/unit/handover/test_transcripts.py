@@ -11,12 +11,12 @@ import zstandard
 
 from tests.support.transcripts import ID, OTHER, claude_file, codex_file, item, said
 from zenmesh import UsageError
-from zenmesh.handover import messages, transcripts
-from zenmesh.handover.messages import Message, Role, newest
-from zenmesh.handover.transcripts import Reader
-from zenmesh.presets.claude.transcripts import Claude
-from zenmesh.presets.codex import transcripts as codex
-from zenmesh.presets.codex.transcripts import Codex
+from zenmesh.coding.handover import messages, transcripts
+from zenmesh.coding.handover.messages import Message, Role, newest
+from zenmesh.coding.handover.transcripts import Reader
+from zenmesh.coding.presets.claude.transcripts import Claude
+from zenmesh.coding.presets.codex import transcripts as codex
+from zenmesh.coding.presets.codex.transcripts import Codex
 
 
 def texts(program, reader=None):

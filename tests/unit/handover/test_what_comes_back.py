@@ -13,11 +13,11 @@ from tests.support.outcomes import mentions
 from tests.support.transcripts import ID, claude_file, codex_file, item, said
 from tests.support.trees import MemoryChunks
 from zenmesh import Client, UsageError, files
-from zenmesh.handover import authorship, state
-from zenmesh.handover.inbound import export
-from zenmesh.handover.messages import Message, Role
-from zenmesh.handover.transcripts import Reader
-from zenmesh.presets import MOVABLE
+from zenmesh.coding.handover import authorship, state
+from zenmesh.coding.handover.inbound import export
+from zenmesh.coding.handover.messages import Message, Role
+from zenmesh.coding.handover.transcripts import Reader
+from zenmesh.coding.presets import MOVABLE
 
 
 @pytest.fixture

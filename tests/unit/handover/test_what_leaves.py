@@ -14,10 +14,10 @@ from tests.support.coding import repository
 from tests.support.outcomes import raises
 from tests.support.transcripts import ID, OTHER, claude_file, codex_file, item, said
 from zenmesh import Rejected, UsageError
-from zenmesh.conversation.offers import Offer
-from zenmesh.conversation.opening import ConversationOptions
-from zenmesh.handover.masking import Secrets
-from zenmesh.handover.outbound import prepare
+from zenmesh.coding.conversation.offers import Offer
+from zenmesh.coding.conversation.opening import ConversationOptions
+from zenmesh.coding.handover.masking import Secrets
+from zenmesh.coding.handover.outbound import prepare
 
 KEY = "-----BEGIN PRIVATE KEY-----\n" + "Ab3" * 20 + "\nZz9=\n-----END PRIVATE KEY-----"
 

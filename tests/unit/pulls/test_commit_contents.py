@@ -5,10 +5,10 @@ import pytest
 from tests.support.git_talk import Committer
 from tests.support.trees import LINES, repository, sh, write
 from zenmesh import files
-from zenmesh.files.borrower.committing import Commits
+from zenmesh.coding.git.committing import Commits
+from zenmesh.coding.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.borrower.own_merge import start_merge
 from zenmesh.files.git.hooks import changed_program
-from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 
 pytestmark = pytest.mark.long
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zenmesh.conversation.drafts import form_of
+from zenmesh.coding.conversation.drafts import form_of
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import httpx
 import pytest
 
 from zenmesh import OperationFailed
-from zenmesh.conversation.pulls.forges import Check, GitHub, GitLab, PullRequestInfo, gitea
-from zenmesh.conversation.pulls.remotes import Remote
+from zenmesh.coding.conversation.pulls.forges import Check, GitHub, GitLab, PullRequestInfo, gitea
+from zenmesh.coding.conversation.pulls.remotes import Remote
 
 FOUND = PullRequestInfo(1, "https://forge.example.org/1", "open", "main", "", "")
 REMOTE = Remote("origin", "forge.example.org", "team/shop", "origin")

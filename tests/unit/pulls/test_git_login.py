@@ -13,10 +13,10 @@ import pytest
 from frontends.web.certificates import issue_server, new_authority
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
-from zenmesh.conversation.pulls.forges import forge_for, setting_for
-from zenmesh.conversation.pulls.forges.git_login import GitLogin
-from zenmesh.conversation.pulls.programs import Programs
-from zenmesh.conversation.pulls.remotes import Remote, Remotes
+from zenmesh.coding.conversation.pulls.forges import forge_for, setting_for
+from zenmesh.coding.conversation.pulls.forges.git_login import GitLogin
+from zenmesh.coding.conversation.pulls.programs import Programs
+from zenmesh.coding.conversation.pulls.remotes import Remote, Remotes
 
 pytestmark = pytest.mark.long
 

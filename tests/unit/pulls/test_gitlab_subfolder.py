@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from zenmesh.conversation.pulls.forges import GitLab
-from zenmesh.conversation.pulls.remotes import Remote
+from zenmesh.coding.conversation.pulls.forges import GitLab
+from zenmesh.coding.conversation.pulls.remotes import Remote
 from zenmesh.errors import OperationFailed
 
 SERVER = "https://forge.test:8929"

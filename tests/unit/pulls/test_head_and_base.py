@@ -8,15 +8,15 @@ import pytest
 from tests.support.small_forge import SmallForge
 from tests.support.trees import repository, sh, write
 from zenmesh import OperationFailed, UsageError
-from zenmesh.conversation.pulls.description import Facts
-from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
-from zenmesh.conversation.pulls.finding import Finder, find_pull_request
-from zenmesh.conversation.pulls.programs import Programs
-from zenmesh.conversation.pulls.pull import NothingNew, Pull, publish
-from zenmesh.conversation.pulls.remotes import Remotes
-from zenmesh.conversation.pulls.sources import task_facts
-from zenmesh.conversation.pulls.work import Work
-from zenmesh.handover.masking import Secrets
+from zenmesh.coding.conversation.pulls.description import Facts
+from zenmesh.coding.conversation.pulls.destination import Destination, PullRequestOptions
+from zenmesh.coding.conversation.pulls.finding import Finder, find_pull_request
+from zenmesh.coding.conversation.pulls.programs import Programs
+from zenmesh.coding.conversation.pulls.pull import NothingNew, Pull, publish
+from zenmesh.coding.conversation.pulls.remotes import Remotes
+from zenmesh.coding.conversation.pulls.sources import task_facts
+from zenmesh.coding.conversation.pulls.work import Work
+from zenmesh.coding.handover.masking import Secrets
 
 pytestmark = pytest.mark.long
 

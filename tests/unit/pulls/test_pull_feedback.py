@@ -8,17 +8,17 @@ import pytest
 
 from tests.support.trees import repository, sh, write
 from zenmesh import OperationFailed, Rejected, ZenmeshError
-from zenmesh.conversation.feedback import is_lost, prepare, rows_of
-from zenmesh.conversation.pulls import excerpts
-from zenmesh.conversation.pulls.checkout import Checkout
-from zenmesh.conversation.pulls.excerpts import comment_text, log_text, tail_of
-from zenmesh.conversation.pulls.finding import find_pull_request
-from zenmesh.conversation.pulls.fixing import Feedback
-from zenmesh.conversation.pulls.forges.forge import all_pages
-from zenmesh.conversation.pulls.status import PullRequestStatus
+from zenmesh.coding.conversation.feedback import is_lost, prepare, rows_of
+from zenmesh.coding.conversation.pulls import excerpts
+from zenmesh.coding.conversation.pulls.checkout import Checkout
+from zenmesh.coding.conversation.pulls.excerpts import comment_text, log_text, tail_of
+from zenmesh.coding.conversation.pulls.finding import find_pull_request
+from zenmesh.coding.conversation.pulls.fixing import Feedback
+from zenmesh.coding.conversation.pulls.forges.forge import all_pages
+from zenmesh.coding.conversation.pulls.status import PullRequestStatus
+from zenmesh.coding.handover.masking import Secrets
 from zenmesh.files.borrower.own_merge import start_merge
 from zenmesh.files.borrower.survey import Survey
-from zenmesh.handover.masking import Secrets
 
 OPEN = {"number": 1, "url": "http://forge/1", "state": "open", "base": "main", "title": "", "body": ""}
 # Like older custom commands, it would treat any other action as `save`.

@@ -12,12 +12,12 @@ from tests.support.git_talk import Talk
 from tests.support.outcomes import raises
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
-from zenmesh.conversation.pulls.description import Facts
-from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
-from zenmesh.conversation.pulls.programs import Programs
-from zenmesh.conversation.pulls.pull import Pull, publish
-from zenmesh.conversation.pulls.remotes import Remotes, parse_url
-from zenmesh.conversation.pulls.work import Work
+from zenmesh.coding.conversation.pulls.description import Facts
+from zenmesh.coding.conversation.pulls.destination import Destination, PullRequestOptions
+from zenmesh.coding.conversation.pulls.programs import Programs
+from zenmesh.coding.conversation.pulls.pull import Pull, publish
+from zenmesh.coding.conversation.pulls.remotes import Remotes, parse_url
+from zenmesh.coding.conversation.pulls.work import Work
 from zenmesh.files.git.inert import BREAK
 
 FACTS = Facts(agents=(), check=None, checker="", remarks=(), usage=None, cost=None)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from zenmesh.conversation.pulls.description import (
+from zenmesh.coding.conversation.pulls.description import (
     BEGIN,
     END,
     Facts,
@@ -17,8 +17,8 @@ from zenmesh.conversation.pulls.description import (
     text_of,
     within,
 )
+from zenmesh.coding.handover.masking import Secrets
 from zenmesh.files.git.inert import BREAK, inert
-from zenmesh.handover.masking import Secrets
 
 ACTIVE = [
     "@alice",

@@ -5,11 +5,11 @@ import pytest
 from tests.support.git_talk import Talk
 from tests.support.small_forge import SmallForge
 from tests.support.trees import repository, sh
-from zenmesh.conversation.pulls.authorship import Authorship
-from zenmesh.conversation.pulls.description import Facts
-from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
-from zenmesh.conversation.pulls.pull import Pull
-from zenmesh.conversation.pulls.work import Work
+from zenmesh.coding.conversation.pulls.authorship import Authorship
+from zenmesh.coding.conversation.pulls.description import Facts
+from zenmesh.coding.conversation.pulls.destination import Destination, PullRequestOptions
+from zenmesh.coding.conversation.pulls.pull import Pull
+from zenmesh.coding.conversation.pulls.work import Work
 
 pytestmark = pytest.mark.long
 

@@ -15,6 +15,7 @@ from typing import IO, NamedTuple, Protocol
 
 import msgspec
 
+from zenmesh.coding.project.project_file import FILE, misnamed
 from zenmesh.common.manifest import (
     CHUNK,
     Checkout,
@@ -41,7 +42,6 @@ from zenmesh.files.trees.errors import DirectoryError, as_directory_error
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import IGNORE_FILE, in_git, parents, plain_target
 from zenmesh.files.trees.store import Chunks
-from zenmesh.project.project_file import FILE, misnamed
 
 _KINDS = {b"100755": Kind.PROGRAM, b"120000": Kind.LINK}
 _SUBMODULE = b"160000"

@@ -16,7 +16,7 @@ from lending.sandbox.launch import launch_of
 from tests.support import small_acp_agent
 from tests.support.documents import ROOT
 from tests.support.outcomes import mentions
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 POOL = Pool(type="small", mode=Mode.ACP, command=(sys.executable, "-I", "-S", small_acp_agent.__file__))
 

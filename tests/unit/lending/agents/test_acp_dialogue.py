@@ -22,7 +22,7 @@ from tests.support.agents import bubblewrap, eventually, working
 from tests.support.outcomes import mentions
 from tests.support.talking import Turn
 from zenmesh import files
-from zenmesh.presets import PRESETS, dialect_of
+from zenmesh.coding.presets import PRESETS, dialect_of
 
 AGENT = small_acp_agent.__file__
 POOL = Pool(type="test", mode=Mode.ACP, command=(sys.executable, "-I", "-S", AGENT), closed=True, readable=(AGENT,))

@@ -18,7 +18,7 @@ from lending.gateway.messages import Access
 from lending.gateway.prices import Prices
 from lending.gateway.requests import check_request
 from lending.protocol.agent_io import Pool
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 KEY = "made-up-key-of-the-lender"
 VENDOR, OTHER = APIS["anthropic"].url, "https://model.test"

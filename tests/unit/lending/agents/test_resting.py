@@ -14,7 +14,7 @@ from lending.protocol.agent_io import AgentGone, AgentReady, ExpectRun, StartSta
 from tests.support.agents import eventually
 from tests.unit.lending.agents.test_saved_work import POOL
 from tests.unit.lending.agents.test_warm import BEGIN, talking
-from zenmesh.presets import PRESETS
+from zenmesh.coding.presets import PRESETS
 
 
 @pytest.fixture(autouse=True)

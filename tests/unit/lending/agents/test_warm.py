@@ -20,7 +20,7 @@ from tests.support.agents import bubblewrap, eventually, working
 from tests.support.coding import git, repository
 from tests.unit.lending.agents.test_saved_work import POOL
 from zenmesh import files
-from zenmesh.personal.sending import Personal
+from zenmesh.coding.personal.sending import Personal
 
 # /tmp is new for each sandbox, so it counts the turns of one process.
 LOOK = "$ echo turn >> /tmp/turns; echo $(wc -l < /tmp/turns) $(cat a; ls deps; git log -1 --format=%s) > seen"
