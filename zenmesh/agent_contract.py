@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 MAX_WRITE = 256 << 10  # bytes of JSON in one value of a stream
 MAX_STREAM = 1 << 20  # bytes of JSON in one attempt, including a newline after each value
+MAX_STEPS = 10_000  # per task
+MAX_STEP_BYTES = 128 << 20  # of all the results of a task
+MAX_PAGES = 50_000  # of a task's history, which has a size limit of its own
+MAX_WAITS = 32  # the open questions and named sleeps of one task
+TOO_MANY_WAITS = f"a task can have at most {MAX_WAITS} open questions and named sleeps"
+CALL_RESULT_TOO_LARGE = "its result exceeds the limit of 1 MiB for `task.call`"
 
 # The steps that zenmesh stores for its own use. They are ordinary step records, so every borrower, voter and backup
 # since 0.9 keeps them, even if it does not know what they mean.
@@ -29,3 +37,45 @@ def exceeded_limit(size: int, written: int) -> str:
     if written + size + 1 > MAX_STREAM:
         return f"the task's stream exceeds the limit of {MAX_STREAM >> 20} MiB: return large output as files instead"
     return ""
+
+
+@dataclass(slots=True)
+class Tally:
+    """The records that count towards a task's limits. Each `check` method returns an error, or ""."""
+
+    repeatable: int = 0  # the steps that are not once-only
+    records: int = 0
+    size: int = 0
+    pages: int = 0
+    history_size: int = 0
+
+    def check(self, size: int, *, is_history: bool) -> str:
+        if is_history:
+            return self._check_history(size)
+        if self.records >= MAX_STEPS:
+            return f"a task can store at most {MAX_STEPS:,} steps: split the work into subtasks"
+        return self.check_size(size)
+
+    def check_size(self, size: int) -> str:
+        if self.size + size <= MAX_STEP_BYTES:
+            return ""
+        return (
+            f"the steps of a task can store at most {MAX_STEP_BYTES >> 20} MiB: return smaller results, or split the"
+            " work into subtasks"
+        )
+
+    def _check_history(self, size: int) -> str:
+        if self.pages < MAX_PAGES and self.history_size + size <= MAX_STEP_BYTES:
+            return ""
+        return (
+            f"a task's history of exceptions and concurrent steps is limited to {MAX_PAGES:,} writes and"
+            f" {MAX_STEP_BYTES >> 20} MiB: split the work into subtasks, or catch repeated errors inside one step"
+        )
+
+    def add(self, size: int, *, is_history: bool) -> None:
+        if is_history:
+            self.history_size += size
+            self.pages += 1
+        else:
+            self.size += size
+            self.records += 1

@@ -30,6 +30,8 @@ POOLS: dict[str, dict[str, Any]] = {  # a process that has run an async worker s
     "asyncio": {"worker": "behaviours:dispatch"},
     "trio": {"worker": "behaviours:dispatch_in_trio"},
     "typed": {"worker": "typed_workers:billing"},
+    "step_rules": {"worker": "step_rules:dispatch"},
+    "server": {"worker": "step_rules:server"},
     "limited": {"worker": "behaviours:dispatch", "max_duration_s": 2, "count": 2},
 }
 

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from zenmesh.agent.attempt import Attempt
 from zenmesh.agent.errors import Failed, unstored
 from zenmesh.agent.waiting import Runner, Signal
+from zenmesh.agent_contract import is_reserved
 
 MAX_RESULT = 8 << 20  # bytes of JSON
 MAX_SMALL = 1 << 20  # of a call's input, and of a result at a lender before 0.10
@@ -101,7 +102,8 @@ class StepRequests:
     async def receive(self, name: str, reply: Reply, runner: Runner) -> Answer:
         """Wait for an answer. Raises `Failed` if it is an error."""
         if "error" in (answer := await self.wait(reply, runner)):
-            raise unstored(Failed(f"step {name!r} failed: {answer['error']}"))
+            subject = "" if is_reserved(name) else f"step {name!r} failed: "
+            raise unstored(Failed(subject + answer["error"]))
         return answer
 
     async def wait(self, reply: Reply, runner: Runner) -> Answer:

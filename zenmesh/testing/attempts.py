@@ -28,10 +28,11 @@ from zenmesh.agent.errors import InvalidInput, exit_as_failure, unwrap_group
 from zenmesh.agent.event_loop import run_cancellable, run_until_complete
 from zenmesh.agent.failures import advice_for, ends_process
 from zenmesh.agent.hooks import Hooks
+from zenmesh.agent.step_requests import MAX_SMALL, size_of
 from zenmesh.agent.step_results import split_value
 from zenmesh.agent.task import SAVED_FILE
 from zenmesh.agent.waiting import Changes, Runner, running_trio
-from zenmesh.agent_contract import HAS_HANDLERS, is_reserved, page_name
+from zenmesh.agent_contract import CALL_RESULT_TOO_LARGE, HAS_HANDLERS, HISTORY, Tally, is_reserved, page_name
 from zenmesh.client.session import encode
 from zenmesh.client.stream import StreamRestart
 from zenmesh.client.typed_values import dump_input
@@ -194,7 +195,7 @@ class Execution:
         self.completed: set[str] = set()  # the actions that have returned
         self.repeated: list[str] = []  # the actions that have run again after they had returned
         self.opaque: dict[str, str] = {}  # by step: the type of an argument that cannot be compared
-        self.count = 0  # of the steps that are not once-only
+        self.tally = Tally()
         self._retries = submission.retries
         self._next: _Tree | None = None  # the checkpoint of an attempt that has just been suspended or has failed
         self.initial = (
@@ -232,8 +233,9 @@ class Execution:
         return reached not in similar and similar.index(target) == len(self._reached) - 1
 
     def store(self, once: bool, name: str, step: dict[str, Any]) -> None:
-        self.steps[once, name] = {**step, "index": self.count}
-        self.count += not once
+        self.steps[once, name] = {**step, "index": self.tally.repeatable}
+        self.tally.repeatable += not once
+        self.tally.add(size_of(step["value"]), is_history=name.startswith(HISTORY))
 
     def _attempts(self, checkpoint: _Tree) -> _Tree | None:
         """Like `_attempt`, but resume the task whenever it is suspended, and retry it as often as it allows."""
@@ -390,11 +392,16 @@ class _SimulatedNode:
         """Look up or store a step, as the borrower does, and return the fields of the answer."""
         execution, name, once = self.execution, message["name"], message.get("once", False)
         if "question" in message and (once, name) not in execution.steps:
-            execution.waits.look_up(message)
+            if error := execution.waits.look_up(message):
+                return {"error": error}
             if execution.waits.is_cancelled and not execution.run.cancelled:
                 self.task._attempt.dismiss(is_cancelled=True)
         if (stored := execution.steps.get((once, name))) is not None:
-            return {**copy.deepcopy(stored), "found": True, "count": execution.count, "history": True}
+            return {**copy.deepcopy(stored), "found": True, "count": execution.tally.repeatable, "history": True}
+        if "value" in message and (
+            error := execution.tally.check(size_of(message["value"]), is_history=name.startswith(HISTORY))
+        ):
+            return {"error": error}
         if message["op"] == "call":
             self.count_step()
             return self._run_subtask(message)
@@ -402,7 +409,7 @@ class _SimulatedNode:
             execution.store(once, name, message)
         elif message["op"] == "put_step":
             self._store_result(message, once)
-        return {"found": False, "count": execution.count, "history": True}
+        return {"found": False, "count": execution.tally.repeatable, "history": True}
 
     def _store_result(self, message: dict[str, Any], once: bool) -> None:
         execution, name = self.execution, message["name"]
@@ -422,15 +429,18 @@ class _SimulatedNode:
         if type_ not in execution.submission.agents:
             return {"error": f"there is no agent {type_!r}: pass a function for it in `agents`"}
         execution.run.calls.append((type_, copy.deepcopy(message["value"])))
+        failure = {"task": hashlib.sha256(name.encode()).hexdigest()[:32], "cancelled": False, "exit_status": None}
         try:
-            value, failed = call_fake(execution.submission.agents[type_], message["value"]), False
+            value = call_fake(execution.submission.agents[type_], message["value"])
         except Exception as error:
-            kind, id_ = type(error).__name__, hashlib.sha256(name.encode()).hexdigest()[:32]
-            code = Code.FAILED_PERMANENTLY if isinstance(error, Failed) and not error.retry else Code.RUN_FAILED
-            code = Code.INVALID_INPUT if isinstance(error, InvalidInput) else code
-            text = str(error) if isinstance(error, Failed) else f"{kind}: {error}"
-            value = {"task": id_, "cancelled": False, "error": text, "error_code": code, "error_type": kind}
-            value, failed = {**value, "exit_status": None}, True
+            value, failed = failure | _describe_failure(error), True
+        else:
+            if failed := size_of(value) > MAX_SMALL:
+                value = failure | {
+                    "error": CALL_RESULT_TOO_LARGE,
+                    "error_code": Code.INVALID_RESULT,
+                    "error_type": None,
+                }
         execution.store(False, name, {**message, "value": value, "kind": "call", "failed": failed})
         self.reach("after_step", name)
         return self._answer_step(message)
@@ -543,6 +553,17 @@ class _TestHooks(Hooks):
     @contextmanager
     def enforce(self, timeout: float | None) -> Iterator[None]:
         yield  # the real watchdog would end the test process, for example at a breakpoint
+
+
+def _describe_failure(error: Exception) -> dict[str, Any]:
+    """Return the fields in which a node reports a subtask's exception."""
+    kind = type(error).__name__
+    code = Code.FAILED_PERMANENTLY if isinstance(error, Failed) and not error.retry else Code.RUN_FAILED
+    return {
+        "error": str(error) if isinstance(error, Failed) else f"{kind}: {error}",
+        "error_code": Code.INVALID_INPUT if isinstance(error, InvalidInput) else code,
+        "error_type": kind,
+    }
 
 
 def _without_hashes(crash: Crash) -> Crash:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from zenmesh.agent.questions import INVALID_NOTE
 from zenmesh.agent.values import to_json
-from zenmesh.agent_contract import TIMER
+from zenmesh.agent_contract import MAX_WAITS, TIMER, TOO_MANY_WAITS
 from zenmesh.common.waiting import resolve
 from zenmesh.errors import TaskCancelled
 
@@ -40,14 +40,19 @@ class Waits:
         self._lookups: Counter[str] = Counter()  # in the current attempt
         self._suspensions = 0
 
-    def look_up(self, lookup: Mapping[str, Any]) -> None:
-        """Handle a lookup that has found no step. If it is repeated, another step is preventing a suspension."""
+    def look_up(self, lookup: Mapping[str, Any]) -> str:
+        """Handle a lookup that has found no step, and return its error or "".
+
+        If a lookup is repeated, another step is preventing a suspension.
+        """
         name, timeout_s = lookup["name"], lookup["question"]["timeout_s"] or float("inf")
+        if name not in self._open and len(self._open) >= MAX_WAITS:
+            return TOO_MANY_WAITS
         self._open.setdefault(name, _Open(lookup, self.clock_s + timeout_s, time.monotonic() + timeout_s))
         self._lookups[name] += 1
         has_timer = any(one.startswith(TIMER) for one in self._open)
         if self._lookups[name] == 1:
-            return
+            return ""
         if name.startswith(TIMER):
             if time.monotonic() >= self._open[name].really_due:
                 self._expire(name)
@@ -55,6 +60,7 @@ class Waits:
             self._expire(name)
         elif has_timer and self._lookups[name] == _PATIENT_LOOKUPS:
             self._has_no_answer(name, has_timer=True)
+        return ""
 
     def begin_attempt(self) -> None:
         self._lookups.clear()

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 
 from msgspec.structs import replace
 
@@ -37,12 +36,9 @@ from mesh.protocol.outbox import Outbox
 from wire.errors import CorruptLog, StoreError, ZenmeshError
 from wire.ids import PeerId
 from wire.time import Instant
-from wire.types import MIB, MessageType
-from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, TIMER
+from wire.types import MessageType
+from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, TIMER, Tally
 
-MAX_STEPS = 10_000  # per task
-MAX_STEP_BYTES = 128 * MIB  # of all the results of a task
-MAX_PAGES = 50_000  # of a task's history, which has a size limit of its own
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
 
 OnSubtask = Callable[[Task, StepRequest, SubtaskRequest, Instant, Outbox], StepAnswer | None]
@@ -50,17 +46,6 @@ OnSubtask = Callable[[Task, StepRequest, SubtaskRequest, Instant, Outbox], StepA
 
 class StepLimit(ZenmeshError):
     """The task has reached its limit on the number or the total size of its steps."""
-
-
-@dataclass(slots=True)
-class _Tally:
-    """The records that count towards a task's limits."""
-
-    repeatable: int  # the steps that are not once-only
-    records: int
-    size: int
-    pages: int
-    history_size: int
 
 
 class Steps(Service):
@@ -72,7 +57,7 @@ class Steps(Service):
         self._direct = direct
         self._store = store
         self._parts = StepParts(context, direct, store)
-        self._tallies: dict[tuple[str, str], _Tally] = {}  # by task ID and run
+        self._tallies: dict[tuple[str, str], Tally] = {}  # by task ID and run
         # Opens the question for a step that has no result, or withdraws it. It raises StepLimit.
         self.on_question: Callable[[Task, str, StepQuestion | None, Instant, Outbox], None] = lambda *_: None
 
@@ -186,7 +171,7 @@ class Steps(Service):
         if (record := self._parts.new_record(task, part, self._context.wall_ms(now))) is not None:
             tally = self._tally(task)
             older = self._store.older_successor()
-            if error := too_old_message(older) if older else _check_size(tally, part.data):
+            if error := too_old_message(older) if older else tally.check_size(len(part.data)):
                 if effect is not None:
                     self._store.save_effect(replace(effect, done=True), now, out)
                 raise StepLimit(error)
@@ -217,20 +202,15 @@ class Steps(Service):
     def _save(self, task: Task, effect: Effect, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
         tally = self._tally(task)
         is_history = effect.key.startswith(task.step_prefix + HISTORY)
-        if error := _check_history(tally, result.value) if is_history else _check_room(tally, result.value):
+        if error := tally.check(len(result.value), is_history=is_history):
             raise StepLimit(error)
         stored = StoredStep(result, tally.repeatable, self._context.wall_ms(now))
         task.lost = 0  # the task is making progress, so it did not cause its lost attempts
         self._store.save_effect(effect := replace(effect, done=True, step=stored), now, out)
-        if is_history:
-            tally.history_size += effect.size
-            tally.pages += 1
-        else:
-            tally.size += effect.size
-            tally.records += 1
+        tally.add(effect.size, is_history=is_history)
         return stored
 
-    def _tally(self, task: Task) -> _Tally:
+    def _tally(self, task: Task) -> Tally:
         if (tally := self._tallies.get((task.id, task.run))) is None:
             sizes, prefix = self._store.effect_sizes(task.key), task.step_prefix
             parts = [sizes.pop(key) for key in list(sizes) if is_part(key, prefix)]
@@ -238,37 +218,11 @@ class Steps(Service):
             steps = [size for key, size in sizes.items() if key.startswith(prefix)]
             effects = [size for key, size in sizes.items() if not key.startswith(STEP_PREFIX)]
             size = sum(steps) + sum(effects) + sum(parts)
-            tally = _Tally(len(steps) + len(pages), len(steps) + len(effects), size, len(pages), sum(pages))
+            tally = Tally(len(steps) + len(pages), len(steps) + len(effects), size, len(pages), sum(pages))
             if len(self._tallies) >= MAX_TALLIES:
                 del self._tallies[next(iter(self._tallies))]
             self._tallies[task.id, task.run] = tally
         return tally
-
-
-def _check_room(tally: _Tally, value: bytes) -> str:
-    """Return an error if a task has no room for another step, or else ""."""
-    if tally.records >= MAX_STEPS:
-        return f"a task can store at most {MAX_STEPS:,} steps: split the work into subtasks"
-    return _check_size(tally, value)
-
-
-def _check_history(tally: _Tally, page: bytes) -> str:
-    if tally.pages < MAX_PAGES and tally.history_size + len(page) <= MAX_STEP_BYTES:
-        return ""
-    return (
-        f"a task's history of exceptions and concurrent steps is limited to {MAX_PAGES:,} writes and"
-        f" {MAX_STEP_BYTES // MIB} MiB: split the work into subtasks, or catch repeated errors inside one step"
-    )
-
-
-def _check_size(tally: _Tally, value: bytes) -> str:
-    """Return an error if a task has no room for `value`, or else ""."""
-    if tally.size + len(value) <= MAX_STEP_BYTES:
-        return ""
-    return (
-        f"the steps of a task can store at most {MAX_STEP_BYTES // MIB} MiB: return smaller results, or split the"
-        " work into subtasks"
-    )
 
 
 def _failure_name(task: Task, name: str) -> str:

@@ -31,6 +31,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant, seconds
+from zenmesh.agent_contract import CALL_RESULT_TOO_LARGE
 from zenmesh.codes import Code, Coded
 from zenmesh.common.nesting import check_value_depth
 
@@ -123,7 +124,7 @@ class SubtaskSteps:
         if failed:
             error, code = subtask.error[:MAX_ERROR], subtask.code
             if subtask.state is TaskState.DONE:
-                error, code = "its result exceeds the limit of 1 MiB for `task.call`", Code.INVALID_RESULT
+                error, code = CALL_RESULT_TOO_LARGE, Code.INVALID_RESULT
             failure = {
                 "task": subtask.id,
                 "cancelled": subtask.state is TaskState.CANCELLED,

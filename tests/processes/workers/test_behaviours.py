@@ -42,7 +42,16 @@ def project(tmp_path_factory: pytest.TempPathFactory):
         patch.syspath_prepend(directory)
         patch.chdir(directory)
         yield directory
-    for name in ("behaviours", "typed_workers", "sibling", "package", "namespace", "namespace.part", "zipped"):
+    for name in [
+        "behaviours",
+        "typed_workers",
+        "step_rules",
+        "sibling",
+        "package",
+        "namespace",
+        "namespace.part",
+        "zipped",
+    ]:
         sys.modules.pop(name, None)
 
 
@@ -363,3 +372,37 @@ def test_a_retry_repeats_neither_a_step_nor_a_call(node) -> None:
     assert node.outcome(task) == Outcome(True, attempts=2)
     assert [row["type"] for row in node.client.tasks() if row["parent"] == task.id] == [node.type_of("asyncio")]
     assert next(iter(messages)).topic == "alerts/resumed"
+
+
+STEP_RULES = {
+    "result_in_a_retry": True,
+    "exception_in_a_retry": False,
+    "call_in_a_retry": True,
+    "failed_call_in_a_retry": True,
+    "timed_out_question_in_a_retry": True,
+    "failures_of_calls": [
+        ["invalid_input", "InvalidInput"],
+        ["failed_permanently", "Failed"],
+        ["run_failed", "Failed"],
+        ["run_failed", "KeyError"],
+        ["invalid_result", None],
+    ],
+    "other_arguments_in_a_retry": "different arguments",
+    "step_with_the_name_of_a_call": "an earlier attempt stored the step 'lookup'",
+    "action_after_its_exception": ["UnknownOutcome", "paid"],
+    "action_without_a_result": "completed 'pay' without storing a result",
+    "too_many_open_questions": "at most 32 open questions",
+}
+
+
+@pytest.mark.parametrize(("rule", "expected"), STEP_RULES.items(), ids=list(STEP_RULES))
+def test_the_test_tools_follow_the_step_rules_of_a_node(runners, rule: str, expected: object) -> None:
+    import step_rules
+
+    simulated = run_worker(
+        step_rules.dispatch, rule, retries=1, agents={"server": step_rules.serve}, answers=[TimeoutError]
+    )
+    runners("local").lend("server")
+    real = runners("local").lend("step_rules").submit("step_rules", rule, retries=1, subtask_depth=1).result(60)
+    assert simulated.result == real
+    assert expected in real if isinstance(expected, str) else real == expected

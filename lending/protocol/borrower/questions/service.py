@@ -47,9 +47,9 @@ from wire.ids import sha256
 from wire.time import MILLISECOND, Instant, seconds
 from wire.types import KIB, MIB
 from zenmesh import results
+from zenmesh.agent_contract import MAX_WAITS, TOO_MANY_WAITS
 from zenmesh.common.consent import DURABLE
 
-MAX_OF_TASK = 32  # open questions
 MAX_OPEN = 50_000
 MAX_OPEN_BYTES = 64 * MIB
 MAX_ANSWER = 256 * KIB  # as JSON
@@ -179,8 +179,8 @@ class DurableQuestions(Service):
             out.notify(TaskAsks(task))
 
     def _check(self, task: Task, asked: StepQuestion) -> None:
-        if len(self._open.of(task.id)) >= MAX_OF_TASK:
-            raise StepLimit(f"a task can have at most {MAX_OF_TASK} open questions and named sleeps")
+        if len(self._open.of(task.id)) >= MAX_WAITS:
+            raise StepLimit(TOO_MANY_WAITS)
         if len(self._open) >= MAX_OPEN or self._open.size >= MAX_OPEN_BYTES:
             raise StepLimit(
                 f"the borrower has reached its limit of {MAX_OPEN:,} open questions, or {MAX_OPEN_BYTES // MIB} MiB"

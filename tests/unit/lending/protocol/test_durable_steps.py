@@ -18,7 +18,6 @@ from lending.protocol.agent_io import (
     StepResult,
     SubtaskRequest,
 )
-from lending.protocol.borrower import durable_steps
 from lending.protocol.borrower.reruns import TaskRetry
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskRemove, TaskStop
@@ -31,6 +30,7 @@ from tests.support.lenders import Tap, forget_feature, tell
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
+from zenmesh import agent_contract
 
 
 class Worker:
@@ -160,7 +160,7 @@ def test_a_lost_attempt_still_delivers_the_result_of_its_once_only_step(worker: 
 
 @pytest.mark.parametrize(("limit", "value", "text"), [("MAX_STEPS", 2, "2 steps"), ("MAX_STEP_BYTES", 2600, "MiB")])
 def test_a_step_past_a_limit_is_refused(worker: Worker, monkeypatch, limit: str, value: int, text: str) -> None:
-    monkeypatch.setattr(durable_steps, limit, value)
+    monkeypatch.setattr(agent_contract, limit, value)
     assert [worker.put(name, b"1" * 1000).error for name in "ab"] == ["", ""]
     worker.sim.restart("alpha")
     assert text in worker.put("c", b"1" * 1000).error

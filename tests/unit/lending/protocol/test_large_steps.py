@@ -8,7 +8,6 @@ import random
 import pytest
 
 from lending.protocol.agent_io import EffectAsked, Mode, RunEnded, StepResult
-from lending.protocol.borrower import durable_steps
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.tree import ShowTree
 from lending.protocol.commands import MoveAgent
@@ -23,6 +22,7 @@ from tests.support.shared_fleet import SharedFleet, shared_fleet
 from tests.unit.lending.protocol.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MIB, MessageType
+from zenmesh import agent_contract
 
 
 def image(seed: int, size: int = MIB + 1) -> bytes:
@@ -101,7 +101,7 @@ def test_a_lost_attempt_still_delivers_its_once_only_result(worker: Worker) -> N
 
 
 def test_parts_count_towards_the_size_limit(worker: Worker, monkeypatch) -> None:
-    monkeypatch.setattr(durable_steps, "MAX_STEP_BYTES", 2 * MIB)
+    monkeypatch.setattr(agent_contract, "MAX_STEP_BYTES", 2 * MIB)
     worker.put("a", IMAGE)
     worker.sim.restart("alpha")
     assert "2 MiB" in worker.put("b", image(1)).error

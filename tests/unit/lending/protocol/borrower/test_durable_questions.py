@@ -8,7 +8,7 @@ import pytest
 from chaos.scenarios.actions import Ask
 from lending.protocol.agent_io import Awaited, StepQuestion, StepResult
 from lending.protocol.borrower.durable_steps import Steps
-from lending.protocol.borrower.questions.service import MAX_OF_TASK, ListQuestions
+from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskAnswer, TaskStop, TaskWait
@@ -196,13 +196,13 @@ def test_a_lender_cannot_forge_an_answer_or_exceed_the_limits(world) -> None:
     requests = [
         StepRequest(run, 0, "forged", result=StepResult(b"true", kind="ask")),
         StepRequest(run, 0, "broken", question=StepQuestion("?", b"[")),
-        *(StepRequest(run, 0, f"q{n}", question=StepQuestion("\x1b[2J?")) for n in range(MAX_OF_TASK + 1)),
+        *(StepRequest(run, 0, f"q{n}", question=StepQuestion("\x1b[2J?")) for n in range(32 + 1)),
     ]
     for request in requests:
         says(sim, "beta", MessageType.STEP, request)
     sim.world.run(SECOND // 10)
     errors = [bool(cbor.decode_as(body, StepAnswer).error) for body in heard]
-    assert errors == [True, True, *[False] * MAX_OF_TASK, True]
+    assert errors == [True, True, *[False] * 32, True]
     assert show(sim, task)["question"]["text"] == "\\x1b[2J?"
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from lending.protocol.agent_io import Awaited, Mode, RunEnded, StepQuestion, SubtaskRequest
-from lending.protocol.borrower import durable_steps
 from lending.protocol.borrower.cleanups import Cleanups
 from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.reruns import TaskFind, TaskRetry
@@ -17,6 +16,7 @@ from tests.support.borrower import ask, pool, refused, show, sim_of, wait
 from tests.support.lenders import forget_feature, tell
 from tests.unit.lending.protocol.test_durable_steps import Worker
 from wire.time import SECOND
+from zenmesh import agent_contract
 from zenmesh.agent_contract import CANCELLED, HAS_HANDLERS, TIMER, page_name
 
 SLEEP = TIMER + "trial"
@@ -67,8 +67,8 @@ def test_a_task_with_a_history_avoids_older_lenders() -> None:
 
 
 def test_the_history_has_its_own_limit_and_is_not_shown(monkeypatch) -> None:
-    monkeypatch.setattr(durable_steps, "MAX_STEPS", 1)
-    monkeypatch.setattr(durable_steps, "MAX_PAGES", 2)
+    monkeypatch.setattr(agent_contract, "MAX_STEPS", 1)
+    monkeypatch.setattr(agent_contract, "MAX_PAGES", 2)
     worker = start()
     assert [worker.put(name, b"1").error for name in (page_name(0), page_name(1), "a")] == [""] * 3
     worker.sim.restart("alpha")
