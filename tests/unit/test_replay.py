@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from types import ModuleType
 
 import anyio
 import pytest
 
 from zenmesh import StreamRestart, TaskCancelled, TaskFailed
-from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent
+from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation
 from zenmesh.testing import CrashTestFailed, ReplayWarning, attempts, run_with_crashes, run_worker
 
 LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
@@ -373,28 +376,108 @@ def alert_with_a_message(task: Task, services: Services) -> None:
         raise Failed("the work has failed")  # noqa: B904
 
 
+def alert_with_a_cause(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "work!")
+    except Declined as error:
+        services.act(task, "alert")
+        raise Failed("the work has failed") from error
+
+
+def mail(services: Services) -> None:
+    if "mail!" not in services.tried:
+        services.tried.append("mail!")
+        raise Failed("busy")
+    services("mail!")
+
+
+def cards_before_a_failure(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "pay 1!")
+    except Declined:
+        services.act(task, "pay 2")
+        mail(services)
+
+
+def check_before_a_failed_step(task: Task, services: Services) -> None:
+    try:
+        services.step(task, "check 1!")
+    except Declined:
+        services.act(task, "pay 2")
+        task.step("mail", lambda: mail(services))
+
+
+def cards_in_a_loop_before_a_bug(task: Task, services: Services) -> None:
+    for card in "pay 1!", "pay 2":
+        with suppress(Declined):
+            services.act(task, card)
+            break
+    services("mail!")  # this looks like a batch that reports its errors
+
+
+def batch_with_a_group(task: Task, services: Services) -> None:
+    errors = []
+    for name in "send a!", "send b":
+        try:
+            services.act(task, name)
+        except Declined as error:
+            errors.append(error)
+    if errors:
+        raise ExceptionGroup("some items failed", errors)
+
+
+FALLBACKS = cards, cards_in_a_loop, cards_before_a_bug, cards_in_a_step, cards_before_a_failure
+RETRIES = {
+    **dict.fromkeys((*FALLBACKS, check_before_a_failed_step), ("pay 2", "mail")),
+    **dict.fromkeys((alert, alert_with_a_cause), ("alert", "work")),
+    batch_with_a_group: ("send b", "send a"),
+}
+
+
 @pytest.mark.parametrize(
-    ("program", "done"),
+    ("program", "done", "strict"),
     [
-        (batch, ["send b", "send a"]),
-        *((one, ["pay 2", "mail"]) for one in (cards, cards_in_a_loop, cards_before_a_bug, cards_in_a_step)),
-        *((one, ["alert", "work"]) for one in (alert, alert_with_a_message)),
+        *((program, done, strict) for program, done in RETRIES.items() for strict in (False, True)),
+        (batch, ("send b", "send a"), False),
+        (cards_in_a_loop_before_a_bug, ("pay 2", "mail"), True),
     ],
 )
-def test_a_retry_repeats_a_failed_step_unless_the_code_has_acted_on_the_failure(services, program, done) -> None:
-    run = run_worker(agent(strict=True)(lambda task: program(task, services)), retries=1)
-    assert (services.done, run.warnings) == (done, [])
+def test_a_retry_repeats_a_failed_step_unless_the_code_has_acted_on_it(services, program, done, strict) -> None:
+    run = run_worker(agent(strict=strict)(lambda task: program(task, services)), retries=1)
+    assert (tuple(services.done), run.warnings) == (done, [])
 
 
-def test_a_retry_that_skips_a_completed_action_is_reported(services) -> None:
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_failure_stays_while_edited_code_does_not_reach_its_fallback(services, strict) -> None:
+    caught = iter([Declined, KeyError, KeyError, KeyError, Declined])
+
     def worker(task: Task) -> None:
+        expected = next(caught)
         for card in "pay 1!", "pay 2":
-            with suppress(Declined):
+            with suppress(expected):
                 services.act(task, card)
                 break
-        services("mail!")  # this looks like a batch that reports its errors
+        task.ask("Ship?")
 
-    assert ["'pay 2'" in warning for warning in run_worker(worker, retries=1).warnings] == [True]
+    run = run_worker(agent(strict=strict)(worker), retries=3, answers=["yes"])
+    assert (services.tried, run.warnings) == (["pay 1!", "pay 2"], [])
+
+
+@pytest.mark.parametrize(
+    ("program", "skipped"), [(cards_in_a_loop_before_a_bug, "'pay 2'"), (alert_with_a_message, "'alert'")]
+)
+def test_a_retry_that_skips_a_completed_action_is_reported(services, program, skipped) -> None:
+    run = run_worker(lambda task: program(task, services), retries=1)
+    assert [skipped in warning for warning in run.warnings] == [True]
+
+
+def test_a_step_works_while_another_thread_is_importing_trio(services, monkeypatch) -> None:
+    async def worker(task: Task) -> None:
+        with pytest.raises(Declined):
+            await task.step_async("pay!", services, "pay!")
+
+    monkeypatch.setitem(sys.modules, "trio", ModuleType("trio"))
+    run_worker(worker)
 
 
 # retries of a step
@@ -504,6 +587,63 @@ def test_a_handler_that_is_not_registered_again_is_an_error(services) -> None:
 
     with pytest.raises(Failed, match="'release' has not run"):
         run_worker(worker, answers=[TaskCancelled])
+
+
+def test_a_cleanup_replays_every_step_however_slow_the_code_between_them_is(services, monkeypatch) -> None:
+    monkeypatch.setattr(cancellation, "_QUIET_POLLS", 1)
+
+    async def worker(task: Task) -> None:
+        held = []
+        task.on_cancel("release", lambda: services(f"release {held}"))
+        for seat in "ab":
+            held.append(await task.step_async(seat, services, seat))
+            await asyncio.sleep(0.2)
+        await task.ask_async("Buy?")
+
+    run_worker(worker, answers=[TaskCancelled])
+    assert services.done == ["a", "b", "release ['a', 'b']"]
+
+
+@LOOPS
+def test_the_results_of_actions_that_outlast_a_cancellation_reach_the_function(services, loop) -> None:
+    async def worker(task: Task) -> None:
+        started, cancelled = {"a": anyio.Event(), "b": anyio.Event()}, anyio.Event()
+
+        async def book(seat: str) -> None:
+            started[seat].set()
+            await cancelled.wait()
+
+        async def cancel() -> None:
+            for event in started.values():
+                await event.wait()
+            task._attempt.node.execution.waits.is_cancelled = True
+            task._attempt.dismiss(is_cancelled=True)
+            cancelled.set()
+
+        async with anyio.create_task_group() as group:
+            if not task._context.replay.is_cleanup:
+                group.start_soon(cancel)
+            for seat in started:
+                group.start_soon(partial(task.step_async, seat, book, seat, once=True))
+        task.on_cancel("release", services, "release")
+        await task.ask_async("Buy?")
+
+    assert (run_worker(agent(loop=loop)(worker)).cancelled, services.done) == (True, ["release"])
+
+
+def test_a_cleanup_reports_an_action_whose_outcome_is_unknown(services) -> None:
+    def worker(task: Task) -> None:
+        def buy() -> None:
+            task._attempt.node.execution.waits.is_cancelled = True
+            task._attempt.dismiss(is_cancelled=True)
+            task.sleep(60)
+
+        task.on_cancel("release", services, "release")
+        task.step("buy", buy, once=True)
+
+    with pytest.raises(UnknownOutcome, match="'buy' was in progress"):
+        run_worker(worker)
+    assert services.done == ["release"]
 
 
 def test_a_handler_cannot_be_registered_inside_a_step() -> None:

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import datetime
 import enum
+import io
 import json
 import subprocess
+import traceback
 from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated
+from urllib.error import HTTPError
+from zoneinfo import ZoneInfo
 
 import httpx
 import pydantic
@@ -164,3 +168,56 @@ def test_reading_a_lost_attribute_fails_the_task_even_if_the_error_is_caught(det
 
     run = run_worker(worker, answers=["yes"], allow=Failed)
     assert ("'detail' of the Declined that step 'pay' raised" in str(run.error)) == is_read
+
+
+def seen_twice(action, observe) -> list:
+    """Return what `observe` makes of the exception of `action`, in the first attempt and in a replay."""
+    seen = []
+
+    def worker(task: Task) -> None:
+        try:
+            raise KeyError("outside")
+        except KeyError:
+            try:
+                task.step("act", action, retries=1)
+            except Exception as error:
+                seen.append(observe(error))
+        task.ask("Go on?")
+
+    run_worker(worker, answers=["yes"])
+    return seen
+
+
+def throw(error: Exception) -> None:
+    raise error
+
+
+def test_the_context_of_an_exception_is_kept() -> None:
+    def pay() -> None:
+        try:
+            raise ConnectionResetError
+        except OSError:
+            raise RuntimeError("no payment")  # noqa: B904
+
+    seen = seen_twice(pay, lambda error: (type(error.__context__), type(error.__context__.__context__)))
+    assert seen == [(ConnectionResetError, KeyError)] * 2
+
+
+def test_a_time_keeps_its_zone() -> None:
+    error = Declined(detail=datetime.datetime(2027, 3, 27, 9, tzinfo=ZoneInfo("Europe/Berlin")))
+    seen = seen_twice(lambda: throw(error), lambda error: str(error.detail + datetime.timedelta(days=1)))
+    assert seen == ["2027-03-28 09:00:00+02:00"] * 2
+
+
+def test_a_response_keeps_its_reason() -> None:
+    error = Declined(detail=httpx.Response(402, extensions={"reason_phrase": b"Card Expired"}))
+    assert seen_twice(lambda: throw(error), lambda error: error.detail.reason_phrase) == ["Card Expired"] * 2
+
+
+def test_an_exception_that_forwards_to_a_lost_attribute_can_be_printed_but_not_read() -> None:
+    def get() -> None:
+        raise HTTPError("/", 503, "busy", {}, io.BytesIO(b"later"))
+
+    assert seen_twice(get, lambda error: traceback.format_exception_only(error)[0][-10:]) == ["503: busy\n"] * 2
+    with pytest.raises(Failed, match="attribute 'read'"):
+        seen_twice(get, lambda error: error.read())

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from zenmesh.agent.errors import Interrupted, exit_as_failure
-from zenmesh.agent.waiting import Changes, Runner, Signal
+from zenmesh.agent.waiting import SETTLE_TURNS, Changes, Runner, Signal
 
 
 class TaskConnection(Protocol):
@@ -37,6 +37,7 @@ class Attempt:
         self.on_interrupt: Callable[[], object] | None = None  # cancels an async function; any thread may call it
         self.on_stop: list[Callable[[], None]] = []
         self._shields = 0
+        self._spare_turns = 0  # of the event loop, before an async function is cancelled
         self._signals: set[Signal] = set()
 
     @property
@@ -118,6 +119,11 @@ class Attempt:
                 self._shields -= 1
                 self.cancel_soon()
 
+    def postpone_cancellation(self) -> None:
+        """Let a result reach the function, even through `gather` or a task group, before it is cancelled."""
+        with self.changes:
+            self.is_unwinding, self._spare_turns = False, SETTLE_TURNS
+
     def cancel_soon(self) -> None:
         if self.is_interrupted and self.on_interrupt is not None:
             self.on_interrupt()
@@ -128,7 +134,12 @@ class Attempt:
         A second cancellation would interrupt the function's `finally` blocks.
         """
         with self.changes:
-            if self.is_interrupted and not (self.granted or self._shields or self.is_unwinding or self.has_ended):
+            if not self.is_interrupted or self.granted or self._shields or self.is_unwinding or self.has_ended:
+                return
+            if self._spare_turns:
+                self._spare_turns -= 1
+                self.cancel_soon()
+            else:
                 self.is_unwinding = True
                 cancel()
 

@@ -12,14 +12,14 @@ from collections.abc import Callable
 
 from zenmesh.agent import history
 from zenmesh.agent.context import TaskContext
-from zenmesh.agent.errors import Failed
+from zenmesh.agent.errors import Failed, UnknownOutcome
 from zenmesh.agent.replay import IN_HANDLER, requires_history
 from zenmesh.agent.steps import Step, run_step
 from zenmesh.agent.waiting import Runner
 from zenmesh.agent_contract import HAS_HANDLERS
 
 _POLL_S = 0.05
-_QUIET_POLLS = 20  # until a function that has registered its handlers and is not using steps is interrupted
+_QUIET_POLLS = 20  # until a function that has replayed everything and is not using steps is interrupted
 
 
 class CancelHandler:
@@ -86,8 +86,8 @@ class CancelHandlers:
                 is_busy = replay.is_busy or self._context.once.in_progress
                 state = replay.turns.progress, len(self._steps)
                 quiet_polls, seen = quiet_polls + 1 if state == seen and not is_busy else 0, state
-                is_done = replay.parked and not replay.turns.is_replaying
-                if (is_done and quiet_polls) or (quiet_polls >= _QUIET_POLLS and not self._missing()):
+                is_done = replay.parked or (quiet_polls >= _QUIET_POLLS and not self._missing())
+                if is_done and quiet_polls and not replay.turns.is_replaying:
                     attempt.interrupt()
 
     def _missing(self) -> list[str]:
@@ -123,5 +123,11 @@ class CancelHandlers:
             raise Failed(
                 f"the on_cancel handler {missing[0]!r} has not run, because the function did not register it again."
                 " Restore the code that leads there, and retry this task",
+                retry=False,
+            )
+        if unknown := self._context.once.unknown:
+            raise UnknownOutcome(
+                f"the on_cancel handlers have run, but {min(unknown)!r} was in progress when the task was cancelled,"
+                " and its outcome is unknown. Check whether it happened, or give it a `happened` callback",
                 retry=False,
             )

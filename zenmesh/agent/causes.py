@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 import sys
+from typing import NamedTuple
 
 from zenmesh.agent.errors import Failed, is_group
 
 _REMEMBERED = 1000  # exceptions. Each keeps its traceback's frames alive
+
+
+class Causes(NamedTuple):
+    """The steps whose failures an exception reports, innermost first."""
+
+    likely: list[str]
+    certain: list[str]  # without those in whose `except` block a `Failed` was raised without `from`
 
 
 class FailureCauses:
@@ -25,28 +33,28 @@ class FailureCauses:
         """Return True if `error` is a recorded outcome of `step`."""
         return id(error) in self._steps and self._steps[id(error)][1][-1] == step
 
-    def of(self, error: BaseException) -> list[str]:
-        """Return the steps whose failures `error` reports.
+    def of(self, error: BaseException, outside: BaseException | None = None) -> Causes:
+        """Trace `error`, but not through `outside`, which the caller of its step was handling.
 
-        An exception in an `except` block can be an unrelated accident, so it reports the handled one only if it was
-        raised with `from`, or is a `Failed`.
+        An exception in an `except` block can be an unrelated accident, so its context is not always a cause.
         """
-        return self._trace(error, follows_context=False)
+        return Causes(self._trace(error, Failed, outside), self._trace(error, (), outside))
 
     def being_handled(self) -> list[str]:
         """Return the steps whose failures the calling code is handling."""
         error = sys.exc_info()[1]
-        return [] if error is None else self._trace(error, follows_context=True)
+        return [] if error is None else self._trace(error, BaseException)
 
-    def _trace(self, error: BaseException, *, follows_context: bool) -> list[str]:
+    def _trace(self, error: BaseException, with_context: type | tuple[()], outside: object = None) -> list[str]:
         steps: list[str] = []
-        chain, seen = [error], {id(error)}
+        chain, seen = [error], {id(error), id(outside)}
         for link in chain:
             is_of_step = id(link) in self._steps
             if is_of_step:
                 steps += self._steps[id(link)][1]
-            is_deliberate = not is_of_step and (isinstance(link, Failed) or link.__suppress_context__)
-            context = link.__context__ if follows_context or (is_deliberate and not link.__cause__) else None
+            is_deliberate = link.__suppress_context__ or isinstance(link, with_context)
+            is_followed = with_context is BaseException or (is_deliberate and not (is_of_step or link.__cause__))
+            context = link.__context__ if is_followed else None
             members = link.exceptions if is_group(link) else ()  # type: ignore[attr-defined]
             for other in (link.__cause__, context, *members):
                 if other is not None and id(other) not in seen:

@@ -16,6 +16,7 @@ from typing import Any
 
 # The name of each enclosing step and of the step itself, with the number of earlier uses of that name.
 Key = tuple[tuple[str, int], ...]
+Place = tuple[object, ...]
 
 # Entries about a step.
 OK = "ok"
@@ -47,7 +48,10 @@ class Entry:
     traces: dict[str, Any] | None = None  # the effects of a failed step on its attempt, such as its writes
     seconds: float = 0  # how long a cancelled step had been running
     paths: str = ""  # a hash of the paths among a step's arguments
-    is_permanent: bool = False  # the function raised `Failed(retry=False)`
+    # For the failure of the function or of an enclosing step:
+    raised: list[str] = field(default_factory=list)  # the causes that have ended it, instead of being handled
+    unreached: list[str] = field(default_factory=list)  # the values of `History.followers` that it did not ask for
+    is_strict: bool = False
     times: int = 1  # the number of consecutive uses that have failed in the same way
 
     @property
@@ -90,17 +94,23 @@ class History:
         self.completed_earlier: set[str] = set()  # the once-only steps of failed tries, unless they were used again
         self.paths: dict[str, str] = {}  # `Entry.paths` of the results that the current try has received
         self.handlers: dict[str, bool] = {}  # whether each cancellation handler is still registered
+        # By the `_place` of a failure: the next step that was once-only, or contained such a step.
+        self.followers: dict[Place, str] = {}
         self.has_unsaved_failure = False  # a step has failed since the last `Task.save`
         self._ranks: dict[str, int] = {}  # the order of the results that are no longer in `ordered`
-        self._failures: dict[tuple[object, ...], tuple[int, Entry]] = {}  # the same for failures, by `_place`
+        self._failures: dict[Place, tuple[int, Entry]] = {}  # the same for failures, by `_place`
         self._scopes: dict[Key, list[Entry]] = {}  # by unfinished step: the entries inside it. () is the function
         self._retired: set[Entry] = set()
+        self._unfollowed: list[Entry] = []  # the failures since the last once-only step
         self._counter = itertools.count()
         self._has_diverged = False
 
     def rank(self, name: str) -> int | None:
         """Return the preferred position of a result that is not in `ordered`, if an earlier attempt received it."""
         return self._ranks.get(name)
+
+    def has_entries_in(self, scope: Key) -> bool:
+        return scope in self._scopes
 
     def kept_failure(self, key: Key) -> tuple[int, Entry] | None:
         """Return a failure that is not in `ordered` but must still be replayed, with its preferred position."""
@@ -139,6 +149,7 @@ class History:
         if is_start:
             self.started[entry.name] = key
             self.completed_earlier.discard(entry.name)
+            self._follow_failures(key)
         elif entry.kind != UNSTORED and key in self._scopes:
             self._retire(key, entry)
         if not is_start:
@@ -147,10 +158,19 @@ class History:
                 self._retired.add(replaced)
         if entry.kind == OK and entry.paths:
             self.paths[entry.name] = entry.paths
-        self.has_unsaved_failure |= entry.is_failure
+        if entry.is_failure:
+            self.has_unsaved_failure = True
+            self._unfollowed.append(entry)
         self.ordered[key, is_start] = entry
         for outer in enclosing:
             self._scopes.setdefault(outer, []).append(entry)
+
+    def _follow_failures(self, key: Key) -> None:
+        failures, self._unfollowed = self._unfollowed, []
+        for failure in failures:
+            others = (name for (name, _), (failed, _) in zip(key, failure.key, strict=False) if name != failed)
+            if failure not in self._retired and (follower := next(others, None)) is not None:
+                self.followers.setdefault(_place(failure.key), follower)
 
     def _has_ended(self, key: Key) -> bool:
         outcome = self.ordered.get((key, False))
@@ -160,6 +180,8 @@ class History:
         """Take the entries inside a step, or inside the function, out of the order. `end` is how it has ended."""
         entries = self._scopes.pop(scope, [])
         kept = set() if end.kind == OK else _failures_to_keep(entries, end)
+        if unreached := set(end.unreached):  # for example, new code no longer catches the exception
+            kept.update(one for one in entries if one.is_failure and self.followers.get(_place(one.key)) in unreached)
         if not scope and end.kind != RESUMED:
             self.completed_earlier |= self.started.keys() & _expected_again(entries, end)
         for entry in entries:
@@ -171,6 +193,7 @@ class History:
                 self.started.pop(entry.name, None)
             elif entry.is_failure and entry not in kept:
                 self._failures.pop(_place(entry.key), None)
+                self.followers.pop(_place(entry.key), None)
             elif end.kind != OK:
                 self._keep(entry)
             if entry.kind == OK and end.kind != RESUMED:
@@ -178,6 +201,7 @@ class History:
         if not scope:
             self._scopes.clear()
             self._retired.clear()
+            self._unfollowed.clear()
 
     def _keep(self, outcome: Entry) -> None:
         if outcome.kind == OK:
@@ -192,18 +216,17 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry) -> set[Entry]:
     For example, if a second card was charged after the first was declined, a retry must not charge the first. This
     is assumed for a failure that did not end the try, if a once-only step started in its `except` block, or if one
     started after it and before whatever stopped the try. A function that raises its own exception may be reporting
-    the failures that it has collected, so those are forgotten.
+    the failures that it has collected, so those are forgotten, unless it is strict.
     """
-    handled = {name for entry in entries if entry.kind == STARTED for name in entry.causes}
-    ending = set() if end.is_permanent else set(end.causes)
-    failures = [entry for entry in entries if entry.is_failure and entry.name not in ending]
-    kept = {entry for entry in failures if entry.name in handled}
+    starts = [entry for entry in entries if entry.kind == STARTED]
+    handled = {name for entry in starts for name in entry.causes} - _ending(starts, end)
+    kept = {entry for entry in entries if entry.is_failure and entry.name in handled}
     if end.kind == RESUMED:  # the saved state does not reflect what came after it
         kept.update(one for one in itertools.takewhile(_is_not_save, reversed(entries)) if one.is_failure)
     fatal = (index for index, entry in enumerate(entries) if entry.is_failure and entry.name in end.causes)
-    stopped_at = next(fatal, len(entries) if end.kind in (CANCELLED, STOPPED, RESUMED) else 0)
+    was_stopped = end.is_strict or end.kind in (CANCELLED, STOPPED, RESUMED)
     started_later: set[str] = set()
-    for entry in reversed(entries[:stopped_at]):
+    for entry in reversed(entries[: next(fatal, len(entries) if was_stopped else 0)]):
         if entry.kind == STARTED:
             started_later.add(entry.name)
         elif entry.is_failure and len(started_later) > (entry.name in started_later):
@@ -211,13 +234,23 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry) -> set[Entry]:
     return kept
 
 
+def _ending(starts: Iterable[Entry], end: Entry) -> set[str]:
+    """Return the steps whose failures have ended a try.
+
+    An `except` block that raises `Failed` without `from` may report the failure, or a later problem in its fallback.
+    The former is assumed only for an ordinary step of an agent that is not strict.
+    """
+    assumed = set() if end.is_strict else set(end.causes) - {entry.name for entry in starts}
+    return assumed | set(end.raised)
+
+
 def _expected_again(entries: Iterable[Entry], end: Entry) -> set[str]:
     """Return the steps that succeeded, except the once-only steps that reacted to the failure that ended the try."""
-    succeeded, reactions = set(), set()
+    succeeded, reactions, raised = set(), set(), set(end.raised)
     for entry in entries:
         if entry.kind == OK:
             succeeded.add(entry.name)
-        elif entry.kind == STARTED and not set(entry.causes).isdisjoint(end.causes):
+        elif entry.kind == STARTED and not raised.isdisjoint(entry.causes):
             reactions.add(entry.name)
     return succeeded - reactions
 
@@ -230,6 +263,6 @@ def _next_use(key: Key, count: int) -> Key:
     return (*key[:-1], (key[-1][0], key[-1][1] + count))
 
 
-def _place(key: Key) -> tuple[object, ...]:
+def _place(key: Key) -> Place:
     """Identify a use of a step independently of how often its enclosing steps have been tried."""
     return *(name for name, _ in key), key[-1][1]

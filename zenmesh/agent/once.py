@@ -22,6 +22,7 @@ class OnceActions:
         self._hooks = hooks
         # `attempt.changes` guards the fields below.
         self.in_progress: set[str] = set()
+        self.unknown: set[str] = set()  # the keys for which `UnknownOutcome` has been raised
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
 
     async def run(
@@ -58,6 +59,7 @@ class OnceActions:
                         report_done()
                         return True
                 if before != "running":
+                    self.unknown.add(key)
                     raise UnknownOutcome(_explain_unknown(key, before))
                 await runner.wait(attempt.changes, lambda: attempt.is_interrupted, _POLL_S)
         finally:

@@ -86,6 +86,7 @@ class Replay:
         self._uses: Counter[tuple[Key, str]] = Counter()
         self._when_loaded: list[Callable[[], None]] | None = []
         self._has_new_error = False
+        self._asked: set[str] = set()
         self._unasked: set[str] = set()  # the started once-only steps that this attempt has not asked for
         self._unasked_earlier: set[str] = set()  # the same for those of failed tries
 
@@ -170,6 +171,7 @@ class Replay:
                 self.turns.close(turn)
 
     def _attach(self, turn: Turn) -> None:
+        self._asked.add(turn.name)
         self._unasked.discard(turn.name)
         self._unasked_earlier.discard(turn.name)
         self.turns.attach(turn)
@@ -184,17 +186,17 @@ class Replay:
             work.restore_traces(failure.traces or {})
             await self.turns.await_cancellation(turn, failure.seconds)
             return
-        from zenmesh.agent.stored_errors import rebuild_error
+        from zenmesh.agent.stored_errors import raise_again, rebuild_error
 
         await self.turns.deliver(turn, replace(failure, key=turn.key))
         work.restore_traces(failure.traces or {})
         error = rebuild_error(failure.error or {}, turn.name, self._attempt.abort)
-        self.causes.note(error, [*failure.causes, turn.name])
-        raise error
+        self.causes.note(error, [*failure.raised, turn.name])
+        raise_again(error)
 
     async def _obtain(self, turn: Turn, work: Work, start: Entry | None) -> Answer:
         """Return the step's stored result, or perform the step."""
-        index = None
+        index, outside = None, sys.exc_info()[1]
         try:
             if (stored := await work.look_up()) is not None:
                 index = stored.get("index", 0)
@@ -207,7 +209,7 @@ class Replay:
             attempt = self._attempt
             # While a task is stopping, an exception may be a consequence of that. An action cannot be repeated.
             if not attempt.is_stopping or (work.is_once and not (attempt.is_unwinding or attempt.has_ended)):
-                await self.turns.deliver(turn, self._describe_error(turn, work, error), index)
+                await self.turns.deliver(turn, self._describe_error(turn, work, error, outside), index)
             raise
         await self.turns.deliver(turn, Entry(history.OK, turn.key, paths=work.paths), index)
         return stored
@@ -238,14 +240,25 @@ class Replay:
             if start is not None and (start.key, True) not in self.history.ordered:
                 self.store.add(start, is_derivable=is_derivable)
 
-    def _describe_error(self, turn: Turn, work: Work, error: Exception) -> Entry:
+    def _describe_error(self, turn: Turn, work: Work, error: Exception, outside: BaseException | None) -> Entry:
         if not all(map(is_storable, unwrap_group(error))):
             return Entry(history.UNSTORED, turn.key)
         from zenmesh.agent.stored_errors import describe_error
 
-        causes, self._has_new_error = self.causes.of(error), True
-        self.causes.note(error, [*causes, turn.name])
-        return Entry(history.ERROR, turn.key, causes, describe_error(error), work.describe_traces())
+        with self._attempt.changes:
+            self._has_new_error = True
+            entry = self._describe_end(history.ERROR, turn.key, error, outside)
+        self.causes.note(error, [*entry.raised, turn.name])
+        return replace(entry, error=describe_error(error, outside), traces=work.describe_traces())
+
+    def _describe_end(self, kind: str, key: Key, error: BaseException, outside: BaseException | None) -> Entry:
+        """Return the entry for the exception of a step or of the function."""
+        likely, certain = self.causes.of(error, outside)
+        entry = Entry(kind, key, likely, raised=certain)
+        if self.history.has_entries_in(key):
+            entry.is_strict = self.is_strict
+            entry.unreached = [] if self._has_state else sorted(set(self.history.followers.values()) - self._asked)
+        return entry
 
     def _record_cancellation(self, turn: Turn, work: Work, error: BaseException) -> None:
         self.causes.note(error, [turn.name])
@@ -316,8 +329,10 @@ class Replay:
             if self.is_strict and self.skipped:
                 self.store.add(Entry(history.DIVERGED))
             elif not (attempt.is_dismissed and any(isinstance(one, Interrupted) for one in leaves)):
-                is_permanent = any(isinstance(one, Failed) and not one.retry for one in leaves)
-                self.store.add(Entry(history.FAILED, causes=self.causes.of(error), is_permanent=is_permanent))
+                entry = self._describe_end(history.FAILED, (), error, None)
+                if any(isinstance(one, Failed) and not one.retry for one in leaves):  # it may follow a rollback
+                    entry.raised, entry.is_strict = [], True
+                self.store.add(entry)
             elif attempt.is_cancelled and self._has_new_error:
                 # A lender stops a task whose model is failing, and that error must not end the retry.
                 self.store.add(Entry(history.STOPPED))

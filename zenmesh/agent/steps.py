@@ -83,9 +83,11 @@ def _backoff_s(retry: int, error: Exception) -> float:
     import random
 
     longest = min(_FIRST_BACKOFF_S * 2 ** min(retry, 16), _LONGEST_BACKOFF_S)
-    asked = [getattr(one, "retry_after_s", 0) for one in unwrap_group(error)]
-    waits = [min(one, _LONGEST_RETRY_AFTER_S) for one in asked if isinstance(one, (int, float))]
-    return max(random.SystemRandom().uniform(longest / 2, longest), *waits, 0)
+    delay_s = random.SystemRandom().uniform(longest / 2, longest)
+    for one in unwrap_group(error):
+        with suppress(TypeError, ValueError):  # it may be the text of a header
+            delay_s = max(delay_s, min(float(getattr(one, "retry_after_s", 0)), _LONGEST_RETRY_AFTER_S))
+    return delay_s
 
 
 class _Use:
@@ -126,7 +128,8 @@ class _Use:
                     raise
                 # The function receives the result of an action that outlasted the task's cancellation, so that it can
                 # still register a handler that undoes it. It is interrupted again at its next step or `await`.
-                context.attempt.is_unwinding, context.has_unordered_result = False, True
+                context.attempt.postpone_cancellation()
+                context.has_unordered_result = True
                 return self._sent[1]
 
     async def load(self, stored: Answer) -> Any:

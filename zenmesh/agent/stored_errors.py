@@ -34,10 +34,10 @@ OnLost = Callable[[BaseException], None]
 Stored = dict[str, Any]
 
 
-def describe_error(error: BaseException) -> Stored:
-    """Return the JSON form of an exception."""
+def describe_error(error: BaseException, outside: BaseException | None = None) -> Stored:
+    """Return the JSON form of an exception. Its context ends before `outside`."""
     for limit in (_MAX_BYTES // 4, 2048, 64):
-        if size_of(stored := _Describer(limit).describe(error)) <= _MAX_BYTES:
+        if size_of(stored := _Describer(limit, outside).describe(error)) <= _MAX_BYTES:
             return stored
     return {"classes": _name_classes(error), "text": _text_of(error)[:_MAX_TEXT], "lost": ["args"]}
 
@@ -52,11 +52,24 @@ def rebuild_error(stored: Stored, step: str, on_lost: OnLost) -> Exception:
         return failure
 
 
+def raise_again(error: Exception) -> NoReturn:
+    """Raise a rebuilt exception. One that is being handled is added to its context, instead of replacing that."""
+    context, last = error.__context__, error
+    while isinstance(last.__context__, Exception):
+        last = last.__context__
+    last.__context__ = sys.exc_info()[1]
+    try:
+        raise error
+    finally:
+        error.__context__ = context or error.__context__
+
+
 class _Describer:
     """Describes an exception and those that it refers to. `limit` is the size of one attribute, in bytes."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, outside: BaseException | None) -> None:
         self._limit = limit
+        self._outside = outside
         self._enclosing: list[int] = []
         self._encoder = Encoder(self.describe)
 
@@ -85,11 +98,13 @@ class _Describer:
             try:
                 stored.setdefault("state", {})[name] = self._encode(value)
             except Unstorable:
-                stored.setdefault("lost", []).append(name)
-        # The context is often just the failure that the caller of the step was handling.
-        if error.__cause__ is not None:
-            with suppress(Unstorable):
+                stored.setdefault("lost", []).extend([name, *_forwarded_names(error, value)])
+        with suppress(Unstorable):
+            if error.__cause__ is not None:
                 stored["cause"] = self.describe(error.__cause__)
+                stored["is_context"] = error.__cause__ is error.__context__
+            elif not (error.__suppress_context__ or error.__context__ is None or error.__context__ is self._outside):
+                stored["context"] = self.describe(error.__context__)
         return stored
 
     def _describe_validation(self, error: Any) -> list[Stored]:
@@ -145,7 +160,10 @@ class _Rebuilder:
             with suppress(AttributeError, TypeError):  # it is read-only
                 write_attribute(error, name, value)
         if "cause" in stored:
-            write_attribute(error, "__cause__", self.rebuild(stored["cause"]))
+            write_attribute(error, "__cause__", cause := self.rebuild(stored["cause"]))
+            write_attribute(error, "__context__", cause if stored.get("is_context") else None)
+        elif "context" in stored:
+            write_attribute(error, "__context__", self.rebuild(stored["context"]))
         return error
 
     def _create_validation_error(self, kind: Any, title: str, lines: list[Stored]) -> Any:
@@ -172,6 +190,7 @@ class _Rebuilder:
         namespace |= {"__module__": module, "__qualname__": qualified_name, _STORED: stored}
         namespace["__str__"] = lambda error: stored["text"]
         if lost:
+            namespace["__getattr__"] = object.__getattribute__  # the original may depend on a lost attribute
             namespace["__repr__"] = lambda error: f"{type(error).__name__}({stored['text']!r})"
         return type(qualified_name.rpartition(".")[2], tuple(classes), namespace)
 
@@ -189,6 +208,14 @@ class _Rebuilder:
         return property(read)
 
 
+def _forwarded_names(error: Exception, value: object) -> list[str]:
+    """Return the attributes of `value` that `error` may offer as its own, like the `read` of urllib's HTTPError."""
+    if not hasattr(type(error), "__getattr__"):
+        return []
+    own = {*dir(type(error)), *vars(error)}
+    return [name for name in dir(value) if not name.startswith("_") and name not in own]
+
+
 def _name_classes(error: BaseException) -> list[list[str]]:
     return [name_class(kind) for kind in type(error).__mro__ if issubclass(kind, Exception)]
 
@@ -200,7 +227,7 @@ def _group_base(kind: type) -> Any:
 def _is_validation_error(kind: type) -> bool:
     """Return True for pydantic's `ValidationError`, which keeps its details where Python cannot set them."""
     core = sys.modules.get("pydantic_core")
-    return core is not None and issubclass(kind, core.ValidationError)
+    return issubclass(kind, getattr(core, "ValidationError", ()))
 
 
 def _text_of(error: BaseException) -> str:

@@ -74,7 +74,7 @@ def read_state(value: object) -> dict[str, Any]:
 
 def write_attribute(value: object, name: str, item: object) -> None:
     """Set an attribute without running any code of the object's class."""
-    if name in ("args", "__cause__") and isinstance(value, BaseException):
+    if name in ("args", "__cause__", "__context__") and isinstance(value, BaseException):
         vars(BaseException)[name].__set__(value, item)
     elif isinstance(slot := getattr(type(value), name, None), MemberDescriptorType):
         slot.__set__(value, item)
@@ -114,6 +114,8 @@ class Encoder:
             return name, str(value)
         if kind is bytes:
             return name, base64.b64encode(value).decode()
+        if kind is datetime.datetime and type(value.tzinfo).__name__ == "ZoneInfo":
+            return "zoned", [value.replace(tzinfo=None).isoformat(), value.fold, value.tzinfo.key]
         if kind in _TIMES.values():
             return name, value.isoformat()
         if kind is datetime.timedelta:
@@ -163,6 +165,7 @@ class Decoder:
             "float": lambda: float(content),
             "bytes": lambda: base64.b64decode(content),
             "timedelta": lambda: datetime.timedelta(*content),
+            "zoned": lambda: _rebuild_zoned(*content),
             "Coded": lambda: Coded(*content),
             "Path": lambda: pathlib.Path(content),
             "error": lambda: self._rebuild_error(content),
@@ -171,6 +174,12 @@ class Decoder:
             "record": lambda: _rebuild_record(find_classes(content[0], object)[0], self.decode(content[1])),
         }
         return decoders[tag]()
+
+
+def _rebuild_zoned(local: str, fold: int, zone: str) -> datetime.datetime:
+    from zoneinfo import ZoneInfo
+
+    return datetime.datetime.fromisoformat(local).replace(tzinfo=ZoneInfo(zone), fold=fold)
 
 
 def _is_record(kind: type) -> bool:
@@ -200,11 +209,12 @@ def _describe_http(value: Any) -> list[object]:
     headers = [[name, text] for name, text in pairs if name.lower() not in _OMITTED_HEADERS]
     body = getattr(value, "_content", None)  # `content` would read a response that is still being streamed
     is_kept = isinstance(body, bytes) and len(body) <= _MAX_BODY
-    return [request, value.status_code, headers, base64.b64encode(body or b"").decode() if is_kept else None]
+    reason = value.reason_phrase if hasattr(value, "reason_phrase") else value.reason
+    return [request, value.status_code, headers, base64.b64encode(body or b"").decode() if is_kept else None, reason]
 
 
 def _rebuild_http(
-    package: str, sent: list[str] | None, status: int = 0, headers: Any = (), body: str | None = None
+    package: str, sent: Any, status: int = 0, headers: Any = (), body: str | None = None, reason: str | None = None
 ) -> object:
     """Return a request, or a response if it has a `status`. Reading a body that was not stored raises."""
     if package not in (*_HTTPX, "requests"):
@@ -212,13 +222,15 @@ def _rebuild_http(
     module, content = sys.modules[package], None if body is None else base64.b64decode(body)
     request = sent and module.Request(*sent)
     if package in _HTTPX:
-        body_option = {"stream": module.ByteStream(b"")} if content is None else {"content": content}
-        return module.Response(status, headers=headers, request=request, **body_option) if status else request
+        options = {"stream": module.ByteStream(b"")} if content is None else {"content": content}
+        options["extensions"] = {"reason_phrase": (reason or "").encode()}
+        return module.Response(status, headers=headers, request=request, **options) if status else request
     request = request and request.prepare()
     if not status:
         return request
     response = module.Response()
     response.status_code, response.request, response.url = status, request, request and request.url
+    response.reason = reason
     response.headers.update(headers)
     response.encoding = module.utils.get_encoding_from_headers(response.headers)
     response._content, response._content_consumed = False if content is None else content, True

@@ -8,6 +8,7 @@ import os
 import re
 import threading
 from collections.abc import Awaitable, Callable, Sequence
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast, overload
@@ -154,6 +155,8 @@ class Task:
         await self._sleep(seconds, name, ASYNC_RUNNER)
 
     async def _sleep(self, seconds: float, name: str | None, runner: Runner) -> None:
+        if isinstance(seconds, timedelta):
+            raise TypeError("the length of a sleep is a number of seconds: pass the timedelta's total_seconds()")
         if name is None:
             is_replaying = not self._context.replay.may_start
             await self._context.hooks.sleep(self._attempt, min(seconds, 0.01) if is_replaying else seconds, runner)

@@ -243,7 +243,8 @@ class Turns:
         """Return True if a replay would deliver this outcome at the same point without its entry."""
         is_alone = len(self._open) == sum(turn.key[: length + 1] in self._open for length in range(len(turn.key)))
         is_ranked = turn.rank is not None and turn.rank[0] == 0
-        return outcome.kind == OK and not outcome.paths and (is_alone or is_ranked)
+        has_handlers = bool(self._store.history.handlers)  # a cleanup must know how far to replay
+        return outcome.kind == OK and not (outcome.paths or has_handlers) and (is_alone or is_ranked)
 
     def _leave(self, turn: Turn) -> None:
         """Remove a turn's outcome from the order, and let the next one continue."""

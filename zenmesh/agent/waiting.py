@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar, cast
 
-_SETTLE_TURNS = 50  # of an event loop that does not become idle
+SETTLE_TURNS = 50  # of an event loop that does not become idle
 _settling: Counter[object] = Counter()  # by asyncio loop: how many coroutines are in `settle`
 
 T = TypeVar("T")
@@ -25,29 +25,28 @@ async def resolve_awaitable(value: object) -> object:
 
 def running_trio() -> Any:
     """Return the trio module if the caller is a trio task, otherwise None."""
-    if (trio := sys.modules.get("trio")) is not None:
-        with suppress(RuntimeError):
-            trio.lowlevel.current_task()
-            return trio
+    with suppress(KeyError, AttributeError, RuntimeError):  # another thread may be in the middle of importing it
+        (trio := sys.modules["trio"]).lowlevel.current_task()
+        return trio
     return None
 
 
 def _running_asyncio() -> Any:
     """Return this thread's running asyncio loop, or None."""
-    with suppress(KeyError, RuntimeError):
+    with suppress(KeyError, AttributeError, RuntimeError):
         return sys.modules["asyncio"].get_running_loop()
     return None
 
 
 def is_cancellation(error: BaseException) -> bool:
     asyncio, trio = sys.modules.get("asyncio"), sys.modules.get("trio")
-    return isinstance(error, (asyncio.CancelledError if asyncio else (), trio.Cancelled if trio else ()))
+    return isinstance(error, (getattr(asyncio, "CancelledError", ()), getattr(trio, "Cancelled", ())))
 
 
 async def settle() -> None:
     """Let the other coroutines of the event loop run until they all wait, or for a fixed number of turns."""
     if trio := running_trio():
-        for _ in range(_SETTLE_TURNS):
+        for _ in range(SETTLE_TURNS):
             await trio.lowlevel.checkpoint()
         return
     import asyncio
@@ -56,7 +55,7 @@ async def settle() -> None:
     ready = getattr(loop, "_ready", None)  # asyncio's queue of callbacks. Reading it only saves time
     _settling[loop] += 1
     try:
-        for turn in range(_SETTLE_TURNS):
+        for turn in range(SETTLE_TURNS):
             if turn and ready is not None and len(ready) < _settling[loop]:
                 return
             await asyncio.sleep(0)
