@@ -1,0 +1,141 @@
+"""A task's input, output, events and log, and the results of retrying or removing tasks."""
+
+from typing import Any, Literal, NotRequired, TypedDict
+
+from zenmesh.results.tasks import TaskEvent, TaskInfo
+
+
+class TaskOutput(TypedDict):
+    """The exact bytes that a task's program printed."""
+
+    id: str
+    """The task ID."""
+    output: str | None
+    """The output, in base64; null if it is not returned inline."""
+    output_files: str | None
+    """For large output, the root hash of a directory that contains the file `output`; otherwise null."""
+    warnings: list[str]
+    """Warnings to show to the user."""
+
+
+class TaskInput(TypedDict):
+    """The input that a task was submitted with."""
+
+    id: str
+    """The task ID."""
+    input: str | None
+    """The input, in base64; null if it is not returned inline."""
+    input_files: str | None
+    """For a large input, the root hash of a directory that contains the file `input`; otherwise null."""
+    json: bool
+    """Whether the input is JSON text. Otherwise it is raw text or bytes."""
+
+
+class RetriedTask(TypedDict):
+    """What happened to one task that you asked to retry."""
+
+    id: str
+    """The ID of the failed task."""
+    key: str
+    """Its key, which the new task shares."""
+    started: bool
+    """Whether this request started a new task, or in a dry run, would start one."""
+    retried_as: str | None
+    """The ID of the task that runs it again, even if an earlier request started that task; otherwise null."""
+    reason: str | None
+    """Why the task cannot be retried; otherwise null."""
+
+
+class Retried(TypedDict):
+    """The result of retrying tasks."""
+
+    started: int
+    """The number of tasks that were started, or in a dry run, would be started."""
+    tasks: list[RetriedTask]
+    """One entry for each selected task."""
+
+
+class TaskEvents(TypedDict):
+    """The events that a task has produced after a given cursor."""
+
+    id: str
+    """The task ID."""
+    events: list[TaskEvent]
+    """The new events, oldest first."""
+    next: int
+    """The cursor to pass as `after` in the next request."""
+    ended: bool
+    """Whether the stream has ended, so that no more events will follow."""
+    task: TaskInfo
+    """The task's current state."""
+
+
+class StreamItem(TypedDict):
+    """A value in a task's stream, or a marker."""
+
+    kind: Literal["value", "restart", "gap"]
+    """`restart` means that the following values replace the earlier ones. `gap` means that values are missing."""
+    value: Any
+    """The text fragment or JSON value that the agent wrote; null in a marker."""
+    cursor: str
+    """The position after this item, to pass as `after`."""
+
+
+class StreamPage(TypedDict):
+    """A part of a task's stream."""
+
+    id: str
+    """The task ID."""
+    items: list[StreamItem]
+    """The next items, oldest first."""
+    ended: bool
+    """Whether the task has ended and no more items follow."""
+    state: str
+    """The task's state. The stream is complete only if it ends in the state `DONE`."""
+
+
+class CancelledBatch(TypedDict):
+    """The result of cancelling a batch."""
+
+    batch: str
+    """The name that identifies the batch."""
+    cancelled: int
+    """The number of tasks that were cancelled."""
+
+
+class LenderCopies(TypedDict):
+    """A lender that was asked to delete its copies of removed tasks."""
+
+    swarm: str
+    """The lender's name."""
+    copies: Literal["deleted", "asked", "unreachable", "too_old", "left"]
+    """The status of the request. `deleted` means that the lender confirmed it. Otherwise the node keeps asking."""
+
+
+class StandbyAsked(TypedDict):
+    """The lender that was asked to pre-start an agent."""
+
+    swarm: str | None
+    """The lender's name; null if no lender with a free agent supports the request."""
+
+
+class Removed(TypedDict):
+    """The result of deleting finished tasks."""
+
+    removed: int
+    """The number of tasks that were removed, including subtasks."""
+    bytes: int
+    """The size of the removed tasks, in bytes."""
+    lenders: NotRequired[list[LenderCopies]]
+    """The lenders of these tasks, and any lender that has not yet confirmed an earlier deletion."""
+    warnings: NotRequired[list[str]]
+    """Warnings to show to the user."""
+
+
+class TaskLog(TypedDict):
+    """An agent's log for one task."""
+
+    id: str
+    """The task ID."""
+    log: str
+    """The last part of what the agent logged, separately from its answer."""
