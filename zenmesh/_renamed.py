@@ -653,6 +653,10 @@ NAMES = {
     },
     "lending.protocol.borrower.tasks": {
         "KEEPER_GONE": "LENDER_GONE",
+        **{name: f"lending.protocol.borrower.attempt.{name}" for name in ("AGENT_LOST", "MAX_LOST")},
+        **{name: f"lending.protocol.borrower.outcomes.{name}" for name in ("FIRST_BACKOFF", "LONGEST_BACKOFF")},
+        "LEAVE_LENDER_AFTER": "lending.protocol.borrower.obstacles.LEAVE_LENDER_AFTER",
+        "LEAVE_LENDER_FAILURES": "lending.protocol.borrower.obstacles.LEAVE_LENDER_FAILURES",
         "KEEP_FILES_MS": "lending.protocol.borrower.store.KEEP_FILES_MS",
         "MAX_QUEUE": "lending.protocol.borrower.submission.MAX_QUEUE",
         "SAVE_WITHIN": "lending.protocol.borrower.store.SAVE_WITHIN",
@@ -858,6 +862,13 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     },
     "lending.protocol.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
     "lending.protocol.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
+    "lending.protocol.borrower.tasks": {
+        "Tasks.finish": lambda tasks: (
+            _load("lending.protocol.borrower.outcomes.Outcomes")(
+                tasks._context, tasks._direct, tasks._store, tasks
+            ).finish
+        )
+    },
     "lending.protocol.lender.metering": {"Metering.book": attrgetter("record_usage")},
     "lending.protocol.lender.project.reviews": {"Reviews.instead": attrgetter("refusal_or_stored_result")},
     "lending.protocol.lender.questions": {

@@ -9,10 +9,10 @@ from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
 from lending.protocol.borrower.attempt import Attempt
 from lending.protocol.borrower.borrowing import Borrowing
+from lending.protocol.borrower.outcomes import Outcomes
 from lending.protocol.borrower.reports import Reports
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Effect, Task
-from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskState
 from lending.protocol.lender.lending import Lending
 from lending.protocol.messages import TaskResult
@@ -80,9 +80,11 @@ class LateCheckpointWins(Rules):
     """Injected bug: a borrower uses the last checkpoint to arrive, even if the sender was already declared lost."""
 
     def booted(self, process: Running) -> None:
-        def finish(tasks: Tasks, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+        def finish(
+            outcomes: Outcomes, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox
+        ) -> None:
             task.turn.keep_work(result)
-            tasks._store.save(task, now)
-            Tasks.finish(tasks, task, attempt, result, now, out)
+            outcomes._store.save(task, now)
+            Outcomes.finish(outcomes, task, attempt, result, now, out)
 
-        plant(process.node.services.find(Tasks).finish, finish)
+        plant(process.node.services.find(Reports).outcomes.finish, finish)

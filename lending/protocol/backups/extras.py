@@ -23,10 +23,11 @@ from msgspec.structs import replace
 
 from lending.protocol.archive_io import Search
 from lending.protocol.backups.messages import Parcel
+from lending.protocol.borrower.budgets import COUNTED_TURNS
 from lending.protocol.borrower.notices import TasksHandedOver
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import MAX_ATTEMPTS, Effect, Task
-from lending.protocol.borrower.tasks import COUNTED_TURNS, Tasks
+from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskState
 from lending.protocol.config import config_of
 from lending.protocol.spending import NO_USAGE

@@ -10,6 +10,10 @@ from mesh.protocol.messages import Natural
 from zenmesh.codes import Code
 
 LAST = 1 << 32  # the checkpoint number of a final result: above all others
+# A task may itself crash its agents. It fails when the weights of its consecutive unanswered attempts reach MAX_LOST.
+MAX_LOST = 20
+NODE_LOST = 1  # the lender restarted or disconnected, which is rarely the task's fault
+AGENT_LOST = 4  # the agent exited while running the task
 
 
 class Attempt(Struct, array_like=True, kw_only=True):

@@ -21,6 +21,7 @@ from lending.protocol.borrower.checkpoints import Checkpoints
 from lending.protocol.borrower.grants import Grants
 from lending.protocol.borrower.live import next_line
 from lending.protocol.borrower.notices import TaskAsks
+from lending.protocol.borrower.outcomes import Outcomes
 from lending.protocol.borrower.resolutions import Resolutions
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.streams import Streams
@@ -74,6 +75,7 @@ class Reports(Service):
         self._tasks = tasks
         self._checkpoints = Checkpoints(files, store, tasks)
         self._resolutions = Resolutions()
+        self.outcomes = Outcomes(context, direct, store, tasks)
         self.streams = Streams(context, direct, store, tasks)
         self._grants = Grants(direct, store, tasks)
 
@@ -183,11 +185,11 @@ class Reports(Service):
             ancestor.subtask_micro_usd = min(MAX_TOKENS, ancestor.subtask_micro_usd + more.micro_usd)
             self._store.save(ancestor, now)
         if works:
-            self._tasks.reserve(task)
+            self._tasks.budgets.reserve(task)
         self._store.save_event(task, Cost(**task.usage.tokens_shown(), usd=task.usage.cost_shown()["usd"]))
         self._store.save(task, now)
-        self._tasks.count_attempt(task, more, now)
-        self._tasks.charge(task, more, now, out)
+        self._tasks.budgets.count_attempt(task, more, now)
+        self._tasks.budgets.charge(task, more, now, out)
         self._store.commit(now, out)
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
@@ -328,7 +330,7 @@ class Reports(Service):
     def _take(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         self._store.live(task).fetching = []
         lease, acknowledge = task.on, partial(self._acknowledge, PeerId(attempt.lender), result)
-        self._tasks.finish(task, attempt, self.streams.on_result(task, attempt, result, now, out), now, out)
+        self.outcomes.finish(task, attempt, self.streams.on_result(task, attempt, result, now, out), now, out)
         self._check_lease(task, "the lease has ended", now, out)
         self._limit_tokens(task, now, out)
         if self._tasks.borrowing.find(lease) is None and not self._tasks.queue:

@@ -17,10 +17,11 @@ from msgspec import Meta
 from lending.protocol.borrower.answers import Answers, Refused, refusable
 from lending.protocol.borrower.derivation import derive_rerun
 from lending.protocol.borrower.failures import rerun_of, why_no_input, why_not_retryable
+from lending.protocol.borrower.obstacles import LEASE_ENDED
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.submission import Submission
 from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import LEASE_ENDED, Tasks
+from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import Id, Key
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context

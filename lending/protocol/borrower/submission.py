@@ -174,7 +174,9 @@ class Submission(Service):
         if requester is not None:
             charge_to(task, requester, Limits(requester.budget.free.tokens, requester.budget.free.micro_usd))
             task.parent = requester.id
-        self._tasks.count_turns(task)  # a question that follows a failed one continues no turn, but shares its limit
+        self._tasks.budgets.count_turns(
+            task
+        )  # a question that follows a failed one continues no turn, but shares its limit
         self._admit(options, [task], now)
         self._count_subtasks(task, 1, now)
         self._tasks.add(task, now, out)
@@ -189,7 +191,7 @@ class Submission(Service):
         task.reuses_key = self._store.with_key(task.key) is not None
         task.builds_on = self.followed_by(task.key, out)
         if requester is not None:
-            charge_to(task, requester, self._tasks.part_for_request(requester))
+            charge_to(task, requester, self._tasks.budgets.part_for_request(requester))
         self._admit(options, [task], now)
         self._tasks.add(task, now, out)
         if requester is not None:
@@ -549,7 +551,7 @@ class Submission(Service):
         turns = self._store.search(Search(conversation=task.conversation), _FAILED_TURNS)
         later = [turn for turn in turns if turn.number > last.number]
         _check_is_last(last, later)
-        self._tasks.count_turns(task)
+        self._tasks.budgets.count_turns(task)
         add_request_outcomes(task, turns, self._store)
         origin = self._tasks.origin(last)
         newest = later[0] if later else last

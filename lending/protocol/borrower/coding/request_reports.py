@@ -109,7 +109,7 @@ class RequestReports(Service):
         if task.change.waits:
             is_new = self._revise(task, reported, now)
         self._store.save(task, now)
-        self._tasks.charge(task, more, now, out)
+        self._tasks.budgets.charge(task, more, now, out)
         decision = reported.decision
         if task.change.waits and decision.state in DECIDED - {ReviewState.SENT_BACK, ReviewState.REPLACED}:
             self._reviews.take(task, decision, now, out)

@@ -158,7 +158,7 @@ class AskedReviews(Service):
         review = task.change.decide(decision, note, self._context.wall_ms(now))
         task.add_event(Reviewed(state=review.shown_state.value, text=review.comment, branch=review.branch))
         self._store.save(task, now)
-        self._tasks.charge(task, NO_USAGE, now, out)
+        self._tasks.budgets.charge(task, NO_USAGE, now, out)
         if turn is not None:
             self._link(task, turn, now)
         self._tasks.changed(task, now, out)
