@@ -2,7 +2,7 @@
 
 Commands print these objects with `--json`. New versions may add fields, but never change existing ones. Timestamps
 end in `_ms` and are in milliseconds since 1970. The JSON schemas and the API reference are generated from these
-types and the docstring below each field.
+types and the docstring below each field. docs/reference/stability.md lists the stable names.
 """
 
 # ruff: noqa: F403
