@@ -1,8 +1,8 @@
 """Presets for the supported coding agents. Each module or package here, except `preset`, describes one agent.
 
-A module's name is the value for `--preset`, and its `PRESET` contains everything specific to that agent. The client,
-node and adapter have no agent-specific code. All three import the presets, so a preset must not perform I/O and
-should have few imports.
+A module's name is the value for `--preset`, and its `PRESET` declares the agent's command, abilities and quirks. The
+client, node and adapter never check for an agent by name. All three import the presets, so a preset must not perform
+I/O and should have few imports.
 
 CONTRIBUTING.md explains how to add a preset. This package is internal. docs/reference/stability.md lists the stable
 names.
