@@ -25,7 +25,8 @@ def present(name: str) -> str:
 def is_offered(name: str) -> bool:
     """Whether the manual's table of stable Python names covers `module:name` or `module:Class.member`."""
     module, _, path = name.partition(":")
-    return module in ("zenmesh", "zenmesh.results") or f"`{path.partition('.')[0]}`" in STABLE.get(module, "")
+    stable = STABLE.get(in_new_folder(module), "")
+    return module in ("zenmesh", "zenmesh.results") or f"`{path.partition('.')[0]}`" in stable
 
 
 @pytest.mark.history
