@@ -17,8 +17,9 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import Any
 
+from langchain_core.messages import BaseMessage
 from langgraph._internal._config import ensure_config
-from langgraph._internal._constants import CONFIG_KEY_CHECKPOINTER, ERROR
+from langgraph._internal._constants import CONFIG_KEY_CHECKPOINTER, ERROR, INTERRUPT
 from langgraph.channels.transcript import TranscriptChannel
 from langgraph.checkpoint.base import WRITES_IDX_MAP, BaseCheckpointSaver, CheckpointTuple, get_checkpoint_metadata
 from langgraph.pregel import Pregel
@@ -26,10 +27,10 @@ from langgraph.pregel._checkpoint import put_writes_accepts_task_path
 
 from zenmesh.agent import Task
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.suspension import ENCLOSING_STEPS
-from zenmesh.agent.waiting import run_blocking
+from zenmesh.agent.waiting import resolve_awaitable, run_blocking
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
-from zenmesh.contrib._steps import attempt_local, name_step, refuse
+from zenmesh.contrib._snapshots import Snapshot
+from zenmesh.contrib._steps import attempt_local, refuse, run_numbered
 
 Position = tuple[str, str]  # a checkpoint's namespace and ID
 
@@ -53,11 +54,7 @@ class _Access:
         return [*self.saver.list(config, **options)]
 
     async def step(self, label: str, identity: object, body: Callable[[], Awaitable[Any]]) -> Any:
-        prefix = name_step(f"checkpoints:{label}", (identity, ENCLOSING_STEPS.get()))
-        name = f"{prefix}:{next(attempt_local(self.task, prefix, lambda: itertools.count(1)))}"
-        if self.is_async:
-            return await self.task.step_async(name, body, result_type=Any)
-        return self.task.step(name, lambda: run_blocking(body()), result_type=Any)  # type: ignore[arg-type]
+        return await run_numbered(self.task, f"checkpoints:{label}", identity, body, is_async=self.is_async)
 
 
 @dataclass
@@ -74,6 +71,7 @@ class _Thread:
     written: str | None = None  # the last checkpoint that this task has written, in any attempt
     unwritten: list[tuple[str, Any, Any]] = field(default_factory=list)
     is_changed: bool = False  # since the last `commit`
+    requests: set[str] = field(default_factory=set)  # a hash of each `interrupt()` value since then
 
     def locate(self, namespace: str, id: str | None = None) -> dict[str, Any]:
         settings = {"thread_id": self.id, "checkpoint_ns": namespace}
@@ -144,6 +142,10 @@ class _Thread:
     def put_writes(self, config: Any, writes: Sequence[Any], task_id: str, task_path: str) -> None:
         position = config["configurable"].get("checkpoint_ns", ""), config["configurable"]["checkpoint_id"]
         self._add_writes(position, task_id, writes)
+        for channel, value in writes:
+            if channel == INTERRUPT:
+                interrupts = value if isinstance(value, Sequence) else [value]
+                self.requests.update(digest_data(one.value) for one in interrupts)
         data = self.serde.dumps_typed([list(write) for write in writes])
         self.unwritten.append(("put_writes", data, (self.locate(*position), task_id, task_path)))
         self.is_changed = True
@@ -177,13 +179,26 @@ class _Thread:
         """Write the new checkpoints, unless an earlier attempt has written its own."""
         if not self.is_changed:
             return
-        self.is_changed = False
+        requests, self.requests, self.is_changed = sorted(self.requests), set(), False
+
+        has_written = False
 
         async def write() -> object:
+            nonlocal has_written
+            has_written = True
             await self.flush(access)
-            return self.written
+            return self.written, requests
 
-        self.written = await access.step("write", str(self.id), write)
+        self.written, earlier = await access.step("write", str(self.id), write)
+        if requests:  # a program that generates its thread IDs has a new thread in each attempt
+            first = await access.step("interrupts", None, lambda: resolve_awaitable(requests))
+            earlier = first if has_written else earlier
+        if earlier != requests:
+            refuse(
+                "the task cannot resume, because the graph has passed a different value to interrupt() than before,"
+                " so the answer may not apply to it. Call models through call_model, and compute whatever else can"
+                " vary in a step"
+            )
         if self.unwritten and await access.call("get_tuple", self.locate("", self.written)) is None:
             await self.flush(access)  # the checkpointer was in the memory of the earlier attempt
 
@@ -199,6 +214,13 @@ class _Thread:
                 await access.call(method, config, writes, *rest[: 1 + has_path])
             del self.unwritten[0]
         self.written = self.heads.get("")
+
+
+def digest_data(value: object) -> str:
+    """Return a hash of a graph's data. It omits the IDs of messages, which differ in every attempt."""
+    messages = {key: node for key, node in Snapshot(value).nodes.items() if isinstance(node.value, BaseMessage)}
+    without_ids = {key: node._replace(contents=dict(node.contents, id=None)) for key, node in messages.items()}
+    return Snapshot(value, without_ids).digest()
 
 
 def _encode_writes(writes: Sequence[Any] | None) -> object:

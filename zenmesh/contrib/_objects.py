@@ -34,7 +34,12 @@ VALUES = (*SCALARS, enum.Enum, decimal.Decimal, uuid.UUID, PurePath, datetime.da
 _CONTAINERS = (dict, list, deque, bytearray, tuple, set, frozenset)
 _PLAIN = (*_CONTAINERS, OrderedDict, Counter, defaultdict, SimpleNamespace)
 _FACTORIES = {kind.__name__: kind for kind in (list, dict, set, int, float, str)}  # of a `defaultdict`
-_DATA_CLASSES = ("langgraph.store.base.Item", "langgraph.types.Command", "langgraph.types.Send")
+_DATA_CLASSES = (
+    "langgraph.store.base.Item",
+    "langgraph.store.base.SearchItem",
+    "langgraph.types.Command",
+    "langgraph.types.Send",
+)
 _LIBRARIES = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
 _own_packages = {"__main__"}
 
@@ -56,14 +61,18 @@ def is_open(kind: type) -> bool:
         return False
     if issubclass(kind, (*_CONTAINERS, BaseModel, SimpleNamespace, CellType)):
         return True
-    return kind.__module__.partition(".")[0] in _own_packages or _is_data_class(kind.__module__, kind.__qualname__)
+    return is_own_module(kind.__module__) or f"{kind.__module__}.{kind.__qualname__}" in _DATA_CLASSES
+
+
+def is_own_module(module: str) -> bool:
+    """Return whether a module belongs to the program, and not to a library."""
+    return module.partition(".")[0] in _own_packages or not _is_library(module)
 
 
 @cache
-def _is_data_class(module: str, name: str) -> bool:
+def _is_library(module: str) -> bool:
     package, file = module.partition(".")[0], getattr(sys.modules.get(module), "__file__", None) or ""
-    is_library = package in ("zenmesh", *sys.stdlib_module_names) or file.startswith(_LIBRARIES)
-    return not (is_library or "site-packages" in file) or f"{module}.{name}" in _DATA_CLASSES
+    return package in ("zenmesh", *sys.stdlib_module_names) or file.startswith(_LIBRARIES) or "site-packages" in file
 
 
 def read_contents(value: Any) -> Contents | None:

@@ -11,7 +11,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import re
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, TypeVar
@@ -25,6 +27,7 @@ from zenmesh.agent.step_results import split_value
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.task import ASYNC_RUNNER
+from zenmesh.agent.waiting import run_blocking
 
 Body = Callable[[], Awaitable[Any]]  # performs a call, and returns its result as JSON data
 Record = dict[str, Any]  # a step's stored value: the `result`, and what else a replay needs
@@ -114,9 +117,7 @@ def _start_grace_period() -> asyncio.Event:
 def attempt_local(task: Task, key: object, create: Callable[[], T]) -> T:
     """Return the value that this attempt has for `key`, and create it on first use."""
     values = _attempts.setdefault(task, {})
-    if key not in values:
-        values[key] = create()
-    value: T = values[key]
+    value: T = values[key] if key in values else values.setdefault(key, create())
     return value
 
 
@@ -146,14 +147,19 @@ async def number_step(
     # A stored step skips the steps inside it, so those must not affect the numbers of other steps.
     prefix = name_step(label, (identity, ENCLOSING_STEPS.get()))
     numbers = attempt_local(task, prefix, _Numbers)
+    names = task._context.names
     number = await numbers.reserve(task, prefix, fingerprint or [])
+    while f"{prefix}#{number}" in names._names:  # used inside a failed step, whose replay has skipped the call
+        number = await numbers.reserve(task, prefix, fingerprint or [])
     try:
         yield f"{prefix}:{number}", lambda: {"runs": numbers.list_near(number)} if fingerprint else {}
     except Paused:
+        names.reserve_generated([f"{prefix}#{number}"])
         raise
     except BaseException:
         numbers.used.remove(number)  # a retry of the task must find the result of a repeated call under this name
         raise
+    names.reserve_generated([f"{prefix}#{number}"])
 
 
 async def run_step(label: str, identity: object, body: Body, fingerprint: Fingerprint | None = None) -> Any:
@@ -166,7 +172,53 @@ async def run_step(label: str, identity: object, body: Body, fingerprint: Finger
             return {"result": await body(), **fields()}
 
         record: Record = await task.step_async(name, perform, result_type=Any)
+    note_format(task, record)
     return record["result"]
+
+
+async def run_numbered(task: Task, label: str, identity: object, body: Body, *, is_async: bool) -> Any:
+    """Run `body` as a step, and number equal calls in the order in which they start. Blocks unless `is_async`."""
+    prefix = name_step(label, (identity, ENCLOSING_STEPS.get()))
+    with task._context.names.claim(f"{prefix}#{number}" for number in itertools.count(1)) as claimed:
+        try:
+            return await _step(task, ":".join(claimed.rsplit("#", 1)), body, is_async=is_async)
+        except Paused as error:
+            paused = error  # the number stays reserved, so that a replay pauses here too
+    raise paused
+
+
+async def _step(task: Task, name: str, body: Body, *, is_async: bool) -> Any:
+    if is_async:
+        return await task.step_async(name, body, result_type=Any)
+    return task.step(name, lambda: run_blocking(body()), result_type=Any)  # type: ignore[arg-type]
+
+
+def note_format(task: Task, record: Record) -> None:
+    """Remember that the task has a record which 0.9 cannot have stored."""
+    if "runs" in record:
+        attempt_local(task, note_format, threading.Event).set()
+
+
+async def is_upgraded(task: Task, *, is_async: bool) -> bool:
+    """Return whether 0.9 may have started the task. Code that 0.9 ran outside a step must then stay outside one,
+    because the names of the calls and questions in that code depend on their enclosing steps."""
+    requests, own = task._context.requests, Future[bool | None]()
+    own.set_running_or_notify_cancel()  # a caller that stops waiting must not cancel it
+
+    async def check() -> bool:
+        is_replaying = len(requests._found) < (requests._inherited or 0)
+        return is_replaying and not attempt_local(task, note_format, threading.Event).is_set()
+
+    while (first := attempt_local(task, is_upgraded, lambda: own)) is not own:
+        if (answer := await asyncio.wrap_future(first) if is_async else first.result()) is not None:
+            return answer
+    try:
+        own.set_result(await _step(task, "adapters:upgraded", check, is_async=is_async))
+    except BaseException:
+        del _attempts[task][is_upgraded]
+        own.set_result(None)  # the next caller tries again
+        raise
+    return bool(own.result())
 
 
 async def peek_record(task: Task, name: str, *, once: bool = False) -> Record | None:

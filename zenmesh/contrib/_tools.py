@@ -4,28 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import dis
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache
-from types import CellType, CodeType
+from types import CellType
 from typing import Any, Protocol
 
 from zenmesh.agent import Task
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.waiting import resolve_awaitable
+from zenmesh.contrib._closures import collect_variables, read_closure
 from zenmesh.contrib._objects import register_package
 from zenmesh.contrib._shared_state import SharedState
 from zenmesh.contrib._snapshots import Snapshot
 from zenmesh.contrib._steps import (
     Body,
+    Fingerprint,
     Paused,
     Record,
     attempt_local,
     fingerprint_run,
     name_step,
+    note_format,
     number_step,
     peek_record,
     refuse,
@@ -79,6 +80,7 @@ class Invocation:
     context: object  # the framework's context object, for `key` and `happened`
     arguments: Mapping[str, Any]
     usage: Usage | None = None
+    owner: object = None  # the framework's object through which it can call more of the user's functions
 
 
 @dataclass
@@ -90,14 +92,16 @@ class _Action:
     record: Record | None = None
 
 
-async def run_tool(label: str, identity: object, call: Invocation) -> Record:
+async def run_tool(label: str, identity: object, call: Invocation, fingerprint: Fingerprint | None = None) -> Record:
     """Run a tool as a step, or restore its changes. Return its record."""
     if (task := CURRENT_TASK.get()) is None:
         return {"result": await call.body()}
     register_package(call.function)
-    fingerprint = fingerprint_run(Snapshot(call.subject).digest(), None)
+    fingerprint = fingerprint or fingerprint_run(Snapshot(call.subject).digest(), None)
     async with number_step(task, label, identity, fingerprint) as (name, fields):
-        return await _run(task, name, call, fields)
+        record = await _run(task, name, call, fields)
+    note_format(task, record)
+    return record
 
 
 async def run_once(
@@ -162,7 +166,7 @@ async def _run(
 ) -> Record:
     """Run a step. Its result is wrapped, so that `happened` can report one that is None or False."""
     state = attempt_local(task, asyncio.get_running_loop(), lambda: SharedState(refuse))
-    snapshot = Snapshot({**read_closure(call.function), **call.shared})
+    snapshot = Snapshot(collect_variables(call.function, call.shared, call.owner))
     has_run = False
     with state.enter(name, call.tool, snapshot, is_threaded=call.is_threaded) as tracked:
 
@@ -213,11 +217,12 @@ async def _adopt_unkeyed(task: Task, name: str, call: Invocation, digest: str) -
 def _describe_subject(call: Invocation) -> tuple[str, list[object]]:
     """Return a hash of the data that can tell a tool on whose behalf it acts, and the opaque objects among that data.
 
-    Lists and sets in the closure are left out, because they usually collect results.
+    The function's name counts, because the tools of two agents can have one name. Lists and sets in the closure
+    are left out, because they usually collect results.
     """
     closure = read_closure(call.function).items()
     captured = {name: value for name, value in closure if not isinstance(value, list | set | CellType)}
-    snapshot = Snapshot((call.subject, captured))
+    snapshot = Snapshot((call.subject, captured, getattr(call.function, "__qualname__", None)))
     return snapshot.digest(), [one for one in snapshot.opaque if not callable(one)]
 
 
@@ -241,23 +246,3 @@ def _bind(function: Callable[..., object], call: Invocation) -> Callable[[], obj
             if is_positional and first.name not in call.arguments and first.default is first.empty:
                 return lambda: function(call.context, **call.arguments)
     return lambda: function(**call.arguments)
-
-
-def read_closure(function: Any) -> dict[str, object]:
-    """Return the variables that a function uses from enclosing functions, and the object to which it is bound.
-
-    A variable that the function assigns is represented by its cell.
-    """
-    variables: dict[str, object] = {"self": function.__self__} if inspect.ismethod(function) else {}
-    function = inspect.unwrap(function) if callable(function) else None
-    for number, cell in enumerate(getattr(function, "__closure__", None) or ()):
-        name = function.__code__.co_freevars[number]
-        with suppress(ValueError):  # the variable has no value yet
-            value = cell.cell_contents
-            variables[name] = cell if name in _find_assigned(function.__code__) else value
-    return variables
-
-
-@cache
-def _find_assigned(code: CodeType) -> frozenset[str]:
-    return frozenset(one.argval for one in dis.get_instructions(code) if one.opname == "STORE_DEREF")

@@ -7,15 +7,15 @@ async def think(state: MessagesState):
 builder.add_node(think).add_node(ToolNode(tools, awrap_tool_call=durable_tools))
 ```
 
-Importing this module also makes graphs with a checkpointer safe to replay.
+Importing this module also makes checkpointers, stores and `@task` functions safe to replay.
 """
 
 from __future__ import annotations
 
 import inspect
 import json
-import uuid
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -33,27 +33,30 @@ from langchain_core.messages import (
 from langchain_core.runnables import Runnable, ensure_config
 from langchain_core.runnables.config import merge_configs, set_config_context
 from langchain_core.tools import StructuredTool, ToolException
+from langgraph._internal._constants import CONFIG_KEY_RUNTIME
 from langgraph.constants import TAG_NOSTREAM
 from langgraph.errors import GraphBubbleUp
 from langgraph.graph.message import push_message
 from langgraph.prebuilt.tool_node import ToolCallRequest
 from langgraph.runtime import get_runtime
-from langgraph.store.memory import InMemoryStore
 from langgraph.types import Command
 
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
-from zenmesh.contrib import _langgraph_checkpoints
+from zenmesh.contrib import _langgraph_checkpoints, _langgraph_stores, _langgraph_tasks
 from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
-from zenmesh.contrib._objects import Decoder, Encoder, Unstorable, read_contents
+from zenmesh.contrib._objects import read_contents
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
+from zenmesh.contrib._results import decode_result, encode_result
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import Paused, attempt_local, fingerprint_run, name_step, refuse, run_step
+from zenmesh.contrib._steps import Paused, fingerprint_run, name_step, refuse, run_step
 from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
 
 __all__ = ["call_model", "durable_tools", "remote_tool"]
 
 _langgraph_checkpoints.install()
+_langgraph_stores.install()
+_langgraph_tasks.install()
 
 
 class _ModelTags(BaseCallbackHandler):
@@ -124,12 +127,17 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
     name, arguments, config = call["name"], call["args"], request.runtime.config
     bubbled: list[BaseException] = []
 
-    async def run(interrupts: Interrupts) -> object:
+    async def run(interrupts: Interrupts, events: list[object]) -> object:
+        with _recording_events(request, events):
+            record = await run_isolated(interrupts)
+        return {**record, "events": encode_result(events)} if events else record
+
+    async def run_isolated(interrupts: Interrupts) -> Any:
         try:
             with interrupts.isolate():
                 result = await execute(request)
         except OwnInterrupt as interrupt:
-            return {"interrupt": _encode(interrupt.args)}
+            return {"interrupt": encode_result(interrupt.args)}
         except GraphBubbleUp as error:  # from a graph that the tool has called, which a replay must call again
             if options.once:
                 refuse(
@@ -149,7 +157,15 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
         return message_to_dict(ToolMessage(content, name=name, tool_call_id=call["id"]))
 
     async def run_stage(interrupts: Interrupts) -> Any:
-        stage, invocation = len(interrupts.answers), _describe_call(request, partial(run, interrupts))
+        events: list[object] = []
+        stored = await run_stored(interrupts, events)
+        if stored is not None and "events" in stored and not events:
+            for event in decode_result(f"the tool {name!r}", stored["events"]):
+                request.runtime.stream_writer(event)
+        return stored
+
+    async def run_stored(interrupts: Interrupts, events: list[object]) -> Any:
+        stage, invocation = len(interrupts.answers), _describe_call(request, partial(run, interrupts, events))
         if options.once:
             return await run_once((arguments, stage) if stage else arguments, invocation, options, dump, stage)
         identity = (call["id"], arguments, stage) if stage else (call["id"], arguments)
@@ -157,22 +173,40 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
             stored = (await run_tool(f"tool:{name}", identity, invocation))["result"]
         except Paused:
             raise bubbled.pop() from None
-        return await run(interrupts) if stored is None else stored  # version 0.9 stored None for a `Command`
+        return await run(interrupts, events) if stored is None else stored  # version 0.9 stored None for a `Command`
 
     with Interrupts.track(task, config, name_step(name, (call["id"], arguments))) as interrupts:
         while True:
             stored = await interrupts.remember(run_stage)
             if stored is None or "interrupt" not in stored:
                 return _load_tool_result(stored, request)
-            await interrupts.ask(*_decode(name, stored["interrupt"]))
+            await interrupts.ask(*decode_result(f"the tool {name!r}", stored["interrupt"]))
+
+
+@contextmanager
+def _recording_events(request: ToolCallRequest, events: list[object]) -> Iterator[None]:
+    """Collect what a tool writes to the graph's `custom` stream."""
+    runtime, write = request.runtime, request.runtime.stream_writer
+    settings = runtime.config.get("configurable", {})
+
+    def record(event: object) -> None:
+        events.append(event)
+        write(event)
+
+    runtime.stream_writer = record
+    if CONFIG_KEY_RUNTIME in settings:
+        recording = settings[CONFIG_KEY_RUNTIME].override(stream_writer=record)
+        runtime.config["configurable"] = {**settings, CONFIG_KEY_RUNTIME: recording}
+    try:
+        yield
+    finally:
+        runtime.stream_writer, runtime.config["configurable"] = write, settings
 
 
 def _describe_call(request: ToolCallRequest, body: Callable[[], Awaitable[Any]]) -> Invocation:
     call, runtime, tool = request.tool_call, request.runtime, request.tool
     function = getattr(tool, "coroutine", None) or getattr(tool, "func", None) or getattr(tool, "_run", None)
-    shared: dict[str, object] = {"context": runtime.context}
-    if isinstance(runtime.store, InMemoryStore):  # any other store outlives the attempt
-        shared |= {"store": runtime.store._data, "vectors": runtime.store._vectors}
+    shared: dict[str, object] = {"context": runtime.context, **_langgraph_stores.read_memory(runtime.store)}
     subject: object = runtime.context
     if function is not None and not inspect.signature(function).parameters.keys() <= tool.args.keys():
         state = read_contents(request.state)
@@ -197,33 +231,6 @@ def _read_settings(config: Any) -> dict[str, object]:
     return {name: value for name, value in items if not name.startswith(("__", "checkpoint_"))}
 
 
-def _encode(value: object) -> dict[str, object]:
-    """Return an object as JSON data. One that cannot be stored is available only in this attempt."""
-    try:
-        return {"data": Encoder().encode(value)}
-    except Unstorable as error:
-        _unstored()[key := uuid.uuid4().hex] = value
-        return {"key": key, "class": str(error)}
-
-
-def _decode(tool: str, stored: Any) -> Any:
-    problem = f"it contains an object of the class {stored.get('class')}. Return only data, such as an ID"
-    try:
-        if "data" in stored:
-            return Decoder().decode(stored["data"])
-    except Unstorable as error:
-        problem = str(error)
-    if stored.get("key") not in _unstored():
-        refuse(f"the task cannot resume, because the result of the tool {tool!r} cannot be restored: {problem}")
-    return _unstored()[stored["key"]]
-
-
-def _unstored() -> dict[str, object]:
-    task = CURRENT_TASK.get()
-    assert task is not None
-    return attempt_local(task, _unstored, dict)
-
-
 def _find_messages(value: object) -> list[Any]:
     return [node.value for node in Snapshot(value).nodes.values() if isinstance(node.value, BaseMessage)]
 
@@ -232,14 +239,18 @@ def _dump_object(result: object, request: ToolCallRequest) -> object:
     """A `Command` may repeat, edit or remove the state's messages, whose IDs differ in every attempt."""
     used = {message.id for message in _find_messages(result) if message.id}
     positions = {one.id: index for index, one in enumerate(_find_messages(request.state)) if one.id in used}
-    return {"object": _encode(result), "call": request.tool_call["id"], "positions": positions}
+    return {"object": encode_result(result), "call": request.tool_call["id"], "positions": positions}
 
 
 def _load_tool_result(stored: Any, request: ToolCallRequest) -> Any:
     tool, call_id = request.tool_call["name"], request.tool_call["id"]
     if stored is None:
         refuse(f"the once-only tool {tool!r} has run, but version 0.9 did not store the Command that it returned")
-    result = _decode(tool, stored["object"]) if "object" in stored else messages_from_dict([stored])[0]
+    result = (
+        decode_result(f"the tool {tool!r}", stored["object"])
+        if "object" in stored
+        else messages_from_dict([stored])[0]
+    )
     positions = stored.get("positions", {})
     history = _find_messages(request.state) if positions else []
     for message in _find_messages(result):

@@ -39,7 +39,7 @@ from agents.tool import (
     default_tool_error_function,
 )
 from agents.tool_context import ToolContext
-from agents.usage import _response_usage_to_usage
+from agents.usage import _requests_for_response_without_usage, _response_usage_to_usage
 from openai.types.responses import ResponseOutputItem, ResponseStreamEvent
 
 from zenmesh.agent import AnswerTimeout, Failed
@@ -47,11 +47,12 @@ from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
 from zenmesh.agent.wrapped_errors import unwrap_cause
 from zenmesh.contrib import _openai_sessions
+from zenmesh.contrib._closures import read_closure
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._snapshots import Snapshot
 from zenmesh.contrib._steps import Fingerprint, Paused, fingerprint_run, refuse, run_step
-from zenmesh.contrib._tools import Invocation, ToolOptions, read_closure, run_once, run_tool
+from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
 
 __all__ = ["DurableModel", "durable_tool", "remote_tool"]
 
@@ -139,8 +140,9 @@ class DurableModel(Model):
             with suppress(_Unfinished):
                 stored = await step
                 final = final or _Stored.model_construct(events=stored).events
-                used = final[-1].response.usage if final[-1].type == "response.completed" else None
-                _count_response(_response_usage_to_usage(used) if used else Usage(requests=1))
+                response = next(event.response for event in final if event.type in _FINAL_EVENTS)
+                unreported = Usage(requests=_requests_for_response_without_usage(response))
+                _count_response(_response_usage_to_usage(response.usage) if response.usage else unreported)
             for event in final:
                 yield event
         finally:
@@ -203,6 +205,7 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
             context=context,
             arguments=parsed if isinstance(parsed, dict) else {},
             usage=usage,
+            owner=self._invoke_tool_impl,
         )
         if self._options.once:
             return _load_output(await run_once(text if parsed is None else parsed, call, self._options, self._dump))

@@ -35,8 +35,9 @@ from pydantic_ai.messages import ModelMessage, SystemPromptPart, ToolCallPart, U
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import to_json
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
+from zenmesh.contrib._results import decode_result, encode_result
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import Body, fingerprint_run, run_step
+from zenmesh.contrib._steps import Body, fingerprint_run, is_upgraded, run_step
 from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
 
 __all__ = ["ZenmeshDurability", "remote_tool"]
@@ -65,7 +66,25 @@ class ZenmeshDurability(BaseDurabilityCapability[Any]):
 
     def get_durable_operation_backend(self) -> _Backend:
         """Return the object that runs this agent's operations as steps."""
-        return _Backend(self.name, self.default_model_id)
+        return _Backend(self.name, self.default_model_id, self._effective_event_stream_handler())
+
+    async def wrap_output_process(self, ctx: Any, *, output_context: Any, output: Any, handler: Any) -> Any:
+        """Run an output function as a step, like a tool."""
+        task, outputs = CURRENT_TASK.get(), []
+        is_stored = output_context.has_function and not ctx.partial_output
+        if task is None or not is_stored or await is_upgraded(task, is_async=True):
+            return await handler(output)
+
+        async def run() -> object:
+            outputs.append(await handler(output))
+            return encode_result(outputs[0])
+
+        name = output_context.function_name or "output"
+        call = replace(_describe_callback(name, None, ctx, run), usage=_Usage(ctx.usage), owner=ctx.agent)
+        record = await run_tool(
+            f"{self.name}__output", (ctx.tool_call_id, _identify_conversation(ctx.messages)), call
+        )
+        return outputs[0] if outputs else decode_result(f"the output function {name!r}", record["result"])
 
 
 async def remote_tool(type: str, *, description: str | None = None, **options: Any) -> Tool[Any]:
@@ -93,10 +112,11 @@ class _WholeParameters:
 
 
 class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
-    def __init__(self, agent_name: str, default_model_id: str | None) -> None:
+    def __init__(self, agent_name: str, default_model_id: str | None, handler: object) -> None:
         config = RoleBasedOperationConfig(model={}, event={}, capability={}, tool={})
         super().__init__(agent_name=agent_name, default_model_id=default_model_id, config=config)
         self._agent_name = agent_name
+        self._handler = handler  # of events; it runs inside the step of a streamed request
 
     def bind(self, operation: Any) -> Any:
         return super().bind(replace(operation, cache_identity=_WholeParameters()))
@@ -114,10 +134,27 @@ class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
             system = [part for one in params.messages for part in one.parts if isinstance(part, SystemPromptPart)]
             instructions = [part.content for part in (*parts, *system)]
             fingerprint = fingerprint_run(Snapshot(params.run_context.deps).digest(), instructions)
-            return await run_step(name, _identify(params), body, fingerprint)
+            if self._handler is None or not operation_id.streaming:
+                return await run_step(name, _identify(params), body, fingerprint)
+            call = _describe_callback("event_stream_handler", self._handler, params.run_context, body)
+            return (await run_tool(name, _identify(params), call, fingerprint))["result"]
         if isinstance(operation_id, ToolsetCallToolId):
             return await _call_tool(name, params, body)
         return await run_step(name, _identify(params), body)
+
+
+def _describe_callback(name: str, function: object, context: Any, body: Body) -> Invocation:
+    return Invocation(
+        tool=name,
+        call_id=None,
+        body=body,
+        function=function,
+        is_threaded=False,
+        shared={"deps": context.deps},
+        subject=context.deps,
+        context=context,
+        arguments={},
+    )
 
 
 async def _call_tool(name: str, params: Any, body: Body) -> object:

@@ -386,6 +386,24 @@ async def test_a_run_that_is_repeated_after_a_429_keeps_its_reply_and_pays_once(
     await interrupt_everywhere(framework, worker, check, requests=3 + failing_turn, spared=failing_turn)
 
 
+async def test_a_run_inside_a_step_that_is_retried_keeps_its_reply(framework):
+    async def draft():
+        reply = await framework.run(script())
+        if not list_actions("rejected"):
+            LEDGER.append(("rejected", reply))
+            raise ValueError("too long")
+        return await confirm(reply)
+
+    async def worker(task):
+        return await task.step_async("draft", draft, retries=1)
+
+    def check(run):
+        assert_one_reply(run)
+        assert run.crash or list_actions("rejected") != [(run.result,)]
+
+    await interrupt_everywhere(framework, worker, check, requests=2, spared=1)
+
+
 # once-only tools
 
 
@@ -431,6 +449,20 @@ async def test_a_once_only_tool_notices_another_customer_in_its_closure(framewor
 
     async def worker(task):
         return [await framework.run(PAY, [create_tool(name)]) for name in ("ann", "bob")]
+
+    assert "`key`" in str((await run_worker_async(worker, allow=Failed)).error)
+
+
+async def test_once_only_tools_with_one_name_do_not_share_a_result(framework):
+    async def refund_fee(amount: int) -> str:
+        return "fee"
+
+    async def refund_order(amount: int) -> str:
+        return "order"
+
+    async def worker(task):
+        refund_fee.__name__ = refund_order.__name__ = "pay"
+        return [await framework.run(PAY, [Tool(one, {"once": True})]) for one in (refund_fee, refund_order)]
 
     assert "`key`" in str((await run_worker_async(worker, allow=Failed)).error)
 

@@ -1,6 +1,6 @@
 """A task that was waiting when its worker was upgraded finds the steps that 0.9's adapters have stored.
 
-`steps_of_0_9.json` has the steps that 0.9 had stored for `work` when it asked its question.
+`steps_of_0_9.json` has the steps that 0.9 had stored for each program when it asked its question.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from pathlib import Path
 
 import anyio.to_thread
 import pytest
+from langgraph import func
 
-from tests.interop.frameworks.drivers import FRAMEWORKS, Model, Tool, script
+from tests.interop.frameworks.drivers import FRAMEWORKS, LangGraph, Model, Tool, script
 from zenmesh.agent import agent
 from zenmesh.testing.attempts import Execution, Submission
 
@@ -40,7 +41,21 @@ async def work(task, framework):
     return replies
 
 
-def create_execution(framework):
+async def work_in_a_function(task, framework):
+    @func.task
+    async def reply(prompt):
+        return await framework.run(prompt)
+
+    @func.entrypoint()
+    async def workflow(prompt):
+        return await reply(prompt)
+
+    result = await workflow.ainvoke(script())
+    await task.ask_async("Continue?")
+    return result
+
+
+def create_execution(framework, work=work):
     async def worker(task):
         return await work(task, framework)
 
@@ -53,10 +68,13 @@ def anyio_backend():
     return "asyncio"
 
 
-@pytest.mark.parametrize("driver", FRAMEWORKS)
-async def test_no_request_or_tool_is_repeated_after_an_upgrade(driver):
-    stored = json.loads(Path(__file__).with_name("steps_of_0_9.json").read_bytes())[driver.__name__]
-    execution = create_execution(framework := driver(Model()))
+@pytest.mark.parametrize(
+    ("name", "driver", "work"),
+    [*((one.__name__, one, work) for one in FRAMEWORKS), ("functional", LangGraph, work_in_a_function)],
+)
+async def test_no_request_or_tool_is_repeated_after_an_upgrade(name, driver, work):
+    stored = json.loads(Path(__file__).with_name("steps_of_0_9.json").read_bytes())[name]
+    execution = create_execution(framework := driver(Model()), work)
     for step in stored["steps"]:
         execution.store(step.get("once", False), step["name"], step)
     execution.permits = {name: "done" for once, name in execution.steps if once}
