@@ -11,6 +11,7 @@ from datetime import date
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Annotated, Any, Literal
 from uuid import UUID, uuid4
 
@@ -232,13 +233,41 @@ def test_a_step_can_create_asyncio_futures() -> None:
         return asyncio.get_running_loop().create_future()
 
     async def worker(task: Task) -> object:
-        with pytest.raises(RuntimeError, match="async def"):
+        with pytest.raises(RuntimeError, match="no running event loop"):
             await task.step_async("start", start)
         with pytest.raises(RuntimeError, match="StopIteration"):
             await task.step_async("empty", next, iter(()))
         return await task.step_async("both", lambda: asyncio.gather(asyncio.sleep(0, 1), asyncio.sleep(0, 2)))
 
     assert run_worker(worker).result == [1, 2]
+
+
+def test_a_lambda_runs_on_the_loop_only_if_it_refers_to_asyncio_itself() -> None:
+    def where(*_: object) -> str:
+        return "loop" if threading.current_thread() is threading.main_thread() else "thread"
+
+    async def echo(value: str) -> str:
+        return value
+
+    async def worker(task: Task) -> object:
+        loop, spawn = asyncio.get_running_loop(), asyncio.ensure_future
+        app = SimpleNamespace(loop=loop, tracker=SimpleNamespace(create_task=where, gather=where))
+        async with asyncio.TaskGroup() as group:
+            functions = {
+                "module": lambda: asyncio.create_task(echo(where())),
+                "alias": lambda: spawn(echo(where())),
+                "group": lambda: group.create_task(echo(where())),
+                "attribute": lambda: app.loop.run_in_executor(None, str, where()),
+                "default": lambda own=loop: own.create_task(echo(where())),
+                "getter": lambda: asyncio.get_running_loop().run_in_executor(None, str, where()),
+                "same name": lambda: app.tracker.create_task(),
+                "loop as argument": lambda: app.tracker.gather(loop, asyncio),
+                "own loop": lambda: asyncio.run(echo(where())),
+                "waits for the loop": lambda: asyncio.run_coroutine_threadsafe(echo(where()), loop).result(60),
+            }
+            return [await task.step_async(name, function) for name, function in functions.items()]
+
+    assert run_worker(worker).result == ["loop"] * 6 + ["thread"] * 4
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])

@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import contextvars
+import dis
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from zenmesh.agent.waiting import running_trio
-
-# A call that creates an asyncio future works only in the loop's thread, as in `lambda: asyncio.gather(a(), b())`.
-_CREATE_FUTURES = frozenset(
-    {"create_future", "create_task", "ensure_future", "gather", "run_in_executor", "shield", "wrap_future"}
-)
-_NO_LOOP = ("no running event loop", "There is no current event loop")
-_USE_ASYNC = "step_async calls a plain function in a thread: define it with `async def` if it needs the event loop"
 
 Outcome = Callable[[], object]  # returns a function's result, or raises its exception
 Finish = Callable[[object], None]
@@ -41,13 +35,42 @@ def off_loop(function: Callable[..., object], finish: Finish | None = None) -> C
 
 
 def _needs_loop(function: Callable[..., object]) -> bool:
+    """Return True for a coroutine function, an asyncio function that creates a future, or a lambda that uses one.
+
+    A longer function is never inspected, because it may run an event loop of its own.
+    """
     while isinstance(function, partial):
         function = function.func
-    if inspect.iscoroutinefunction(function) or getattr(function, "__module__", "") == "asyncio.tasks":
-        return True
-    # A longer function may use the same names to run a loop of its own, or for something else.
-    is_lambda = getattr(function, "__name__", "") == "<lambda>"
-    return is_lambda and not _CREATE_FUTURES.isdisjoint(function.__code__.co_names)
+    if inspect.iscoroutinefunction(function) or running_trio():
+        return inspect.iscoroutinefunction(function)
+    import asyncio
+
+    loop, group = asyncio.AbstractEventLoop, getattr(asyncio, "TaskGroup", asyncio)  # new in Python 3.11
+    creators = [asyncio.create_task, asyncio.ensure_future, asyncio.gather, asyncio.shield, asyncio.wrap_future]
+    creators += [loop.create_future, loop.create_task, loop.run_in_executor, group.create_task]  # type: ignore[list-item]
+    is_lambda = inspect.isfunction(function) and function.__name__ == "<lambda>"
+    return not set(map(id, creators)).isdisjoint(map(id, _resolve_names(function) if is_lambda else [function]))
+
+
+def _resolve_names(function: Any) -> Iterator[object]:
+    """Yield what the names in a function refer to, such as `a` and `a.b`, without running any of the user's code."""
+    import asyncio
+
+    code, value = function.__code__, None
+    scope = dict(zip(code.co_varnames[: code.co_argcount][::-1], (function.__defaults__ or ())[::-1], strict=False))
+    for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # the variable is not assigned yet
+            scope[name] = cell.cell_contents
+    for step in dis.get_instructions(code):
+        if step.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+            owner = asyncio.AbstractEventLoop if issubclass(type(value), asyncio.AbstractEventLoop) else value
+            value = inspect.getattr_static(owner, step.argval, None)
+        elif step.opname.startswith(("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_FAST")):
+            value = (function.__globals__ if step.opname == "LOAD_GLOBAL" else scope).get(step.argval)
+        elif step.opname not in ("PRECALL", "PUSH_NULL", "EXTENDED_ARG"):
+            gets_loop = value is asyncio.get_running_loop or value is asyncio.get_event_loop
+            value = asyncio.AbstractEventLoop if gets_loop and step.opname.startswith("CALL") else None
+        yield value
 
 
 async def _run_in_executor(job: Callable[[], Outcome], finish: Finish | None) -> Outcome:
@@ -72,8 +95,6 @@ def _capture(function: Callable[[], object]) -> Outcome:
     try:
         result = function()
     except BaseException as error:
-        if isinstance(error, RuntimeError) and str(error).startswith(_NO_LOOP):
-            error.args = (f"{str(error).rstrip('.')}. {_USE_ASYNC}",)
         return partial(_raise, error)
     return lambda: result
 
