@@ -29,7 +29,6 @@ _RELATIVE_PATH = (
     ". The agent has its own working directory, so relative paths do not refer to your project. Use an absolute path,"
     " or send the file with the task and open it in task.dir"
 )
-_NO_VARIABLE = ". On a node, an agent has this environment variable only if you pass it to `lend` as env= or --env"
 _HIDDEN_PATH = (
     ". The closed sandbox hides the lender's files. To expose one, pass its path to `lend` as read= or --read"
 )
@@ -53,12 +52,9 @@ def advice_for(error: BaseException, task: Task) -> str:
     is_closed = _CLOSED_STATE in (task.state, task.state.parent)  # a shared process has one for each task
     if is_closed and _is_network_unreachable(error):
         return _NO_NETWORK
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-    if isinstance(error, KeyError) and frames and frames[-1].f_locals.get("self") is os.environ:
-        return _NO_VARIABLE
     if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, (str, bytes, os.PathLike)):
         return ""
-    if any(frame.f_globals.get("__name__") == "subprocess" for frame in frames):
+    if any(frame.f_globals.get("__name__") == "subprocess" for frame, _ in traceback.walk_tb(error.__traceback__)):
         return ""  # the name of a program
     path = Path(os.fsdecode(error.filename))
     if {task.dir, task.out, task.state} & {*path.parents}:

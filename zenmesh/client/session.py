@@ -17,7 +17,7 @@ from zenmesh.client.slots import Slots
 from zenmesh.client.tracing import SUBMISSIONS, submit_traced
 from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
-from zenmesh.common.old_sentences import recognise
+from zenmesh.common.old_sentences import gaps_in, recognise
 from zenmesh.common.shared_tasks import is_shareable
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, begin_sending, call_back, current_call, run_foreign
@@ -295,9 +295,9 @@ def _operation_result(operation: str, status: int, body: bytes) -> dict[str, Any
         if error.error_code == Code.UNKNOWN_OPERATION and _is_operation(operation):
             raise node_too_old() from None
         if error.error_code == Code.UNKNOWN_FIELD and is_shareable(operation):
-            for field, feature in _NEWER_FIELDS.items():
-                if f"no field {field!r}" in str(error):
-                    raise node_too_old(feature) from None
+            gaps = gaps_in("message", Code.UNKNOWN_FIELD, str(error))  # only an older node lacks these fields
+            if gaps and gaps[1] in _NEWER_FIELDS:
+                raise node_too_old(_NEWER_FIELDS[gaps[1]]) from None
         raise
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
@@ -17,11 +16,6 @@ from lending.protocol.agent_io import Engine, Mode, Pool
 from lending.sandbox.sandbox import Sandbox
 from mesh.runtime.reporting import LOGGER
 from wire.errors import UsageError, ZenmeshError
-
-# Exceptions that indicate a mistake in the code, and not a file that is missing from the sandbox.
-CODE_ERROR = re.compile(r"(Syntax|Indentation|Tab|Name|Attribute|Type|Key)Error\b")
-# How `os.environ` and pydantic-settings report a missing environment variable.
-_MISSING_SETTING = re.compile(r"KeyError: '[A-Z][A-Z0-9_]*'|pydantic_core\S*ValidationError: .*\[type=missing")
 
 
 class Deployment:
@@ -119,11 +113,10 @@ class Deployment:
         if problem:
             function, _ = function_of(pool.command)
             what = f"failed to import {function}" if function else "the program failed to start"
-            may_lack_files = pool.confined and not CODE_ERROR.match(problem)
-            hint = ". If it needs more files, add --read PATH" if may_lack_files else ""
-            if _MISSING_SETTING.match(problem):
-                hint = ". If it needs an environment variable, including one from a .env file, add --env NAME"
-            raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}{hint}")
+            hint = "If it needs an environment variable, including one from a .env file, add --env NAME"
+            if pool.confined:
+                hint += ". If it needs more files, add --read PATH"
+            raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}. {hint}")
         return self._with_concurrency(pool, declared)
 
     def _start_apart(self, pool: Pool) -> Outcome:

@@ -261,8 +261,8 @@ def test_a_release_is_replaced_only_by_one_that_starts(project: Path, store: Rel
     [
         ("\ndef (:", "SyntaxError: invalid syntax ({file}, line 2)"),
         ("\n\n{}['key']", "KeyError: 'key' ({file}, line 3)"),
-        ("import os\nos.environ['KEY']", "including one from a .env file, add --env NAME"),
-        ("import absent", "'absent' ({file}, line 1). If it needs more files, add --read PATH"),
+        ("import os\nos.environ['KEY']", "KeyError: 'KEY' ({file}, line 2)"),
+        ("import absent", "'absent' ({file}, line 1)"),
         ("", "has no attribute 'work'"),
     ],
 )
@@ -270,7 +270,9 @@ def test_a_failed_import_names_the_line(project: Path, store: ReleaseStore, sour
     write(project, {"app/__init__.py": "import app.rates", "app/rates.py": source})
     with pytest.raises(UsageError) as raised:
         Deployment(store, found_sandbox()).deploy_one(pool_of(project, closed=True))
-    assert str(raised.value).endswith(ending.format(file=project / "app/rates.py"))
+    problem, _, hint = str(raised.value).partition(". If it needs ")
+    assert problem.endswith(ending.format(file=project / "app/rates.py"))
+    assert ("add --env NAME" in hint, "add --read PATH" in hint) == (True, True)
 
 
 @pytest.mark.long
