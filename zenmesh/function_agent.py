@@ -47,9 +47,9 @@ def main(reference: str, *directories: str) -> None:
     _use_release()
     claim_standard_streams()  # before the user's module can use or replace them
     if shared_slots():
-        from zenmesh.agent import attribution
+        from zenmesh.agent import patches
 
-        attribution.install()  # before the user's module can import the functions that this patches
+        patches.install()  # before the user's module can import the functions that this patches
     try:
         os.environ[IMPORTING] = reference
         worker = load(reference)

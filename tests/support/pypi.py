@@ -76,3 +76,8 @@ def frameworks() -> Path:
     agents = "pydantic-ai-slim[openai]==2.85.0", "openai-agents==0.30.0", "openai==3.77.0"
     graphs = "langgraph==1.3.6", "langgraph-prebuilt==1.2.0", "langchain-core==1.9.8", "langchain-openai==1.8.11"
     return installed("frameworks", *agents, *graphs, "fastapi==0.170.9", "uvicorn==0.58.0")
+
+
+def patched_libraries() -> Path:
+    """Return a Python with the optional libraries that a shared process patches."""
+    return installed("patched-libraries", "aiohttp==3.14.5", "uvloop==0.24.0")

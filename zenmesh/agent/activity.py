@@ -25,6 +25,7 @@ class Activity:
 
     def __init__(self) -> None:
         self.task: Task | None = None
+        self.loop: object = None  # the asyncio loop that serves the tasks
         self._memory: mmap.mmap | bytearray = bytearray(_RECORD.size)
         self._steps = 0
 
@@ -37,21 +38,6 @@ class Activity:
         self.task = task
         self._steps += 1
         _RECORD.pack_into(self._memory, 0, self._steps, b"" if task is None else task.id.encode())
-
-    def follow_asyncio(self) -> None:
-        """Record every callback of the running loop. This has no effect on other implementations, such as uvloop."""
-        import asyncio
-
-        run, loop = asyncio.Handle._run, asyncio.get_running_loop()
-
-        def run_recorded(handle: Any) -> None:
-            if (task := handle._context.get(CURRENT_TASK)) is None or handle._loop is not loop:
-                return run(handle)
-            self.record(task)
-            run(handle)  # if this raises SystemExit, `self.task` is the task that has called `sys.exit`
-            return self.record(None)
-
-        asyncio.Handle._run = run_recorded  # type: ignore[method-assign, assignment]
 
     # the methods of a trio instrument
 

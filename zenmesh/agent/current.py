@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,16 @@ if TYPE_CHECKING:
 CURRENT_TASK: ContextVar[Task | None] = ContextVar("zenmesh_task", default=None)
 # `zenmesh.testing` sets this to a function that returns the schema of a fake agent, as there is no node to ask.
 FAKE_SCHEMAS: ContextVar[Callable[[str], dict[str, Any]] | None] = ContextVar("zenmesh_schemas", default=None)
+
+
+@contextmanager
+def on_behalf_of(task: Task | None) -> Iterator[None]:
+    """Make `task` the current task for the duration of the block."""
+    token = CURRENT_TASK.set(task)
+    try:
+        yield
+    finally:
+        CURRENT_TASK.reset(token)
 
 
 def shared_slots() -> int:

@@ -5,18 +5,18 @@ from __future__ import annotations
 import json
 import os
 import threading
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Callable
+from typing import cast
 
 from zenmesh.agent.activity import ACTIVITY
 from zenmesh.agent.connection import Connection, deliver, encode_message
 from zenmesh.agent.task import Task
 from zenmesh.agent.waiting import Changes
 
-if TYPE_CHECKING:
-    from subprocess import Popen
-
 _MAX_LINE = 64 * 1024  # bytes of output in one message
 _LAST_OPERATIONS = ("result", "error", "suspend")
+
+ExitCodes = dict[int, Callable[[], int | None]]  # by process ID; each returns None while its process is running
 
 
 class SharedConnection(Connection):
@@ -65,7 +65,8 @@ class TaskChannel:
         self.connection = connection
         self.changes = Changes()  # with one lock for the process, each change would wake every task
         self.is_closed = False
-        self.subprocesses: list[Popen[Any]] = []
+        self.subprocesses = ExitCodes()
+        self.has_subprocesses = False  # also if the task was cancelled while one was starting
         self.open_pipes = 0  # the pipes from which the output of subprocesses is still being read
         self._id = task_id
         self._lock = threading.RLock()

@@ -7,7 +7,7 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
 
-from zenmesh.agent import attribution
+from zenmesh.agent import patches
 from zenmesh.agent.activity import ACTIVITY
 from zenmesh.agent.attempt_span import AttemptSpan
 from zenmesh.agent.conclusion import report_result
@@ -16,9 +16,9 @@ from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable
 from zenmesh.agent.failures import reporting_errors
 from zenmesh.agent.leftovers import Leftovers
+from zenmesh.agent.patches.subprocesses import kill_subprocesses
 from zenmesh.agent.shared import SharedConnection, channel_of
 from zenmesh.agent.signatures import describe_function
-from zenmesh.agent.subprocesses import kill_subprocesses
 from zenmesh.agent.task import Task
 from zenmesh.agent.thread_pool import enlarge_default_pool
 from zenmesh.agent.waiting import running_trio
@@ -40,7 +40,7 @@ def run(work: Work, ready: dict[str, object], loop: str) -> None:
 
 async def serve(work: Work, ready: dict[str, object]) -> None:
     """Perform the node's tasks in the running event loop, until the node asks the process to exit."""
-    attribution.install()
+    patches.install()
     enlarge_default_pool()
     node = SharedConnection()
     node.send("ready", **ready, **describe_function(work))
@@ -51,7 +51,7 @@ async def serve(work: Work, ready: dict[str, object]) -> None:
             async for task in _arrivals(node):
                 nursery.start_soon(_perform, task, work)
     else:
-        ACTIVITY.follow_asyncio()
+        ACTIVITY.loop = asyncio.get_running_loop()
         await _serve_in_asyncio(node, work)
 
 

@@ -11,8 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from zenmesh.agent.attribution import on_behalf_of
-from zenmesh.agent.current import CURRENT_TASK, shared_slots
+from zenmesh.agent.current import CURRENT_TASK, on_behalf_of, shared_slots
 from zenmesh.agent.waiting import running_trio
 
 _SPARE_THREADS = 40  # besides one for each task

@@ -28,10 +28,10 @@ ASK = {"model": "small", "messages": [{"role": "user", "content": "Hello"}]}
 WORKER = """
 import asyncio, json, os, sys, urllib.request
 from types import SimpleNamespace
-from zenmesh.agent import current, tagging
+from zenmesh.agent import current, patches
 
-tagging.install()
-tagging.install()
+patches.install()
+patches.install()
 import httpx
 
 body, path = json.loads(sys.argv[1]), "/v1/chat/completions"

@@ -101,6 +101,14 @@ subprocess.run("echo $ZENMESH_TASK child", shell=True)
             assert lines == [f"{name} {source}" for source in ("print", "pool", "thread", "queue", "child")]
 
 
+async def test_a_task_cannot_change_the_working_directory(tmp_path: Path) -> None:
+    async with working(tmp_path, pool_of()) as driver:
+        ended = await end_of(
+            driver, await driver.start("test-1", "import contextlib\nwith contextlib.chdir('/'): pass")
+        )
+        assert "cannot change the working directory" in ended.error
+
+
 async def test_each_task_has_its_own_socket_and_dependencies(tmp_path: Path) -> None:
     code = """
 import zenmesh

@@ -1,53 +1,32 @@
 """Attributes what happens in a shared process to the task that caused it.
 
-`CURRENT_TASK` follows asyncio and trio tasks by itself. `install` makes it follow threads, thread pools and log
-records too, and uses it to route printed output. Output that belongs to no task goes to the process's own log.
+`CURRENT_TASK` follows asyncio and trio tasks by itself. These patches make it follow threads, thread pools and log
+records too, and use it to route printed output. Output that belongs to no task goes to the process's own log.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from functools import cache, wraps
+from contextlib import suppress
+from functools import wraps
 from typing import Any, cast
 from weakref import WeakValueDictionary
 
-from zenmesh.agent import tagging
-from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.activity import ACTIVITY
+from zenmesh.agent.current import CURRENT_TASK, on_behalf_of
 from zenmesh.agent.shared import channel_of
-from zenmesh.agent.subprocesses import follow_subprocesses
 from zenmesh.agent.task import Task
 
 _NO_CHDIR = (
     "a task cannot change the working directory, because it shares its process with other tasks: use absolute paths,"
     " pass cwd= to subprocesses, or set concurrency=1"
 )
-
-
-@cache
-def install() -> None:
-    """Patch the standard library for a shared process. This is idempotent."""
-    _follow_threads()
-    _follow_log_records()
-    _route_output()
-    _refuse_chdir()
-    follow_subprocesses()
-    tagging.install()
-
-
-@contextmanager
-def on_behalf_of(task: Task | None) -> Iterator[None]:
-    """Make `task` the current task for the duration of the block."""
-    token = CURRENT_TASK.set(task)
-    try:
-        yield
-    finally:
-        CURRENT_TASK.reset(token)
 
 
 def _bind(function: Callable[..., Any], task: Task | None) -> Callable[..., Any]:
@@ -58,7 +37,7 @@ def _bind(function: Callable[..., Any], task: Task | None) -> Callable[..., Any]
     return bound
 
 
-def _follow_threads() -> None:
+def follow_threads() -> None:
     """Make a thread belong to the task that started it, and a job in a thread pool to the task that submitted it."""
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
 
@@ -78,7 +57,7 @@ def _follow_threads() -> None:
     ThreadPoolExecutor.submit = submit_for_task  # type: ignore[method-assign]
 
 
-def _follow_log_records() -> None:
+def follow_log_records() -> None:
     """Handle a log record on behalf of the task that logged it, even in another thread, as `QueueListener` does."""
     create, handle = logging.LogRecord.__init__, logging.Handler.handle
     tasks: WeakValueDictionary[str, Task] = WeakValueDictionary()  # a record must remain picklable
@@ -100,7 +79,21 @@ def _follow_log_records() -> None:
     logging.Handler.handle = handle_for_task  # type: ignore[method-assign, assignment]
 
 
-def _route_output() -> None:
+def follow_callbacks() -> None:
+    """Record the task of each callback that the serving loop runs. This has no effect on uvloop."""
+    run = asyncio.Handle._run
+
+    def run_recorded(handle: Any) -> None:
+        if handle._loop is not ACTIVITY.loop or (task := handle._context.get(CURRENT_TASK)) is None:
+            return run(handle)
+        ACTIVITY.record(task)
+        run(handle)  # if this raises SystemExit, `ACTIVITY.task` is the task that has called `sys.exit`
+        return ACTIVITY.record(None)
+
+    asyncio.Handle._run = run_recorded  # type: ignore[method-assign, assignment]
+
+
+def route_output() -> None:
     """Send what a task writes to `sys.stdout` and `sys.stderr` to its borrower.
 
     The streams are patched and not replaced, because a log handler may already have a reference to them.
@@ -124,7 +117,7 @@ def _route_output() -> None:
             route(stream)
 
 
-def _refuse_chdir() -> None:
+def refuse_chdir() -> None:
     """Refuse `os.chdir` in a task, because the other tasks would then write their files to its directory."""
     chdir = os.chdir
 

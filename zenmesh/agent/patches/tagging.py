@@ -1,7 +1,7 @@
 """Tags each request to the model gateway with its task, so that a process that runs many tasks is billed per task.
 
 Model clients are usually created at import and shared by all tasks, so the tag cannot be part of their
-configuration. Instead, `install` wraps the method through which each common HTTP library sends a request. The wrapper
+configuration. Instead, each patch wraps the method through which an HTTP library sends a request. The wrapper
 runs in the caller's context, and adds a header only if the request is for the gateway.
 """
 
@@ -10,9 +10,7 @@ from __future__ import annotations
 import functools
 import inspect
 import os
-import sys
-from collections.abc import Callable, Sequence
-from importlib.machinery import ModuleSpec
+from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 from urllib.parse import urlsplit
@@ -24,24 +22,10 @@ HEADER = "Zenmesh-Task"
 _LOOPBACK = ("127.0.0.1", "localhost")
 
 
-def install() -> None:
-    """Tag the requests of HTTP libraries that are imported now or later. This function is idempotent."""
-    if _gateway_port() is None or any(isinstance(finder, _ImportHook) for finder in sys.meta_path):
-        return
-    sys.meta_path.insert(0, _ImportHook())
-    for name, patch in _PATCHES.items():
-        if (module := sys.modules.get(name)) is not None:
-            patch(module)
-
-
-def _gateway_port() -> int | None:
-    return urlsplit(os.environ.get("ZENMESH_MODEL_URL", "")).port
-
-
 def _tag_for(host: str | None, port: int | None) -> str | None:
     """Return the current task's ID if there is one and the address is the gateway's."""
-    task = CURRENT_TASK.get()
-    return task.id if task is not None and host in _LOOPBACK and port == _gateway_port() else None
+    task, gateway = CURRENT_TASK.get(), urlsplit(os.environ.get("ZENMESH_MODEL_URL", "")).port
+    return task.id if task is not None and gateway and host in _LOOPBACK and port == gateway else None
 
 
 def _before(owner: type, method: str, hook: Callable[..., None]) -> None:
@@ -88,37 +72,9 @@ def _patch_http_client(client: ModuleType) -> None:
     _before(client.HTTPConnection, "endheaders", add_tag)
 
 
-_PATCHES: dict[str, Callable[[ModuleType], None]] = {
+PATCHES = {
     "httpx": _patch_httpx,
     "httpx2": _patch_httpx,
     "aiohttp": _patch_aiohttp,
     "http.client": _patch_http_client,
 }
-
-
-class _ImportHook:
-    """A meta path finder that patches each HTTP library as soon as it has been imported."""
-
-    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        if name not in _PATCHES:
-            return None
-        later = [finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec")]
-        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in later)), None)
-        if spec is not None and spec.loader is not None:
-            spec.loader = _PatchingLoader(spec.loader, _PATCHES[name])  # type: ignore[assignment]
-        return spec
-
-
-class _PatchingLoader:
-    """Wraps a module's loader, and calls `patch` after the module has been executed."""
-
-    def __init__(self, loader: Any, patch: Callable[[ModuleType], None]) -> None:
-        self._loader = loader
-        self._patch = patch
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._loader, name)
-
-    def exec_module(self, module: ModuleType) -> None:
-        self._loader.exec_module(module)
-        self._patch(module)

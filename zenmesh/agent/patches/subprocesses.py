@@ -11,46 +11,74 @@ import os
 import signal
 import subprocess
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import wraps
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.errors import Interrupted
-from zenmesh.agent.shared import TaskChannel, channel_of
+from zenmesh.agent.shared import ExitCodes, TaskChannel, channel_of
 from zenmesh.agent.task import Task
 
 _KILL_ROUNDS = 10  # a process may fork while it is being killed
 
 
-def follow_subprocesses() -> None:
+def follow_popen() -> None:
     """Patch `subprocess.Popen`, which asyncio and trio use too."""
     create = subprocess.Popen.__init__
     signature = inspect.signature(create)
 
     @wraps(create)
     def create_for_task(process: Any, *args: Any, **kwargs: Any) -> None:
-        task = CURRENT_TASK.get()
-        if task is None or (channel := channel_of(task)) is None:
-            return create(process, *args, **kwargs)
-        if task._attempt.is_interrupted and task._attempt.has_ended:
-            raise Interrupted
         call = signature.bind(process, *args, **kwargs)
-        call.arguments["env"] = _environment(task, call.arguments.get("env"))
-        inherited = [name for name in ("stdout", "stderr") if call.arguments.get(name) is None]
-        pipe = _open_output_pipe(channel) if inherited else None
-        try:
-            call.arguments.update(dict.fromkeys(inherited, pipe))
+        with _starting(call.arguments, None) as started:
             create(*call.args, **call.kwargs)
-        finally:
-            if pipe is not None:
-                os.close(pipe)
-        with channel.changes:
-            channel.subprocesses = [*(one for one in channel.subprocesses if one.returncode is None), process]
-        return None
+            started[process.pid] = lambda: process.returncode
 
     subprocess.Popen.__init__ = create_for_task  # type: ignore[method-assign, assignment]
+
+
+def follow_uvloop(uvloop: ModuleType) -> None:
+    """Patch uvloop, which starts processes without `subprocess.Popen`."""
+
+    def follow(create: Any) -> Any:
+        @wraps(create)
+        async def create_for_task(*args: Any, **options: Any) -> Any:
+            with _starting(options, subprocess.PIPE) as started:
+                transport, protocol = await create(*args, **options)
+                started[transport.get_pid()] = transport.get_returncode
+            return transport, protocol
+
+        return create_for_task
+
+    uvloop.Loop.subprocess_exec = follow(uvloop.Loop.subprocess_exec)
+    uvloop.Loop.subprocess_shell = follow(uvloop.Loop.subprocess_shell)
+
+
+@contextmanager
+def _starting(options: dict[str, Any], default_output: int | None) -> Iterator[ExitCodes]:
+    """Adjust the options of a subprocess for the current task. The block adds the process to the yielded mapping."""
+    task, started = CURRENT_TASK.get(), ExitCodes()
+    if task is None or (channel := channel_of(task)) is None:
+        yield started
+        return
+    if task._attempt.is_interrupted and task._attempt.has_ended:
+        raise Interrupted
+    options["env"] = _environment(task, options.get("env"))
+    inherited = [name for name in ("stdout", "stderr") if options.get(name, default_output) is None]
+    pipe = _open_output_pipe(channel) if inherited else None
+    options.update(dict.fromkeys(inherited, pipe))
+    channel.has_subprocesses = True
+    try:
+        yield started
+    finally:
+        if pipe is not None:
+            os.close(pipe)
+    with channel.changes:
+        channel.subprocesses = {pid: code for pid, code in channel.subprocesses.items() if code() is None} | started
 
 
 def _environment(task: Task, given: Any) -> Any:
@@ -85,10 +113,10 @@ def _open_output_pipe(channel: TaskChannel) -> int:
 
 def kill_subprocesses(task: Task, channel: TaskChannel) -> None:
     """Kill the task's subprocesses. On Linux, also kill their descendants, which have inherited its socket's path."""
-    if not channel.subprocesses:
+    if not channel.has_subprocesses:
         return
     marker = os.fsencode(f"ZENMESH_SOCKET={task._socket}")
-    found = [process.pid for process in channel.subprocesses if process.returncode is None]
+    found = [pid for pid, code in channel.subprocesses.items() if code() is None]
     for _ in range(_KILL_ROUNDS):
         for pid in found:
             with suppress(OSError):
