@@ -1,25 +1,24 @@
 """Only the modules that docs/internals/patches.md lists replace a function or class of another library."""
 
-import ast
 import re
 
 from tests.code.sources import PACKAGES, ROOT, Source, modules
 
 LISTED = re.findall(r"`([\w/]+(?:/|\.py))`", (ROOT / "docs/internals/patches.md").read_text())
-SETTINGS = re.compile(r"sys\.(argv|stdout|dont_write_bytecode)|logging\.log(Threads|Processes|Multiprocessing)")
+ASSIGNMENT = re.compile(r"(?m)^ *((\w+)(?:\.\w+)+)(?:, [\w.]+)* = ")
+SETTINGS = {"sys.argv", "sys.stdout", "sys.dont_write_bytecode", "logging.logThreads"}
 
 
 def patches_in(source: Source) -> list[str]:
     """Return the attributes of imported libraries that a module assigns, except for their documented settings."""
-    nodes, foreign = list(ast.walk(source.tree)), set()
-    for node in nodes:
-        for alias in node.names if isinstance(node, ast.Import | ast.ImportFrom) else ():
-            if (getattr(node, "module", None) or alias.name).partition(".")[0] not in PACKAGES:
-                foreign.add(alias.asname or alias.name.partition(".")[0])
-    assigned = [
-        ast.unparse(one) for one in nodes if isinstance(one, ast.Attribute) and isinstance(one.ctx, ast.Store)
-    ]
-    return [name for name in assigned if name.partition(".")[0] in foreign and not SETTINGS.fullmatch(name)]
+    imports = re.findall(r"(?m)^ *(?:import (\w+)|from (\w+)\S* import (\([^)]*|.*))", source.text)
+    foreign = {
+        name
+        for one, owner, names in imports
+        if (one or owner) not in PACKAGES
+        for name in re.findall(r"\w+", one or names)
+    }
+    return [name for name, owner in ASSIGNMENT.findall(source.text) if owner in foreign and name not in SETTINGS]
 
 
 def test_every_patch_is_listed() -> None:
