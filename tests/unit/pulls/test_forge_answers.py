@@ -8,6 +8,7 @@ import pytest
 
 from zenmesh import OperationFailed
 from zenmesh.coding.conversation.pulls.forges import Check, GitHub, GitLab, PullRequestInfo, gitea
+from zenmesh.coding.conversation.pulls.forges.forge import HttpError
 from zenmesh.coding.conversation.pulls.remotes import Remote
 
 FOUND = PullRequestInfo(1, "https://forge.example.org/1", "open", "main", "", "")
@@ -69,7 +70,7 @@ def forge_with(monkeypatch, kind, answers):
                 if isinstance(answer, Exception):
                     raise answer
                 return answer
-        raise OperationFailed("HTTP 403")
+        raise HttpError("HTTP 403", 403)
 
     monkeypatch.setattr(kind, "_api", api)
     monkeypatch.setattr(GitHub, "_names", ("team/shop", "team/shop"))
@@ -192,8 +193,8 @@ REQUIRED = {"type": "required_status_checks", "parameters": {"required_status_ch
     ("rules", "expected"),
     [
         ([{"type": "deletion"}, REQUIRED, REQUIRED], [("audit", "running")]),
-        (OperationFailed("gh: Upgrade to GitHub Pro or make this repository public (HTTP 403)"), []),
-        (OperationFailed("gh: Not Found (HTTP 404)"), []),
+        (HttpError("gh: Upgrade to GitHub Pro or make this repository public (HTTP 403)", 403), []),
+        (HttpError("gh: Not Found (HTTP 404)", 404), []),
     ],
 )
 def test_a_required_check_on_github_that_has_not_reported_is_running(monkeypatch, rules, expected):
@@ -207,7 +208,7 @@ def test_a_required_check_on_github_that_has_not_reported_is_running(monkeypatch
     }
     checks = forge_with(monkeypatch, GitHub, answers).checks(FOUND, "head")
     assert [(one.name, one.state) for one in checks] == [("tests", "passed"), ("lint", "running"), *expected]
-    forbidden = forge_with(monkeypatch, GitHub, answers | {"rules/branches/main": OperationFailed("HTTP 403")})
+    forbidden = forge_with(monkeypatch, GitHub, answers | {"rules/branches/main": HttpError("HTTP 403", 403)})
     assert [one.state for one in forbidden.checks(FOUND, "head")] == ["passed", "unknown"]
 
 

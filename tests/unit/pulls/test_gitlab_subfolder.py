@@ -13,7 +13,7 @@ SERVER = "https://forge.test:8929"
 
 
 def forge_with(web_url):
-    def run(command, remote):
+    def run(command, stdin, remote):
         answers = {"projects/team%2Fshop": {"id": 7, "web_url": web_url}, "projects/7/merge_requests": []}
         if (path := command[-1].partition("?")[0]) not in answers:
             raise OperationFailed("glab: 404 Project Not Found (HTTP 404)")

@@ -26,6 +26,14 @@ COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _URL = re.compile(r"https?://[^\s<>]{1,2000}")
 
 
+class HttpError(OperationFailed):
+    """The forge's server has answered with an error status."""
+
+    def __init__(self, message: str, status: int) -> None:
+        super().__init__(message)
+        self.status = status
+
+
 @dataclass(frozen=True, slots=True)
 class PullRequestInfo:
     """A pull request as the forge reports it. Raises ValueError."""
@@ -166,10 +174,16 @@ class Forge(ABC):
         URL.
         """
         command = self._api_command(method, path, remote)
-        if fields is None:
-            return json.loads(self._programs.run(command, remote=remote))
-        command += "--header", "Content-Type: application/json", "--input", "-"
-        return json.loads(self._programs.run(command, json.dumps(fields).encode(), remote))
+        if fields is not None:
+            command += "--header", "Content-Type: application/json", "--input", "-"
+        try:
+            return json.loads(
+                self._programs.run(command, b"" if fields is None else json.dumps(fields).encode(), remote)
+            )
+        except OperationFailed as error:
+            if status := re.search(r"\bHTTP (\d{3})\b", str(error)):  # gh and glab report it only in this form
+                raise HttpError(str(error), int(status[1])) from None
+            raise
 
     def _api_command(self, method: str, path: str, remote: str = "") -> list[str]:
         host = () if remote else ("--hostname", self._target.host)

@@ -19,6 +19,7 @@ from zenmesh.coding.conversation.pulls.forges.forge import (
     Check,
     Comment,
     Forge,
+    HttpError,
     PullRequestInfo,
     State,
     all_pages,
@@ -44,7 +45,7 @@ _STATES: dict[str | None, State] = {  # by the conclusion of a check run, or the
 }
 _ESCAPES = "--allow-escape-sequences"  # without it, newer versions of gh refuse to print a log with colours
 _MAX_NODES = 100  # per query
-_NO_RULESETS = re.compile("Upgrade to GitHub|HTTP 404")  # a private repository on the free plan, or an older server
+
 # Only GraphQL reports which comments are hidden and which threads are resolved.
 _HIDDEN = "query($ids: [ID!]!) { nodes(ids: $ids) { id ... on Minimizable { isMinimized } } }"
 _THREADS = """query($owner: String!, $name: String!, $number: Int!, $after: String) {
@@ -155,8 +156,9 @@ class GitHub(Forge):
             path = f"repos/{self._names[1]}/rules/branches/{quote(branch)}?per_page=100&page={number}"
             try:
                 rules = self._api("GET", path)
-            except OperationFailed as error:
-                if not _NO_RULESETS.search(str(error)):
+            except HttpError as error:
+                # An older server has no rulesets, and neither has a private repository on the free plan.
+                if error.status != 404 and "Upgrade to GitHub" not in str(error):
                     raise
                 return
             yield from rules

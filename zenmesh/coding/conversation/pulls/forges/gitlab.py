@@ -14,6 +14,7 @@ from zenmesh.coding.conversation.pulls.forges.forge import (
     Check,
     Comment,
     Forge,
+    HttpError,
     PullRequestInfo,
     State,
     all_pages,
@@ -62,9 +63,9 @@ class GitLab(Forge):
         try:
             rows = {path: self._project(one, ":fullpath", one.url) for path, one in remotes.items()}
             url = self._target.url
-        except OperationFailed as error:
-            if "HTTP " in str(error):  # the server has answered
-                raise
+        except HttpError:
+            raise
+        except OperationFailed:
             # With a token from the environment, glab has no login to match the URL with.
             rows, url = {path: self._project(one, quote(path, safe="")) for path, one in remotes.items()}, ""
         return int(rows[self._source.path]["id"]), int(rows[self._target.path]["id"]), url
@@ -77,9 +78,9 @@ class GitLab(Forge):
         """
         try:
             return self._api("GET", f"projects/{name}", remote=url)
-        except OperationFailed as error:
+        except HttpError as error:
             path = remote.path
-            while "HTTP 404" in str(error) and "/" in (path := path.partition("/")[2]):
+            while error.status == 404 and "/" in (path := path.partition("/")[2]):
                 with suppress(OperationFailed):
                     row = self._api("GET", f"projects/{quote(path, safe='')}", remote=url)
                     if parse_url(row["web_url"])[1] == remote.path:  # else it is a project of another group
