@@ -919,6 +919,7 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     value: bytes | None = None
     error: str = ""
     error_type: str = ""  # as the agent reported it
+    failed_subtask: str = ""  # the subtask that caused the error
     invalid_input: bool = False  # the agent rejected the input, so a retry would fail too
     is_permanent: bool = False  # the agent asked for the task not to be retried
     lost: bool = False  # the agent died, or its machine stopped it: another attempt may succeed

@@ -18,6 +18,7 @@ class TypedError(Coded):
     """An error message with a code and a type."""
 
     type: str = ""
+    subtask: str = ""  # the ID of the subtask that caused the error
 
 
 def valid_type(name: object) -> str:
@@ -25,9 +26,13 @@ def valid_type(name: object) -> str:
     return name if isinstance(name, str) and _NAME.fullmatch(name) else ""
 
 
-def with_type(code: str, text: str, type_: str) -> TypedError:
+def valid_task_id(id_: object) -> str:
+    return id_ if isinstance(id_, str) and re.fullmatch(r"[0-9a-f]{32}", id_) else ""
+
+
+def with_type(code: str, text: str, type_: str, subtask: str = "") -> TypedError:
     error = TypedError(code, text)
-    error.type = valid_type(type_)
+    error.type, error.subtask = valid_type(type_), valid_task_id(subtask)
     return error
 
 

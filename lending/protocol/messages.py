@@ -602,6 +602,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     error_type: Annotated[str, Meta(max_length=MAX_ERROR_TYPE)] = ""  # such as the name of an exception class
     written: Written | None = None  # the run's whole stream at this lender
     suspended: Awaited | None = None  # with `lost` and `trouble`: the agent gave up its slot to wait
+    failed_subtask: Annotated[str, Meta(max_length=32)] = ""  # with `error`: the subtask that caused it
 
     EARLIER_FIELDS = 16
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from zenmesh.agent.errors import Failed, Interrupted, InvalidInput, exit_as_failure, unwrap_group
 from zenmesh.agent.tracebacks import format_traceback
+from zenmesh.errors import TaskFailed
 
 if TYPE_CHECKING:
     from zenmesh.agent.connection import Connection
@@ -121,10 +122,13 @@ def reporting_errors(node: Connection, task: Task) -> Iterator[None]:
 def _send_error(node: Connection, task: Task, error: BaseException) -> None:
     text = str(error)[:_MAX_MESSAGE]
     name = type(error).__name__
+    fields: dict[str, object] = {}
     if isinstance(error, InvalidInput):
-        node.send("error", task=task.id, message=text, type=name, code="invalid_input")
+        fields = {"code": "invalid_input"}
     elif isinstance(error, Failed):
-        fields = {} if error.retry else {"code": "failed_permanently"}
-        node.send("error", task=task.id, message=text, type=name, retry_after_s=error.retry_after_s, **fields)
+        fields = {"retry_after_s": error.retry_after_s} | ({} if error.retry else {"code": "failed_permanently"})
     else:
-        node.send("error", task=task.id, message=f"{name}: {text}{advice_for(error, task)}", type=name)
+        text = f"{name}: {text}{advice_for(error, task)}"
+    if failed := next((one for one in (error, error.__cause__) if isinstance(one, TaskFailed)), None):
+        fields["subtask"] = failed.task_id
+    node.send("error", task=task.id, message=text, type=name, **fields)

@@ -106,6 +106,11 @@ def note_in(line: str) -> Coded | None:
     return Coded(recognise("log", line[len(NOTE_TAG) :]), line[len(NOTE_TAG) :])
 
 
+def names_task(error: str, task_id: str) -> bool:
+    """Return True if an error names a task. Older agents and lenders report a failed subtask only in this way."""
+    return f"task {task_id[:8]}" in error
+
+
 def frozen(place: str, code: Code, *gaps: str) -> Coded:
     """Return the sentence by which older nodes and clients recognise this code."""
     return Coded(code, _form(place, code).format(*gaps))

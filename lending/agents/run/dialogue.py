@@ -60,7 +60,7 @@ from lending.protocol.agent_io import (
     RunEnded,
     RunProgress,
 )
-from lending.protocol.error_types import valid_type
+from lending.protocol.error_types import valid_task_id, valid_type
 from lending.protocol.schemas import parse_schema
 from lending.protocol.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from lending.sandbox.processes import READ_BYTES, Ended, Process
@@ -103,6 +103,7 @@ class _Line(msgspec.Struct):
     retry_after_s: Any = 0
     type: Any = ""
     code: Any = ""
+    subtask: Any = ""
     schema: msgspec.Raw = msgspec.Raw(b"null")
     timeout_s: Any = None
     poll: Any = False
@@ -560,6 +561,7 @@ class Dialogue:
                 run.outcome = replace(
                     run.outcome,
                     error_type=valid_type(said.type),
+                    failed_subtask=valid_task_id(said.subtask),
                     invalid_input=said.code == Code.INVALID_INPUT,
                     is_permanent=said.code == Code.FAILED_PERMANENTLY,
                 )

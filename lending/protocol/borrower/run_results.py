@@ -59,4 +59,5 @@ def error_of(task: Task, result: TaskResult) -> str:
         return Coded(Code.POOL_UNFIT, result.error)
     if result.check is not None and result.check.exit_status:
         return Coded(Code.CHECK_FAILED, result.error)
-    return with_type(code if code in OF_AGENTS else Code.RUN_FAILED, result.error, result.error_type)
+    code = code if code in OF_AGENTS else Code.RUN_FAILED
+    return with_type(code, result.error, result.error_type, result.failed_subtask)

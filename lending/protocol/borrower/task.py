@@ -18,7 +18,7 @@ from lending.protocol.borrower.views.plan import Combination, Step
 from lending.protocol.borrower.views.review import Change, Proposed, Review
 from lending.protocol.commands import TaskState
 from lending.protocol.comparison import Comparison
-from lending.protocol.error_types import join_code, split_code
+from lending.protocol.error_types import TypedError, join_code, split_code
 from lending.protocol.messages import (
     MAX_FOLLOWS,
     MAX_REVISIONS,
@@ -258,6 +258,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     trace_context: tuple[str, str] | None = None  # the W3C `traceparent` and `tracestate` of its submitter
     cleans_up: str = ""  # the cancelled task whose `on_cancel` handlers it runs
+    failed_subtask: str = ""  # the subtask that caused its error, if its agent has reported one
 
     @property
     def budget(self) -> Budget:
@@ -507,6 +508,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.leave(error or self.state.lower(), self.finished_ms or wall_ms)
         self.error = str(error)
         self.error_code = join_code(error)
+        self.failed_subtask = error.subtask if isinstance(error, TypedError) else ""
         self.ended_ms = wall_ms
         self.revision += 1
         self.prompt = self.turn.whole_prompt if self.turn.conversation_id else ""

@@ -842,6 +842,7 @@ class Runs(Service):
             error=str(error),
             error_code=code_in(error) or _error_code(run, ended, self._direct.knows(run.borrower, Feature.REPLAY)),
             error_type=ended.error_type,
+            failed_subtask=ended.failed_subtask,
             lost=ended.lost and not ended.out_of_tokens,
             trouble=ended.interrupted and ended.lost,
             files=ended.files,

@@ -109,6 +109,19 @@ async def test_a_task_cannot_change_the_working_directory(tmp_path: Path) -> Non
         assert "cannot change the working directory" in ended.error
 
 
+async def test_an_error_names_the_subtask_that_caused_it(tmp_path: Path) -> None:
+    subtask, cause = "ab" * 16, "import zenmesh\ncause = zenmesh.TaskFailed('it failed', 'ab' * 16)\n"
+    expected = {
+        "raise cause": subtask,
+        "raise ValueError from cause": subtask,
+        "try: raise cause\nexcept Exception: 1 / 0": "",
+        "raise zenmesh.TaskFailed('it failed', 'not an ID' * 9)": "",
+    }
+    async with working(tmp_path, pool_of()) as driver:
+        for code, found in expected.items():
+            assert (await end_of(driver, await driver.start("test-1", cause + code))).failed_subtask == found
+
+
 async def test_each_task_has_its_own_socket_and_dependencies(tmp_path: Path) -> None:
     code = """
 import zenmesh
