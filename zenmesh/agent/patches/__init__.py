@@ -25,7 +25,8 @@ def install() -> None:
     attribution.refuse_chdir()
     subprocesses.follow_popen()
     if os.environ.get("ZENMESH_MODEL_URL"):
-        _ON_IMPORT.update(tagging.PATCHES)
+        _ON_IMPORT.update(httpx=tagging.tag_httpx, httpx2=tagging.tag_httpx, aiohttp=tagging.tag_aiohttp)
+        _ON_IMPORT["http.client"] = tagging.tag_http_client
     sys.meta_path.insert(0, _ImportHook())
     for name, patch in _ON_IMPORT.items():
         if (module := sys.modules.get(name)) is not None:

@@ -44,7 +44,7 @@ def _before(owner: type, method: str, hook: Callable[..., None]) -> None:
     setattr(owner, method, call_async if inspect.iscoroutinefunction(original) else call)
 
 
-def _patch_httpx(httpx: ModuleType) -> None:
+def tag_httpx(httpx: ModuleType) -> None:
     def add_tag(_: object, request: Any, **__: object) -> None:
         if tag := _tag_for(request.url.host, request.url.port):
             request.headers.setdefault(HEADER, tag)
@@ -53,7 +53,7 @@ def _patch_httpx(httpx: ModuleType) -> None:
     _before(httpx.AsyncClient, "send", add_tag)
 
 
-def _patch_aiohttp(aiohttp: ModuleType) -> None:
+def tag_aiohttp(aiohttp: ModuleType) -> None:
     def add_tag(request: Any, *_: object, **__: object) -> None:
         if tag := _tag_for(request.url.host, request.url.port):
             request.headers.setdefault(HEADER, tag)
@@ -62,7 +62,7 @@ def _patch_aiohttp(aiohttp: ModuleType) -> None:
         _before(aiohttp.ClientRequest, "send", add_tag)
 
 
-def _patch_http_client(client: ModuleType) -> None:
+def tag_http_client(client: ModuleType) -> None:
     """Patch the standard library's client, which urllib, urllib3 and requests use."""
 
     def add_tag(connection: Any, *_: object, **__: object) -> None:
@@ -70,11 +70,3 @@ def _patch_http_client(client: ModuleType) -> None:
             connection.putheader(HEADER, tag)  # if the caller has set the header too, the gateway uses the first
 
     _before(client.HTTPConnection, "endheaders", add_tag)
-
-
-PATCHES = {
-    "httpx": _patch_httpx,
-    "httpx2": _patch_httpx,
-    "aiohttp": _patch_aiohttp,
-    "http.client": _patch_http_client,
-}
