@@ -47,7 +47,7 @@ def _needs_loop(function: Callable[..., object]) -> bool:
 
     loop, group = asyncio.AbstractEventLoop, getattr(asyncio, "TaskGroup", asyncio)  # new in Python 3.11
     creators = [asyncio.create_task, asyncio.ensure_future, asyncio.gather, asyncio.shield, asyncio.wrap_future]
-    creators += [loop.create_future, loop.create_task, loop.run_in_executor, group.create_task]  # type: ignore[list-item]
+    creators += [loop.create_future, loop.create_task, loop.run_in_executor, group.create_task]
     is_lambda = inspect.isfunction(function) and function.__name__ == "<lambda>"
     return not set(map(id, creators)).isdisjoint(map(id, _resolve_names(function) if is_lambda else [function]))
 
