@@ -1,4 +1,4 @@
-"""Agents, pools and offers."""
+"""Agents, their pools, and the offers of other members."""
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 

@@ -1,4 +1,4 @@
-"""Plans and their steps."""
+"""Plans, and the state of each of their steps."""
 
 from typing import NotRequired, TypedDict
 
