@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -15,7 +16,7 @@ import anyio
 import pytest
 
 from zenmesh import StreamRestart, TaskCancelled, TaskFailed
-from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation
+from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation, history_store
 from zenmesh.testing import CrashTestFailed, ReplayWarning, attempts, run_with_crashes, run_worker
 
 LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
@@ -199,6 +200,77 @@ def test_steps_in_threads_are_replayed(services) -> None:
     assert (run_worker(worker, answers=["yes"]).result, len(services.tried)) == (["a", "declined", "c"], 3)
 
 
+def test_a_synchronous_function_waits_for_the_outcomes_of_its_threads(monkeypatch) -> None:
+    monkeypatch.setattr(attempts._TestHooks, "patience_s", 60)
+    asked, seen = [], []
+
+    def worker(task: Task) -> None:
+        def late() -> None:
+            time.sleep(0.02)
+            asked.append("cheap")
+            task.step("cheap", int)
+
+        with ThreadPoolExecutor(1) as pool:
+            cheap = pool.submit(late)
+            task.step("slow", lambda: cheap.result())
+            seen.append(len(asked))
+        task.ask("Go on?")
+
+    run_worker(worker, answers=["yes"])
+    assert seen == [1, 2]
+
+
+def test_a_step_that_has_caught_its_cancellation_returns_in_the_replay() -> None:
+    seen = []
+
+    async def search() -> str:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(60)
+        return "partial"
+
+    async def worker(task: Task) -> None:
+        searching = asyncio.create_task(task.step_async("search", search))
+        await task.step_async("deadline", after_turns, 200, "")
+        searching.cancel()
+        seen.append(await searching)
+        await task.ask_async("Go on?")
+
+    run_worker(worker, answers=["yes"])
+    assert seen == ["partial", "partial"]
+
+
+def test_a_result_of_the_wrong_type_is_replayed_as_its_error() -> None:
+    replies = iter(["about ten", 10])
+
+    def worker(task: Task) -> None:
+        with pytest.raises(ValueError, match="amount"):
+            task.step("amount", lambda: next(replies), result_type=int)
+        task.ask("Go on?")
+
+    assert run_worker(worker, answers=["yes"]).step_calls == ["amount"]
+
+
+def test_counted_failures_are_stored_before_an_action(services, monkeypatch) -> None:
+    monkeypatch.setattr(history_store, "_STORED_REPEATS", 2)
+
+    def poll() -> None:
+        services("poll")
+        if len(services.done) <= 5:
+            raise Declined
+
+    def worker(task: Task) -> None:
+        for _ in range(5):
+            with suppress(Declined):
+                task.step("poll", poll)
+                return
+        task.once("refund", lambda: services("refund"), happened=lambda: "refund" in services.done)
+
+    def check(run) -> None:
+        assert services.done == [*["poll"] * 5, "refund"]
+
+    run_with_crashes(worker, reset=services.done.clear, check=check)
+
+
 def test_a_thread_does_not_wait_forever_for_the_event_loop_that_it_blocks() -> None:
     async def worker(task: Task) -> list:
         first = asyncio.create_task(task.step_async("first", after_turns, 0, "first"))
@@ -281,8 +353,29 @@ def test_a_program_that_skips_a_completed_action_passes_its_crash_test_with_a_wa
         run_with_crashes(agent(strict=True)(worker), reset=services.done.clear)
 
 
-def test_an_attempt_from_saved_state_runs_a_step_that_failed_before_the_save(services) -> None:
+def test_a_strict_agent_keeps_a_failure_from_before_a_save(services) -> None:
     @agent(strict=True)
+    def worker(task: Task) -> None:
+        with suppress(Declined):
+            services.step(task, "quote!")
+        task.save("quoted")
+        task.ask("Pay?")
+
+    run_worker(worker, answers=["yes"])
+    assert services.tried == ["quote!"]
+
+
+def test_actions_in_the_threads_of_a_stored_step_are_not_a_different_path(services) -> None:
+    @agent(strict=True)
+    def worker(task: Task) -> None:
+        with ThreadPoolExecutor(2) as pool:
+            task.step("batch", lambda: list(pool.map(partial(services.act, task), "ab")))
+        task.ask("Go on?")
+
+    assert (run_worker(worker, answers=["yes"]).warnings, sorted(services.done)) == ([], ["a", "b"])
+
+
+def test_an_attempt_from_saved_state_runs_a_step_that_failed_before_the_save(services) -> None:
     def worker(task: Task) -> str:
         if not task.saved:
             services.act(task, "reserve")
@@ -471,6 +564,43 @@ def test_a_retry_that_skips_a_completed_action_is_reported(services, program, sk
     assert [skipped in warning for warning in run.warnings] == [True]
 
 
+@pytest.mark.parametrize("strict", [False, True])
+def test_an_unknown_outcome_in_a_fallback_does_not_revive_the_first_choice(services, strict) -> None:
+    def worker(task: Task) -> None:
+        try:
+            services.step(task, "check 1!")
+        except Declined:
+            task.step("pay 2", services, "pay 2!", once=True)
+
+    run = run_worker(agent(strict=strict)(worker), retries=2, allow=UnknownOutcome)
+    assert (services.tried, type(run.error)) == (["check 1!", "pay 2!"], UnknownOutcome)
+
+
+@LOOPS
+def test_the_retry_of_a_step_that_timed_out_keeps_the_failures_that_it_acted_on(services, loop) -> None:
+    async def worker(task: Task) -> None:
+        async def checkout() -> None:
+            for card in "pay 1!", "pay 2":
+                with suppress(Declined):
+                    services.act(task, card)
+                    break
+            if "ship" not in services.done:
+                services("ship")
+                await anyio.sleep_forever()
+
+        await task.step_async("checkout", checkout, timeout=0.2, retries=20)
+
+    run_worker(agent(loop=loop)(worker))
+    assert services.done == ["pay 2", "ship"]
+
+
+def test_a_step_backs_off_in_every_try_of_its_task() -> None:
+    def limited() -> None:
+        raise Failed("429", retry_after_s=600)
+
+    assert run_worker(lambda task: task.step("ask", limited, retries=1), retries=2, allow=Failed).slept_s == 1800
+
+
 def test_a_step_works_while_another_thread_is_importing_trio(services, monkeypatch) -> None:
     async def worker(task: Task) -> None:
         with pytest.raises(Declined):
@@ -577,11 +707,15 @@ def test_a_failing_handler_does_not_stop_the_others(services) -> None:
     assert (services.tried, run.error) == (["second!", "first", "second!"], None)
 
 
-def test_a_handler_that_is_not_registered_again_is_an_error(services) -> None:
+@pytest.mark.parametrize("edit", ["removed", "after a new step"])
+def test_a_handler_that_is_not_registered_again_is_an_error(services, edit) -> None:
     releases = itertools.count()
 
     def worker(task: Task) -> None:
-        if next(releases) == 0:
+        if (is_edited := next(releases)) and edit == "after a new step":
+            services.step(task, "new")
+        services.act(task, "reserve")
+        if not is_edited or edit != "removed":
             task.on_cancel("release", services, "release")
         task.ask("Buy?")
 

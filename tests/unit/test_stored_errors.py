@@ -22,7 +22,7 @@ import pytest
 
 from zenmesh import TaskFailed
 from zenmesh.agent import Failed, Task
-from zenmesh.agent.stored_errors import describe_error, rebuild_error
+from zenmesh.agent.stored_errors import describe_error, find_missing_class, rebuild_error
 from zenmesh.codes import Code, Coded
 from zenmesh.testing import run_worker
 
@@ -221,3 +221,9 @@ def test_an_exception_that_forwards_to_a_lost_attribute_can_be_printed_but_not_r
     assert seen_twice(get, lambda error: traceback.format_exception_only(error)[0][-10:]) == ["503: busy\n"] * 2
     with pytest.raises(Failed, match="attribute 'read'"):
         seen_twice(get, lambda error: error.read())
+
+
+def test_a_class_that_no_longer_exists_is_reported() -> None:
+    stored = describe_error(Declined(detail=1))
+    stored["classes"][0][1] = "Renamed"
+    assert (find_missing_class(stored), find_missing_class(describe_error(KeyError()))) == (f"{__name__}.Renamed", "")

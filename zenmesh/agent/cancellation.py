@@ -86,8 +86,11 @@ class CancelHandlers:
                 is_busy = replay.is_busy or self._context.once.in_progress
                 state = replay.turns.progress, len(self._steps)
                 quiet_polls, seen = quiet_polls + 1 if state == seen and not is_busy else 0, state
-                is_done = replay.parked or (quiet_polls >= _QUIET_POLLS and not self._missing())
-                if is_done and quiet_polls and not replay.turns.is_replaying:
+                if replay.turns.is_replaying:  # the function may be sleeping between two steps
+                    is_done = replay.parked and quiet_polls * _POLL_S >= replay.turns.patience_s
+                else:
+                    is_done = replay.parked or (quiet_polls >= _QUIET_POLLS and not self._missing())
+                if is_done and quiet_polls:
                     attempt.interrupt()
 
     def _missing(self) -> list[str]:
@@ -104,6 +107,8 @@ class CancelHandlers:
         """Run the handlers, newest first. If one fails, the others still run."""
         attempt, replay, errors = self._context.attempt, self._context.replay, []
         await replay.await_loaded(runner)
+        with attempt.changes:
+            replay.check_path("before its on_cancel handlers")
         attempt.check()
         if replay.store.error:
             raise Failed(replay.store.error)

@@ -35,6 +35,8 @@ FAILED = "failed"
 STOPPED = "stopped"  # its node has ended it in order to retry the task, or the task has ended
 DIVERGED = "diverged"  # a strict agent failed, and a retry must follow the same history
 
+_RAISING = (ERROR, CANCELLED, UNSTORED)
+
 
 @dataclass(eq=False)
 class Entry:
@@ -51,7 +53,9 @@ class Entry:
     # For the failure of the function or of an enclosing step:
     raised: list[str] = field(default_factory=list)  # the causes that have ended it, instead of being handled
     unreached: list[str] = field(default_factory=list)  # the values of `History.followers` that it did not ask for
-    is_strict: bool = False
+    is_cautious: bool = False  # its exception must not be taken for a report of the failures that it collected
+    may_be_nested: bool = False  # a once-only step began in a thread, perhaps of a step that a replay skips
+    cancellations: int = 0  # how many the step's function has caught
     times: int = 1  # the number of consecutive uses that have failed in the same way
 
     @property
@@ -96,6 +100,7 @@ class History:
         self.handlers: dict[str, bool] = {}  # whether each cancellation handler is still registered
         # By the `_place` of a failure: the next step that was once-only, or contained such a step.
         self.followers: dict[Place, str] = {}
+        self.failed_tries = 0  # of the function
         self.has_unsaved_failure = False  # a step has failed since the last `Task.save`
         self._ranks: dict[str, int] = {}  # the order of the results that are no longer in `ordered`
         self._failures: dict[Place, tuple[int, Entry]] = {}  # the same for failures, by `_place`
@@ -147,7 +152,8 @@ class History:
         if any(self._has_ended(outer) for outer in enclosing):
             return  # it has outlived its step, which a replay does not run
         if is_start:
-            self.started[entry.name] = key
+            if not entry.may_be_nested:
+                self.started[entry.name] = key
             self.completed_earlier.discard(entry.name)
             self._follow_failures(key)
         elif entry.kind != UNSTORED and key in self._scopes:
@@ -183,6 +189,7 @@ class History:
         if unreached := set(end.unreached):  # for example, new code no longer catches the exception
             kept.update(one for one in entries if one.is_failure and self.followers.get(_place(one.key)) in unreached)
         if not scope and end.kind != RESUMED:
+            self.failed_tries += 1
             self.completed_earlier |= self.started.keys() & _expected_again(entries, end)
         for entry in entries:
             if entry in self._retired or not entry.key:
@@ -216,15 +223,16 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry) -> set[Entry]:
     For example, if a second card was charged after the first was declined, a retry must not charge the first. This
     is assumed for a failure that did not end the try, if a once-only step started in its `except` block, or if one
     started after it and before whatever stopped the try. A function that raises its own exception may be reporting
-    the failures that it has collected, so those are forgotten, unless it is strict.
+    the failures that it has collected, so those are forgotten, unless `end` is cautious.
     """
     starts = [entry for entry in entries if entry.kind == STARTED]
     handled = {name for entry in starts for name in entry.causes} - _ending(starts, end)
     kept = {entry for entry in entries if entry.is_failure and entry.name in handled}
     if end.kind == RESUMED:  # the saved state does not reflect what came after it
-        kept.update(one for one in itertools.takewhile(_is_not_save, reversed(entries)) if one.is_failure)
-    fatal = (index for index, entry in enumerate(entries) if entry.is_failure and entry.name in end.causes)
-    was_stopped = end.is_strict or end.kind in (CANCELLED, STOPPED, RESUMED)
+        unsaved = entries if end.is_cautious else itertools.takewhile(_is_not_save, reversed(entries))
+        kept.update(one for one in unsaved if one.is_failure)
+    fatal = (index for index, entry in enumerate(entries) if entry.kind in _RAISING and entry.name in end.causes)
+    was_stopped = end.is_cautious or end.kind in (CANCELLED, STOPPED, RESUMED)
     started_later: set[str] = set()
     for entry in reversed(entries[: next(fatal, len(entries) if was_stopped else 0)]):
         if entry.kind == STARTED:
@@ -238,9 +246,9 @@ def _ending(starts: Iterable[Entry], end: Entry) -> set[str]:
     """Return the steps whose failures have ended a try.
 
     An `except` block that raises `Failed` without `from` may report the failure, or a later problem in its fallback.
-    The former is assumed only for an ordinary step of an agent that is not strict.
+    The former is assumed only for an ordinary step, and not if `end` is cautious.
     """
-    assumed = set() if end.is_strict else set(end.causes) - {entry.name for entry in starts}
+    assumed = set() if end.is_cautious else set(end.causes) - {entry.name for entry in starts}
     return assumed | set(end.raised)
 
 

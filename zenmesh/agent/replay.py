@@ -7,6 +7,7 @@ Steps, calls, questions and named sleeps all go through `Replay.run`. `history.p
 from __future__ import annotations
 
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -23,8 +24,9 @@ from zenmesh.agent.history import Entry, History, Key
 from zenmesh.agent.history_store import HistoryStore
 from zenmesh.agent.step_requests import Answer, StepRequests
 from zenmesh.agent.turns import Turn, Turns
-from zenmesh.agent.waiting import Runner, Signal, blocks_function, is_cancellation
+from zenmesh.agent.waiting import Runner, Signal, blocks_loop, count_cancellations, is_cancellation
 
+_STRICT_PATIENCE = 6
 _NAMED = 3  # steps in one message
 _WAS_CANCELLED = (
     "an earlier task with this key was cancelled, and its `on_cancel` handlers undo its steps, so it cannot be"
@@ -125,6 +127,10 @@ class Replay:
         store, attempt = self.store, self._attempt
         await runner.wait(attempt.changes, lambda: store.is_loaded or store.error or attempt.is_interrupted)
 
+    async def await_stored(self, runner: Runner) -> None:
+        """Wait until a replay would reach this point, or the attempt must stop."""
+        await runner.wait(self._attempt.changes, lambda: self.store.flush() or self._attempt.is_stopping)
+
     async def run(self, name: str, runner: Runner, work: Work) -> Answer:
         """Return the stored step `name` or raise its failure, when it is that outcome's turn."""
         self._attempt.check_running()
@@ -133,7 +139,7 @@ class Replay:
         outer, key = _SCOPE.get(), self.current_key
         handling = [*(outer.handling if outer and key else ()), *self.causes.being_handled()]
         with self._attempt.changes:
-            turn = Turn((*key, (name, self._uses[key, name])), runner, blocks_function(runner, self.function_thread))
+            turn = Turn((*key, (name, self._uses[key, name])), runner, blocks_loop(runner))
             self._uses[key, name] += 1
         _SCOPE.set(_Scope(self, turn.key, handling))
         try:
@@ -155,13 +161,24 @@ class Replay:
 
     async def _take_turn(self, turn: Turn, work: Work, handling: list[str]) -> Answer:
         with self._attempt.changes:
+            # A thread does not inherit the context, which names the enclosing step.
+            is_in_thread = (
+                turn.runner.blocks and not turn.cannot_wait and threading.get_ident() != self.function_thread
+            )
+            may_be_nested = is_in_thread and len(turn.key) == 1 and self.turns.count_open() > 0
             self.turns.open(turn)
         try:
             self.when_loaded(lambda: self._attach(turn))
             await self.turns.await_store(turn, lambda: self._when_loaded is None)
-            start = Entry(history.STARTED, turn.key, handling) if work.is_once else None
-            await self._replay_failure(turn, work, start)
-            return await self._obtain(turn, work, start)
+            start = Entry(history.STARTED, turn.key, handling, may_be_nested=may_be_nested) if work.is_once else None
+            caught = turn.recorded.cancellations if turn.recorded else 0
+            while True:
+                try:
+                    await self._replay_failure(turn, work, start)
+                    return await self._obtain(turn, work, start)
+                except BaseException as error:  # the step's function would have caught this cancellation
+                    if (caught := caught - 1) < 0 or self._attempt.is_stopping or not is_cancellation(error):
+                        raise
         except BaseException as error:
             if not self._attempt.is_stopping and any(map(is_cancellation, unwrap_group(error))):
                 self._record_cancellation(turn, work, error)
@@ -186,17 +203,21 @@ class Replay:
             work.restore_traces(failure.traces or {})
             await self.turns.await_cancellation(turn, failure.seconds)
             return
-        from zenmesh.agent.stored_errors import raise_again, rebuild_error
+        from zenmesh.agent.stored_errors import find_missing_class, raise_again, rebuild_error
 
         await self.turns.deliver(turn, replace(failure, key=turn.key))
         work.restore_traces(failure.traces or {})
         error = rebuild_error(failure.error or {}, turn.name, self._attempt.abort)
+        if missing := find_missing_class(failure.error or {}):
+            self.warn(
+                f"step {turn.name!r} raised {missing}, which is not imported, so the replay raises its base class"
+            )
         self.causes.note(error, [*failure.raised, turn.name])
         raise_again(error)
 
     async def _obtain(self, turn: Turn, work: Work, start: Entry | None) -> Answer:
         """Return the step's stored result, or perform the step."""
-        index, outside = None, sys.exc_info()[1]
+        index, outside, cancellations = None, sys.exc_info()[1], count_cancellations()
         try:
             if (stored := await work.look_up()) is not None:
                 index = stored.get("index", 0)
@@ -209,9 +230,12 @@ class Replay:
             attempt = self._attempt
             # While a task is stopping, an exception may be a consequence of that. An action cannot be repeated.
             if not attempt.is_stopping or (work.is_once and not (attempt.is_unwinding or attempt.has_ended)):
-                await self.turns.deliver(turn, self._describe_error(turn, work, error, outside), index)
+                entry = self._describe_error(turn, work, error, outside)
+                entry.cancellations = count_cancellations() - cancellations
+                await self.turns.deliver(turn, entry, index)
             raise
-        await self.turns.deliver(turn, Entry(history.OK, turn.key, paths=work.paths), index)
+        entry = Entry(history.OK, turn.key, paths=work.paths, cancellations=count_cancellations() - cancellations)
+        await self.turns.deliver(turn, entry, index)
         return stored
 
     def _note_found(self, turn: Turn, start: Entry | None) -> None:
@@ -242,6 +266,7 @@ class Replay:
 
     def _describe_error(self, turn: Turn, work: Work, error: Exception, outside: BaseException | None) -> Entry:
         if not all(map(is_storable, unwrap_group(error))):
+            self.causes.note(error, [*self.causes.of(error, outside).certain, turn.name])
             return Entry(history.UNSTORED, turn.key)
         from zenmesh.agent.stored_errors import describe_error
 
@@ -256,7 +281,7 @@ class Replay:
         likely, certain = self.causes.of(error, outside)
         entry = Entry(kind, key, likely, raised=certain)
         if self.history.has_entries_in(key):
-            entry.is_strict = self.is_strict
+            entry.is_cautious = self.is_strict or isinstance(error, TimeoutError)
             entry.unreached = [] if self._has_state else sorted(set(self.history.followers.values()) - self._asked)
         return entry
 
@@ -284,12 +309,12 @@ class Replay:
         elif self.is_strict and not self.store.is_durable:
             self._attempt.abort(requires_history("a strict agent"))
         elif self._has_state:
-            self.store.add(Entry(history.RESUMED), is_derivable=True)
-        if self.is_cleanup:  # it runs no step's function
-            self.turns.begin([entry for entry in self.history.ordered.values() if not entry.key[1:]])
-            return
-        self.turns.begin(list(self.history.ordered.values()))
-        self._unasked = set(self.history.started)
+            self.store.add(Entry(history.RESUMED, is_cautious=self.is_strict), is_derivable=True)
+        # A cleanup runs no step's function.
+        self.turns.begin([one for one in self.history.ordered.values() if not (self.is_cleanup and one.key[1:])])
+        self._unasked = {name for name, key in self.history.started.items() if not (self.is_cleanup and key[1:])}
+        if self.is_strict and self._unasked:  # giving up on a slow branch would fail the task
+            self.turns.patience_s *= _STRICT_PATIENCE
         self._unasked_earlier = set() if self._has_state else set(self.history.completed_earlier)
 
     def note_save(self) -> None:
@@ -316,6 +341,8 @@ class Replay:
     def check_result(self) -> None:
         """Check the path of a function that has returned."""
         with self._attempt.changes:
+            if self.is_cleanup:
+                return
             self.check_path("before its result")
             if skipped := sorted(self._unasked_earlier):
                 self.warn(f"this retry has skipped {_list(skipped)}, which an earlier attempt completed")
@@ -331,7 +358,7 @@ class Replay:
             elif not (attempt.is_dismissed and any(isinstance(one, Interrupted) for one in leaves)):
                 entry = self._describe_end(history.FAILED, (), error, None)
                 if any(isinstance(one, Failed) and not one.retry for one in leaves):  # it may follow a rollback
-                    entry.raised, entry.is_strict = [], True
+                    entry.raised, entry.is_cautious = [], True
                 self.store.add(entry)
             elif attempt.is_cancelled and self._has_new_error:
                 # A lender stops a task whose model is failing, and that error must not end the retry.
@@ -339,6 +366,8 @@ class Replay:
 
     def warn(self, text: str) -> None:
         """Add a warning to the task's output, and to the task itself when it succeeds."""
+        if text in self.warnings:
+            return
         self.warnings.append(text)
         with suppress(Exception):  # the function may have closed or replaced sys.stderr
             sys.stderr.write(f"warning: {text}\n")

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from zenmesh.agent.context import TaskContext
-from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, unstored, unwrap_group
+from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, is_storable, unstored, unwrap_group
 from zenmesh.agent.introspection import read_signature
 from zenmesh.agent.replay import Work
 from zenmesh.agent.round_trip import find_certain_change
@@ -71,11 +71,15 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
             stored = await use.run()
             break
         except Exception as error:
-            is_retryable = all(not isinstance(one, Failed) or one.retry for one in unwrap_group(error))
+            is_retryable = all(map(_is_retryable, unwrap_group(error)))
             if retry >= step.retries or not (is_retryable and context.replay.causes.is_failure_of(error, step.name)):
                 raise
             delay_s = _backoff_s(retry, error)
     return await use.load(stored)
+
+
+def _is_retryable(error: BaseException) -> bool:
+    return is_storable(error) and (not isinstance(error, Failed) or error.retry)
 
 
 def _backoff_s(retry: int, error: Exception) -> float:
@@ -175,7 +179,7 @@ class _Use:
         context = self._context
         if self._delay_s > _DURABLE_BACKOFF_S and context.replay.store.is_durable:
             with suppress(Failed):  # the task has too many timers
-                await wait_durably(context, self._delay_s, self._runner)
+                await wait_durably(context, self._delay_s, self._runner, is_backoff=True)
                 return
         if self._delay_s:
             await context.hooks.sleep(context.attempt, self._delay_s, self._runner)
@@ -194,8 +198,9 @@ class _Use:
             return describe(
                 self._step.name, self._step.result_type, data, self._recording.values, result, self._began
             )
-        except Exception as error:  # a new release may fix it
-            unstored(error)
+        except Exception as error:
+            if self._step.once or isinstance(error, Failed):  # the action has happened, or a limit is exceeded
+                unstored(error)
             raise
 
     # a repeatable step

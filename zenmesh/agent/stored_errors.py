@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from types import BuiltinFunctionType
 from typing import Any, NoReturn
 
 from zenmesh.agent.errors import Failed, is_group
@@ -50,6 +51,13 @@ def rebuild_error(stored: Stored, step: str, on_lost: OnLost) -> Exception:
         failure = Failed(f"the stored exception of step {step!r} cannot be restored: {problem!r}", retry=False)
         on_lost(failure)
         return failure
+
+
+def find_missing_class(stored: Stored) -> str:
+    """Return the name of the exception's class if it is not imported, or else ""."""
+    with suppress(LookupError, TypeError, AttributeError):  # `rebuild_error` reports invalid data
+        return "" if find_classes(name := stored["classes"][0], Exception) else ".".join(name)
+    return ""
 
 
 def raise_again(error: Exception) -> NoReturn:
@@ -139,8 +147,11 @@ class _Rebuilder:
                 state[name] = self._decoder.decode(data)
             except Unstorable:  # its class is not imported, or has changed
                 lost.append(name)
+        error = self._create(classes[0], stored, state)
+        if "invalid" not in stored:  # a class that is written in C may have read-only attributes
+            written = {**read_state(error), "args": error.args}
+            lost += (name for name, value in state.items() if value is not None and written.get(name) is None)
         if not (lost or classes[1:]):
-            error = self._create(classes[0], stored, state)
             is_exact = name_class(classes[0]) == stored["classes"][0]
             if "invalid" in stored or (is_exact and _text_of(error).startswith(stored["text"])):
                 return error
@@ -154,7 +165,9 @@ class _Rebuilder:
             error = base.__new__(kind, stored["group"][0], members := list(map(self.rebuild, stored["group"][1])))
             BaseException.__init__(error, stored["group"][0], members)
         else:
-            builtin: Any = next(one for one in kind.__mro__ if one.__module__ == "builtins")
+            builtin: Any = next(
+                one for one in kind.__mro__ if isinstance(vars(one).get("__new__"), BuiltinFunctionType)
+            )
             error = builtin.__new__(kind)
         for name, value in state.items():
             with suppress(AttributeError, TypeError):  # it is read-only

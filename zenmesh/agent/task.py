@@ -270,6 +270,7 @@ class Task:
         validate_key(key, "the key of a once-only action")
         _validate_timeout(limit)
         context = self._context
+        await context.replay.await_stored(runner)
         has_run = await context.once.run(key, action if context.replay.may_start else None, happened, limit, runner)
         return await context.replay.park(runner) if has_run is None else has_run
 

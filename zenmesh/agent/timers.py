@@ -32,9 +32,9 @@ async def sleep_durably(context: TaskContext, name: str, seconds: float, runner:
         await context.replay.run(name, runner, work)
 
 
-async def wait_durably(context: TaskContext, seconds: float, runner: Runner) -> Answer:
+async def wait_durably(context: TaskContext, seconds: float, runner: Runner, *, is_backoff: bool = False) -> Answer:
     """Wait until `seconds` after the current use of a step first called this, in any attempt."""
-    attempt, name, due = context.attempt, _timer_name(context), time.monotonic() + seconds
+    attempt, name, due = context.attempt, _timer_name(context, is_backoff=is_backoff), time.monotonic() + seconds
     text = f"sleep: {context.replay.current_key[-1][0]}"
     question = {"text": text, "schema": _NO_ANSWER, "timeout_s": max(seconds, _SHORTEST_S)}
     is_short = seconds < 2 * context.suspension.after_s  # it would end before the slot is free
@@ -54,7 +54,11 @@ async def wait_durably(context: TaskContext, seconds: float, runner: Runner) -> 
     return stored
 
 
-def _timer_name(context: TaskContext) -> str:
-    """A sleep that was cancelled starts from the beginning when its name is used again, so each use has a timer."""
+def _timer_name(context: TaskContext, *, is_backoff: bool = False) -> str:
+    """A sleep that was cancelled starts from the beginning when its name is used again, so each use has a timer.
+
+    A backoff also starts again in each try of the function, and of the enclosing steps.
+    """
     name, use = context.replay.current_key[-1]
-    return f"{TIMER}{name[:100]}:{hash_arguments((name, use))[:16]}"
+    identity = (context.replay.current_key, context.replay.history.failed_tries) if is_backoff else (name, use)
+    return f"{TIMER}{name[:100]}:{hash_arguments(identity)[:16]}"

@@ -35,7 +35,7 @@ class Turn:
 
     key: Key
     runner: Runner
-    cannot_wait: bool  # it blocks the thread that would ask for the steps before it
+    cannot_wait: bool  # it blocks the event loop that would ask for the steps before it
     recorded: Entry | None = None  # its outcome in the history, until that is delivered
     new: Entry | None = None  # its outcome in this attempt, until that is delivered
     rank: Rank | None = None
@@ -56,7 +56,7 @@ class Turns:
         self._attempt = attempt
         self._requests = requests
         self._store = store
-        self._patience_s = patience_s
+        self.patience_s = patience_s
         self._progress_at = 0.0
         self._last_thread = 0
         self._open: dict[Key, Turn] = {}
@@ -140,7 +140,7 @@ class Turns:
             self._wake_next()
         await self._await(turn, lambda: turn.recorded is None or self._first() is turn.recorded)
         timer = Signal()  # only the end of the attempt sets it
-        await self._attempt.wait(timer, turn.runner, 0 if turn.runner.blocks else seconds + self._patience_s)
+        await self._attempt.wait(timer, turn.runner, 0 if turn.runner.blocks else seconds + self.patience_s)
         with self._attempt.changes:
             self._looking.add(turn)
             self._leave(turn)
@@ -199,7 +199,7 @@ class Turns:
             is_settled = False
             waited_s = time.monotonic() - max(self._progress_at, turn.began)
             is_timed = self._recorded or turn.runner.blocks
-            seconds = max(self._patience_s - waited_s, self._patience_s / 10) if is_timed else None
+            seconds = max(self.patience_s - waited_s, self.patience_s / 10) if is_timed else None
             if not await self._attempt.wait(turn.signal, turn.runner, seconds) and progress == self.progress:
                 with self._attempt.changes:
                     self._lose_patience(turn)
@@ -244,7 +244,11 @@ class Turns:
         is_alone = len(self._open) == sum(turn.key[: length + 1] in self._open for length in range(len(turn.key)))
         is_ranked = turn.rank is not None and turn.rank[0] == 0
         has_handlers = bool(self._store.history.handlers)  # a cleanup must know how far to replay
-        return outcome.kind == OK and not (outcome.paths or has_handlers) and (is_alone or is_ranked)
+        return (
+            outcome.kind == OK
+            and not (outcome.paths or outcome.cancellations or has_handlers)
+            and (is_alone or is_ranked)
+        )
 
     def _leave(self, turn: Turn) -> None:
         """Remove a turn's outcome from the order, and let the next one continue."""

@@ -43,6 +43,12 @@ def is_cancellation(error: BaseException) -> bool:
     return isinstance(error, (getattr(asyncio, "CancelledError", ()), getattr(trio, "Cancelled", ())))
 
 
+def count_cancellations() -> int:
+    """Return how often the calling asyncio task has been cancelled. Trio repeats a cancellation that is caught."""
+    task = _running_asyncio() and sys.modules["asyncio"].current_task()
+    return task.cancelling() if hasattr(task, "cancelling") else 0  # it is new in Python 3.11
+
+
 async def settle() -> None:
     """Let the other coroutines of the event loop run until they all wait, or for a fixed number of turns."""
     if trio := running_trio():
@@ -175,9 +181,9 @@ class Runner(NamedTuple):
             await changes.wait_async(is_ready, seconds)
 
 
-def blocks_function(runner: Runner, function_thread: int) -> bool:
-    """Return True if waiting would block a synchronous function's own thread, or an event loop."""
-    return runner.blocks and bool(threading.get_ident() == function_thread or _running_asyncio() or running_trio())
+def blocks_loop(runner: Runner) -> bool:
+    """Return True if waiting would block an event loop."""
+    return runner.blocks and bool(_running_asyncio() or running_trio())
 
 
 class Signal:
