@@ -199,6 +199,9 @@ class FleetBorrower:
         for service in self.services:
             service.begin(now, out)
         self._restored.fail_open_tasks(now, out)
+        self.mesh.follows_writer = any(
+            task.memory_prefix is not None and task.attempts for task in self.store.all_active()
+        )
         self.chain_grew(now, out)
         out.notices += departures(self._node)  # the previous leader may have missed one
         for member in self._node.chain.members():

@@ -2,12 +2,13 @@
 
     TASK_CALL ──► barrier ──► the node's write ──replicated──► its position is logged ──► barrier ──► CALL_ANSWER
 
-A lender resends a call until it is answered, so a failover may repeat a write, but does not lose it. Three rules keep
+A lender resends a call until it is answered, so a failover may repeat a write, but does not lose it. Four rules keep
 a task's writes in order although different swarms make them:
 
 - A leader writes only right after a majority has confirmed its term, so a deposed leader overwrites nothing.
 - A leader executes no call until it has received the writes that earlier leaders have acknowledged.
 - A leader with a wrong clock does not write, because timestamps decide which value wins.
+- A successor writes only once its clock has passed any timestamp that its predecessor's last write can have.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from crdt.ops import Author
 from crdt.shared import Kind
 from lending.protocol.shared.clock import FleetClock
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
-from mesh.protocol.core.context import Context
+from mesh.protocol.core.context import FUTURE_MS, Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.node.application import Core
@@ -30,7 +31,7 @@ from mesh.protocol.node.local_calls import OnOutcome
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.shared import SharedDiscard, SharedGet, SharedIncrement, SharedList, SharedRemove
 from wire.ids import SwarmId
-from wire.time import Instant, seconds
+from wire.time import MILLISECOND, Instant, seconds
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
@@ -49,6 +50,7 @@ class MeshAccess(Service):
         self._core = core
         self._clock = clock
         self._since = now
+        self.follows_writer = False  # an earlier leader may have a write that no other node has received
         self._written: dict[Author, int] = {}  # the sequence number in each author's log, oldest author first
 
     @property
@@ -106,7 +108,12 @@ class MeshAccess(Service):
 
     def _may_write(self, confirmed: Instant, now: Instant) -> bool:
         is_recent = now < confirmed + self._node.links.timeout  # a successor waits at least one probe period
-        return self._clock.require_own_clock(now) and is_recent and not self._core.writes_are_paused(now)
+        is_later = self._clock.require_own_clock(now) and self._has_passed_predecessor(now)
+        return is_later and is_recent and not self._core.writes_are_paused(now)
+
+    def _has_passed_predecessor(self, now: Instant) -> bool:
+        ahead_ms = self._node.wall_ms(now) - self._clock.reading.now(now)
+        return not self.follows_writer or (now - self._since) // MILLISECOND + ahead_ms > FUTURE_MS
 
     def _without_writing(self, operation: Operation, now: Instant) -> Outcome | None:
         """Return the outcome of a write that is refused or has nothing to change, or None."""

@@ -98,8 +98,12 @@ def test_what_a_repetition_would_corrupt_is_refused(agent: Agent) -> None:
 
 
 @pytest.mark.long
-def test_a_write_that_only_the_leader_has_is_repeated_and_does_not_replace_a_later_one(agent: Agent) -> None:
+@pytest.mark.parametrize("skew_ms", [0, 4_800])
+def test_a_write_that_only_the_leader_has_is_repeated_and_does_not_replace_a_later_one(
+    agent: Agent, skew_ms: int
+) -> None:
     fleet, world = agent.fleet, agent.fleet.sim.world
+    fleet.sim[fleet.leader].clock_skew_ms = skew_ms
     lose_writes(fleet, fleet.one, fleet.other)
     number = agent.send("shared/put", key="job/state", value=1)
     world.run(SECOND)
