@@ -45,6 +45,8 @@ def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey
         else:  # the creator orders its own terms until the queens govern, and needs no exception
             block, proof = chain.propose([encode_tx(bump)], wall_ms, read_key(home.keys, queen(cert.term)))
         store.append([Record(RecordKind.BLOCK, cbor.encode_struct(BlockRecord(block=block, certificate=proof)))])
+        if found.damaged:  # the shared tasks may have lost records, which nothing would show after `settle`
+            store.append([Record(RecordKind.FLEET_RESTORED, cbor.encode(True))])
         # Clear the data loss marker: the data is unrecoverable, and the new queen has not signed anything yet.
         store.save_file(FORGOTTEN_FILE, save_doubt(False))
         store.settle()

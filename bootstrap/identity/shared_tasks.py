@@ -9,12 +9,12 @@ import msgspec
 
 from bootstrap.home.home import Home
 from bootstrap.identity.founding import genesis_of
-from lending.protocol.shared.stored_log import SharedSummary, imported_log, summarize_tasks
+from lending.protocol.shared.stored_log import SharedSummary, align_log, imported_log, summarize_tasks
 from lending.storage.shared_archive import SharedArchive
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.node.assembly import Recovered, load_shared_log, recovered_of
 from mesh.storage.store import read_store
-from wire.errors import RemoteError, ZenmeshError
+from wire.errors import CorruptLog, RemoteError, ZenmeshError
 from wire.ids import PeerId
 from zenmesh.results import SharedSalvage
 
@@ -32,9 +32,10 @@ def describe_shared_tasks(home: Home) -> SharedSummary | None:
     """Return a summary of the home's shared tasks, or None if it has no readable log of them."""
     with suppress(ZenmeshError, RemoteError, msgspec.DecodeError):  # a damaged home can still be exported
         log, genesis = load_shared_log(recovered_of(read_store(home.state))), genesis_of(home)
-        if log.last and genesis is not None:
+        if genesis is not None:
             with closing(SharedArchive(home.shared_archive)) as archive:
-                return summarize_tasks(log, archive, genesis.federation_id)
+                log = align_log(log, archive, _check_archive(archive, genesis.federation_id))
+                return summarize_tasks(log, archive, genesis.federation_id) if log.last else None
     return None
 
 
@@ -45,11 +46,24 @@ def import_shared_tasks(
 
     This is idempotent. Raises StoreError.
     """
-    log = load_shared_log(found)
-    if not log.last:
+    log, position = load_shared_log(found), _check_archive(archive, old)
+    if not (log.last or position):
         return [], None
-    summary, position = summarize_tasks(log, archive, old), archive.position(old)
+    if archive.damage and (not position or (not log.base and position <= log.last)):
+        archive.set_aside()  # it has nothing that the log cannot rebuild
+        position = 0
+    is_intact = log.base <= position <= log.last and not (found.damaged or archive.damage)
+    log, is_complete = align_log(log, archive, position), salvage["complete"] and is_intact
+    summary = summarize_tasks(log, archive, old)
     archive.transfer(old, new, max(position, log.base))
-    is_complete = salvage["complete"] and log.base <= position <= log.last and not found.damaged
     report = SharedImport(**asdict(summary), complete=is_complete, read=salvage["read"], missing=salvage["missing"])
-    return imported_log(log, me, position, is_complete=is_complete), report
+    return imported_log(log, me, is_complete=is_complete), report
+
+
+def _check_archive(archive: SharedArchive, federation: bytes) -> int:
+    """Set the archive's `damage`, and return its position, or 0 if that is unreadable. Raises StoreError."""
+    with suppress(CorruptLog):
+        if position := archive.position(federation):
+            archive.check()
+        return position
+    return 0

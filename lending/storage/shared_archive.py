@@ -33,7 +33,7 @@ from lending.protocol.shared.archive_io import (
 )
 from lending.storage import verified_reads
 from lending.storage.archive_dump import dump, load, task_tables
-from lending.storage.task_archive import MemoryArchive, SqliteArchive
+from lending.storage.task_archive import VERSION, MemoryArchive, SqliteArchive
 from lending.storage.verified_reads import TWINS, Found, Mismatch
 from mesh.storage.files import POSIX, disk_errors
 from wire.errors import CorruptLog, StoreError
@@ -119,6 +119,11 @@ class SharedArchive(SqliteArchive):
             self._set_aside()
             self.damage += f"; the file was renamed to {self._path.name}.damaged"
 
+    def set_aside(self) -> None:
+        """Rename the file, and continue with an empty archive."""
+        self._set_aside()
+        self.damage, self._reached = "", (b"", 0)
+
     def close(self) -> None:
         self._generation, self._inode = self._generation + 1, None
         if self._copy is not None:
@@ -138,6 +143,14 @@ class SharedArchive(SqliteArchive):
         with disk_errors(self._path):
             self._inode = self._inode or self._path.stat().st_ino
         return database
+
+    def _check_version(self, database: sqlite3.Connection) -> int:
+        version, twin = (
+            database.execute(f"PRAGMA {one}").fetchone()[0] for one in ("user_version", "application_id")
+        )
+        if version > VERSION and version != twin:
+            raise Mismatch("the two copies of its format version differ")
+        return super()._check_version(database)
 
     def _exists(self) -> bool:
         return self._inode is not None or self._path.exists()
@@ -336,6 +349,7 @@ class SharedArchive(SqliteArchive):
                 database = self._snapshot()
             with closing(database):
                 database.set_progress_handler(lambda: generation != self._generation, 100_000)
+                self._check_version(database)
                 self._require_position(database)
                 verified_reads.verify_tables(task_tables(database))
                 verified_reads.verify_file(database)

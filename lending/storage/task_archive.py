@@ -30,7 +30,7 @@ from lending.protocol.archive_io import (
 from mesh.storage.files import FILE_MODE, POSIX, disk_errors
 from wire.errors import CorruptLog, StoreError
 
-VERSION = 1
+VERSION = 1  # a release that increases this must also store it as the file's `application_id`
 ROW_BYTES = 400  # approximate size of one task's columns and indexes
 ROOT_BYTES = 32
 REWRITE_BYTES = 256 << 20  # a larger file is not rewritten to erase tasks
@@ -173,11 +173,11 @@ class SqliteArchive:
                 os.close(os.open(self._path, os.O_CREAT | os.O_WRONLY, FILE_MODE))
                 POSIX.sync_directory(self._path.parent)
         database = sqlite3.connect(self._path, check_same_thread=False)
-        (version,) = database.execute("PRAGMA user_version").fetchone()
-        if version > VERSION:
-            raise StoreError(
-                self._path, "this file was written by a newer version of zenmesh: upgrade to that version"
-            )
+        try:
+            version = self._check_version(database)
+        except BaseException:
+            database.close()
+            raise
         database.executescript(
             "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON; PRAGMA secure_delete = ON;"
             "PRAGMA cache_size = -1024; PRAGMA journal_size_limit = 4194304;"
@@ -186,6 +186,15 @@ class SqliteArchive:
             database.executescript(f"PRAGMA auto_vacuum = FULL; PRAGMA journal_mode = WAL; {_SCHEMA}")
         database.executescript(_TURNS)
         return database
+
+    def _check_version(self, database: sqlite3.Connection) -> int:
+        """Return the file's format version, or 0 if it is new."""
+        (version,) = database.execute("PRAGMA user_version").fetchone()
+        if version > VERSION:
+            raise StoreError(
+                self._path, "this file was written by a newer version of zenmesh: upgrade to that version"
+            )
+        return int(version)
 
     @contextmanager
     def _errors(self) -> Iterator[None]:

@@ -39,6 +39,9 @@ class Values:
     def obstacle(self):
         return ""
 
+    def outdated_entry(self):
+        return b"outdated"
+
     def covers(self, index):
         return len(self.values) >= index
 

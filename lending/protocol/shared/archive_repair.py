@@ -52,6 +52,7 @@ class ArchiveRepair(Service):
         self._is_overdue = False
         self._attempts = 0
         self._is_checking = False
+        self._checked_at: Instant | None = None
 
     @property
     def is_expected(self) -> bool:
@@ -68,6 +69,13 @@ class ArchiveRepair(Service):
             return is_new and not self._is_overdue and bool(self._log.other_voters())
 
         return has_failed
+
+    def check_since(self, since: Instant, out: Outbox) -> bool:
+        """Return whether a check has finished after `since`, or there is nothing to check. If not, start one."""
+        if not self._replica.position or (self._checked_at is not None and self._checked_at >= since):
+            return True
+        self._start_check(out)
+        return False
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {SharedArchiveChecked: self._on_checked}
@@ -99,12 +107,15 @@ class ArchiveRepair(Service):
 
     def _check(self, now: Instant, out: Outbox) -> None:
         self._context.timers.set("verify shared archive", now + CHECK_EVERY, self._check)
+        self._start_check(out)
+
+    def _start_check(self, out: Outbox) -> None:
         if self._replica.position and not self._is_checking:
             self._is_checking = True
             out.add(Instruct(order=CheckSharedArchive()))
 
     def _on_checked(self, checked: SharedArchiveChecked, now: Instant, out: Outbox) -> None:
-        self._is_checking = False
+        self._is_checking, self._checked_at = False, now
 
     def _repair(self, now: Instant, out: Outbox) -> None:
         if self._found_at is None:

@@ -13,6 +13,8 @@ from typing import NamedTuple
 
 from msgspec import Raw, msgpack
 
+from mesh.protocol.effects import RecordKind
+from wire import cbor
 from wire.types import KIB, MIB
 
 PART_BYTES = 512 * KIB
@@ -60,6 +62,12 @@ def split_change(kind: ChangeKind, data: bytes) -> Iterator[bytes]:
 def split_snapshot(records: Sequence[Record]) -> Iterator[bytes]:
     """Yield the entries for a snapshot. Each is encoded only when it is needed."""
     return _split(ChangeKind.SNAPSHOT, chain([_ARRAY_32 + len(records).to_bytes(4)], map(msgpack.encode, records)))
+
+
+def restored_entry() -> bytes:
+    """Return the entry which tells the next leader that the log may be outdated (see `restored.py`)."""
+    (entry,) = split_change(ChangeKind.RECORDS, encode_records([(int(RecordKind.RESTORED), cbor.encode(True))]))
+    return entry
 
 
 def _split(kind: ChangeKind, pieces: Iterable[bytes]) -> Iterator[bytes]:

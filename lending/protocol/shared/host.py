@@ -25,7 +25,7 @@ from lending.protocol.shared.archive_repair import ArchiveRepair
 from lending.protocol.shared.borrower import FleetBorrower
 from lending.protocol.shared.clock import FleetClock
 from lending.protocol.shared.directories import FleetFiles, SharedDirectories
-from lending.protocol.shared.entries import Change, ChangeReader, Record, journal_in, records_in
+from lending.protocol.shared.entries import Change, ChangeReader, Record, journal_in, records_in, restored_entry
 from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.shared.mesh_access import MeshAccess
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
@@ -95,7 +95,7 @@ class FleetHost(Service):
         self._replies: dict[int, OnOutcome] = {}
         self._call_ids = count(1)
         self._notifies: NotifyConfigured | None = None
-        self._is_restored = False  # this node's log is from an archive of its home, and may be outdated
+        self._is_restored = False  # this node's log is from an archive or a damaged disk, and may be outdated
 
     @property
     def is_serving(self) -> bool:
@@ -166,6 +166,12 @@ class FleetHost(Service):
             self._context.timers.set("check shared archive", now + OPEN_AGAIN, self._check_archive)
         else:
             self._read_error = ""
+
+    def outdated_entry(self) -> bytes:
+        return restored_entry()
+
+    def verify(self, since: Instant, now: Instant, out: Outbox) -> bool:
+        return self.repair.check_since(since, out) and (not self._archive.damage or self.replica.rewind())
 
     def covers(self, index: int) -> bool:
         return self.replica.position >= index
@@ -261,6 +267,11 @@ class FleetHost(Service):
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
         return [(RecordKind.FLEET_RESTORED, cbor.encode(True))] if self._is_restored else []
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        if self._log.was_disk_damaged and not self._is_restored:
+            self._is_restored = True
+            out.persist(RecordKind.FLEET_RESTORED, cbor.encode(True))
 
     def _forget_restore(self, out: Outbox) -> None:
         if self._is_restored:

@@ -98,6 +98,18 @@ class ArchiveReplica(Service):
         current = self._current
         return position < max(self.position, current.order.position if current and not current.order.page else 0)
 
+    def rewind(self) -> bool:
+        """Forget the archive of a sealed log, so that an older copy can replace it. Return False if it is too early.
+
+        The new federation applies the log again from that copy's position.
+        """
+        if self._current is not None:
+            return False
+        self.position = 0
+        self._writes.clear()
+        self._context.timers.cancel("erase shared tasks")
+        return True
+
     def pause(self) -> None:
         """Hold back the log's writes, so that the archive does not get ahead of the copy that will replace it."""
         self._is_paused = True

@@ -12,9 +12,11 @@ from lending.protocol.archive_io import Search, WriteArchive
 from lending.protocol.borrower.store import Archived
 from lending.protocol.borrower.task import Effect, Task
 from lending.protocol.shared.archive_io import SharedTaskArchive
-from lending.protocol.shared.entries import ChangeKind, ChangeReader, encode_records, replay_journal, split_change
+from lending.protocol.shared.entries import ChangeKind, ChangeReader, replay_journal, restored_entry, split_snapshot
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.shared_log.storage import LogStorage
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.shared_log.messages import LogBase, LogEntry
+from mesh.protocol.shared_log.storage import LogStorage, MemoryLog
 from wire import cbor
 from wire.errors import StoreError
 from wire.ids import PeerId
@@ -48,7 +50,7 @@ def summarize_tasks(log: LogStorage, archive: SharedTaskArchive, federation: byt
         for write in _writes_after(log, position):
             ended.update(task.id for task in write.tasks)
             times += [*(task.ended_ms for task in write.tasks), *(effect.at_ms for effect in write.effects)]
-        if position and position >= log.base:
+        if position and position >= log.base and not archive.damage:
             times.append(archive.newest_ms())
             unarchived = sum(not archive.heads(Search(prefix=id_), 1) for id_ in ended)
             finished = sum(archive.totals().tasks.values()) + unarchived
@@ -57,16 +59,31 @@ def summarize_tasks(log: LogStorage, archive: SharedTaskArchive, federation: byt
     return SharedSummary(open=len(tasks.keys() - ended), finished=finished, newest_ms=max(times) or None)
 
 
-def imported_log(
-    log: LogStorage, founder: PeerId, position: int, *, is_complete: bool
-) -> list[tuple[RecordKind, bytes]]:
+def align_log(log: LogStorage, archive: SharedTaskArchive, position: int) -> LogStorage:
+    """Return `log`, or a replacement that starts at the archive's `position` if damage has made it shorter.
+
+    The replacement is a snapshot without the tasks that the archive shows to have finished.
+    """
+    if position <= log.last:
+        return log
+    records = replay_journal(_entries(log))
+    ids = {cbor.decode_as(body, Task, len(body)).id for kind, body in records if kind == RecordKind.TASK}
+    with suppress(StoreError):
+        finished = Archived(tuple(id_ for id_ in sorted(ids) if archive.heads(Search(prefix=id_), 1)), ())
+        records.append((int(RecordKind.ARCHIVED), cbor.encode_struct(finished)))
+    aligned, out = MemoryLog(LogStorage()), Outbox()
+    aligned.reset(LogBase(position), out)
+    for entry in split_snapshot(records):
+        aligned.append(LogEntry(0, entry), out)
+    return aligned
+
+
+def imported_log(log: LogStorage, founder: PeerId, *, is_complete: bool) -> list[tuple[RecordKind, bytes]]:
     """Return the records of the log with which `founder` starts a new federation.
 
-    Its archive is at `position`. Unless the log is complete, it ends with a RESTORED record, for its first leader.
+    Unless the log is complete, it ends with a RESTORED record, for its first leader.
     """
-    padding = [b""] * (position - log.last)  # a damaged log can be shorter than its archive
-    restored = split_change(ChangeKind.RECORDS, encode_records([(int(RecordKind.RESTORED), cbor.encode(True))]))
-    return log.for_new_federation(founder, [*padding, *(() if is_complete else restored)])
+    return log.for_new_federation(founder, () if is_complete else [restored_entry()])
 
 
 def _entries(log: LogStorage) -> Iterator[tuple[int, bytes]]:

@@ -158,6 +158,7 @@ class OwnLogCheck(Service):
         self._forgot = False
         self._unheard = False
         self._settled = False
+        self.was_disk_damaged = disk.damaged
         self._disk = replace(disk, damaged=disk.damaged or self._proven(disk.doubt))
         if self._shorter_than_mark() and not self._disk.damaged:
             # Old builds (8eff742, 5b0be0d) that were stopped during a write left a marker for a batch that they never

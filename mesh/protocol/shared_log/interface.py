@@ -40,6 +40,17 @@ class LogMachine(Protocol):
         """Return why this node cannot serve, or "". It then leaves the leadership to another voter."""
         ...
 
+    def outdated_entry(self) -> bytes:
+        """Return an entry which records that committed entries may be missing before it."""
+        ...
+
+    def verify(self, since: Instant, now: Instant, out: Outbox) -> bool:
+        """Check the snapshot of a sealed replica, unless that was done after `since`. Repeat until this is True.
+
+        A damaged snapshot then covers nothing.
+        """
+        ...
+
     def covers(self, index: int) -> bool:
         """Whether the durable snapshot makes the entries up to `index` unnecessary."""
         ...

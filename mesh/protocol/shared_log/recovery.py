@@ -59,10 +59,18 @@ class Recovery:
     @property
     def is_from_intact_peers(self) -> bool:
         """Whether this node is doubtful, but every majority includes a reliable replica that has responded."""
-        promises = self._all_promises()
-        doubted = {peer for peer in self.voters.everyone if peer not in promises or promises[peer].is_doubtful}
-        is_hidden = any(LogVoters(one).have_majority(doubted) for one in self.voters.sets)
-        return self._leader.peer in doubted and not is_hidden
+        return self._leader.peer in self.missing and not self._is_majority_missing()
+
+    @property
+    def may_be_outdated(self) -> bool:
+        """Whether every replica that had a committed entry may have lost it.
+
+        This excludes a sole voter, which is doubtful after any new term, but knows whether its disk lost data.
+        """
+        return len(self.voters.everyone) > 1 and self._is_majority_missing()
+
+    def _is_majority_missing(self) -> bool:
+        return any(LogVoters(one).have_majority(self.missing) for one in self.voters.sets)
 
     @property
     def is_working(self) -> bool:

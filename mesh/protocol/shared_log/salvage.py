@@ -36,6 +36,7 @@ class _Attempt:
     polled: Instant
     failures: int  # the replica's count of failed snapshot copies when the source was chosen
     is_sealing: bool = False
+    is_verified: bool = False  # this node's snapshot is intact, or no longer counts
     reports: dict[str, LogReport] = field(default_factory=dict)  # the first of each peer in this round
     unusable: set[str] = field(default_factory=set)  # no intact snapshot covers their logs
     source: str | None = None
@@ -123,6 +124,10 @@ class Salvage:
         if not attempt.is_sealing and self._has_majority(attempt):
             attempt.is_sealing, attempt.since, attempt.reports, attempt.source = True, now, {}, None
             return self._advance(attempt, now, out)
+        assert self._replica.machine is not None, "a node without a state machine has nothing to salvage"
+        attempt.is_verified = attempt.is_verified or self._replica.machine.verify(attempt.since, now, out)
+        if not attempt.is_verified:
+            return False
         if best != attempt.source:
             attempt.source, attempt.after, attempt.failures = best, self._storage.last, self._replica.fetch_failures
         is_own = best == self._context.me.peer

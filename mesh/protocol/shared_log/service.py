@@ -83,6 +83,7 @@ class SharedLog(Service):
         self._nomination = Nomination(context, voting, self._replica, self._peers)
         self._salvage = Salvage(context, self._replica, self._peers)
         self.storage = self._replica.storage
+        self.was_disk_damaged = own_log.was_disk_damaged
         self._files: Mapping[str, bytes] = {}  # only until the log is restored
         self.is_from_intact_peers = False  # see `Recovery`; it applies to the term that this node leads
         self._recovery: Recovery | None = None
@@ -351,11 +352,14 @@ class SharedLog(Service):
             yield Coded(Code.VOTERS_MISSING, warning)
 
     def _failover_warning(self, leader: Leader, now: Instant) -> str:
-        """Warn if older or absent voters would keep the others from replacing a leader that is working."""
+        """Warn if older, new or absent voters would keep the others from replacing a leader that is working."""
         context, seen, voters = self._context, reach(self._context, now), self._peers.chain_voters()
         older = set(filter(self._replica.refuses, voters))
         if LogVoters(voters).have_majority(older) or (older and set(voters) <= {leader.peer, *older}):
             return f"shared tasks cannot fail over, because {self._too_old_to_lead()}"
+        stored = self.storage.voters_at(self.commit) if self._replica.is_current else None
+        if stored and len(voters) > 2 and not stored.have_majority(set(stored.everyone) - {leader.peer}):
+            return "shared tasks cannot fail over until the new voters have copied them"
         others = [swarm for swarm in seen.able if swarm != leader.swarm]
         if not seen.away or context.fleet_host is None or context.chain.validators().is_quorum(others):
             return ""
@@ -419,8 +423,10 @@ class SharedLog(Service):
         if recovery is None or not recovery.is_complete:
             return
         self.is_from_intact_peers = recovery.is_from_intact_peers
-        self.storage.update(out, is_doubtful=False)
         term = self.storage.header.promised
+        if recovery.may_be_outdated and self.machine is not None:  # no replica may stop doubting before it has this
+            self.storage.append(LogEntry(term, self.machine.outdated_entry()), out)
+        self.storage.update(out, is_doubtful=False)
         self._leadership = Leadership(self._context, term, recovery.voters, self._replica, self._peers, out)
         self._recovery, self._since = None, now
         self._leadership.barrier(self._serve)

@@ -226,7 +226,7 @@ def test_a_read_and_the_check_find_a_flipped_bit_and_a_copy_repairs_it(path: Pat
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("is_running", [True, False])
-@pytest.mark.parametrize("fault", ["deleted", "emptied", "truncated", "header", "position"])
+@pytest.mark.parametrize("fault", ["deleted", "emptied", "truncated", "header", "version", "position"])
 def test_a_copy_replaces_a_lost_file(path: Path, fault: str, is_running: bool) -> None:
     archive, data = SharedArchive.open(path), path.read_bytes()
     assert archive.position(FEDERATION) == TASKS
@@ -234,6 +234,8 @@ def test_a_copy_replaces_a_lost_file(path: Path, fault: str, is_running: bool) -
         archive.close()
     if fault == "deleted":
         path.unlink()
+    elif fault == "version":
+        path.write_bytes(data[:63] + bytes([data[63] ^ 2]) + data[64:])  # the last byte of `user_version`
     elif fault == "position":
         path.write_bytes(data.replace(FEDERATION + bytes([TASKS]), FEDERATION + bytes([TASKS + 64]), 1))
     else:
@@ -249,6 +251,14 @@ def test_a_copy_replaces_a_lost_file(path: Path, fault: str, is_running: bool) -
             assert archive.position(FEDERATION) == 0
         assert not copy_into(archive, filled(MemorySharedArchive()))
         assert_intact(archive)
+    assert [one.name for one in path.parent.iterdir()] == ["shared.db"]
+
+
+def test_a_file_from_a_newer_release_is_not_mistaken_for_damage(path: Path) -> None:
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript("PRAGMA user_version = 2; PRAGMA application_id = 2")
+    with pytest.raises(StoreError, match="newer version"):
+        SharedArchive.open(path)
     assert [one.name for one in path.parent.iterdir()] == ["shared.db"]
 
 

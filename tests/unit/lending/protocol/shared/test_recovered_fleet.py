@@ -10,10 +10,11 @@ import pytest
 
 from bootstrap.identity.shared_tasks import SharedImport, import_shared_tasks
 from chaos.scenarios.actions import Ask, Workflow
+from chaos.simulator.disk import SimulatedDisk
 from consensus.genesis import Params, parse_genesis
 from lending.protocol.agent_io import RunCall
 from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.commands import TaskAnswer, TaskList, TaskRemove
+from lending.protocol.commands import TaskAnswer, TaskList, TaskRemove, TaskStop, TaskSubmit
 from lending.protocol.config import NodeConfig
 from lending.storage.shared_archive import MemorySharedArchive
 from mesh.protocol.commands import GetStatus, SalvageSharedTasks
@@ -25,8 +26,12 @@ from tests.support.lenders import Row, ask, pool, tell
 from tests.support.shared_fleet import SECRET, SharedFleet, shared_fleet
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
+from tests.unit.lending.protocol.shared.test_archive_repair import hide
 from wire import cbor
+from wire.frame import code_of
+from wire.rng import Rng
 from wire.time import SECOND
+from wire.types import MessageType
 
 pytestmark = pytest.mark.long
 
@@ -145,6 +150,25 @@ def alone(fleet: SharedFleet) -> SharedFleet:
     return new
 
 
+def join_others(new: SharedFleet) -> None:
+    """Let the other machines join a recovered fleet, and make one of them its leader."""
+    for name in followers(new):
+        new.sim.join(name, new.sim.ticket(new.leader))
+    new.sim.settle()
+    new.sim.world.run(10 * SECOND)
+    new.other = new.kill_leader()
+
+
+def flip_in_journal(fleet: SharedFleet, name: str, text: bytes) -> None:
+    """Damage the first record of a stopped node's journal that contains `text`."""
+    host = fleet.sim[name]
+    files = host.disk.image()
+    journal = next(one for one in files if "journal" in one)
+    data = bytearray(files[journal])
+    data[data.index(text)] ^= 1
+    host.disk = SimulatedDisk.from_files({**files, journal: bytes(data)}, Rng(1))
+
+
 def warnings(fleet: SharedFleet, name: str) -> str:
     return " ".join(ask(fleet.sim, name, GetStatus())["warnings"])
 
@@ -166,11 +190,7 @@ def test_a_survivor_that_is_behind_imports_the_best_log_and_continues_its_tasks(
     assert (report.open, report.finished, report.complete) == (1, 1, True)
     assert report.missing == sorted([fleet.leader, lost])
     assert report.newest_ms >= waiting["submitted_ms"]
-    for name in followers(new):
-        new.sim.join(name, new.sim.ticket(behind))
-    new.sim.settle()
-    new.sim.world.run(10 * SECOND)
-    new.other = new.kill_leader()
+    join_others(new)
     assert new.submit(key="done")["id"] == done["id"]
     new.ask(TaskAnswer(task=waiting["id"], id=waiting["question"]["id"], value=b"7"))
     assert new.wait(waiting)["state"] == "DONE"
@@ -220,6 +240,22 @@ def test_status_warns_while_the_leader_cannot_be_replaced() -> None:
         assert f"cannot fail over: if {fleet.leader} stops" in warnings(fleet, name)
     fleet.sim.world.start(fleet.sim[fleet.one])
     fleet.sim.world.run_until(lambda: "fail over" not in warnings(fleet, fleet.other))
+
+
+def test_status_warns_until_the_new_voters_have_copied_the_shared_tasks() -> None:
+    fleet = shared_fleet()
+    waiting_task(fleet)
+    new = alone(fleet)
+    new.sim.world.tamper = lambda host, peer, send: (
+        None if code_of(send.message) == MessageType.LOG_APPEND else send.message
+    )
+    for name in followers(new):
+        new.sim.join(name, new.sim.ticket(new.leader))
+    new.sim.settle()
+    assert "cannot fail over until the new voters have copied them" in warnings(new, new.leader)
+    new.sim.world.tamper = None
+    new.sim.world.run_until(lambda: "fail over" not in warnings(new, new.leader))
+    assert new.kill_leader() in followers(new)
 
 
 # an outdated log
@@ -334,11 +370,12 @@ def test_a_restored_voter_that_leads_intact_voters_fails_no_task() -> None:
     assert not fleet.show(waiting)["error_code"]
 
 
-def test_a_log_that_exceeds_one_record_of_the_journal_is_imported() -> None:
+def test_a_packed_log_that_exceeds_one_record_of_the_journal_is_imported() -> None:
     fleet = shared_fleet()
     fleet.agents.takes = 1000 * SECOND
     for _ in range(19):
         fleet.submit(input=msgspec.json.encode("x" * 900_000))
+    assert fleet.sim.node(fleet.other).services.find(SharedLog).storage.packs.current
     assert len(alone(fleet).ask(TaskList())["tasks"]) == 19
 
 
@@ -353,3 +390,92 @@ def test_open_tasks_are_imported_without_a_lost_archive_of_finished_tasks() -> N
     new, report = recover(fleet, fleet.one)
     assert (report.open, report.finished, new.show(waiting)["error_code"]) == (1, None, "restored")
     assert finish(new, "later")["state"] == "DONE"
+
+
+# damage
+
+
+def test_a_damaged_archive_is_replaced_before_the_import_even_with_an_older_copy() -> None:
+    fleet = shared_fleet(shared_log_tail_bytes=0)
+    first = finish(fleet, "order-a")
+    trim_log(fleet)
+    archives = {fleet.other: export(fleet, fleet.other)}
+    second = finish(fleet, "order-b")
+    archives[fleet.one] = export(fleet, fleet.one)
+    lose(fleet, fleet.leader)
+    restore(fleet, archives)
+    assert fleet.host(fleet.other).replica.position < fleet.host(fleet.one).replica.position
+    hide(fleet, fleet.one, "order-a")
+    new, report = recover(fleet, fleet.one)
+    assert report.finished == 2
+    assert [new.submit(key=key)["id"] for key in ("order-a", "order-b")] == [first["id"], second["id"]]
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+def test_the_only_archive_is_rebuilt_from_the_log_or_reported_as_damaged(is_trimmed: bool) -> None:
+    fleet = shared_fleet(shared_log_tail_bytes=0) if is_trimmed else shared_fleet()
+    done = finish(fleet, "order-a")
+    if is_trimmed:
+        trim_log(fleet)
+    lose(fleet, fleet.leader, fleet.one)
+    hide(fleet, fleet.other, "order-a")
+    new, report = recover(fleet, fleet.other)
+    if is_trimmed:
+        assert report.finished is None
+        assert "damaged" in new.refused(TaskSubmit(type="indexer", key="order-a")).message
+    else:
+        assert (report.finished, new.submit(key="order-a")["id"]) == (1, done["id"])
+
+
+@pytest.mark.parametrize("keeps_submission", [False, True])
+def test_finished_tasks_that_a_damaged_log_has_lost_reach_the_new_voters(keeps_submission: bool) -> None:
+    fleet = shared_fleet()
+    task, host = fleet.start(key="order-a"), fleet.sim[fleet.other]
+    kept = [record for record in host.records if record[0] == RecordKind.SHARED_LOG and keeps_submission]
+    fleet.wait(task)
+    fleet.sim.world.run(2 * SECOND)
+    lose(fleet, *fleet.sim.hosts)
+    host.lose(*(record for record in host.records if record[0] == RecordKind.SHARED_LOG and record not in kept))
+    fleet.sim.world.start(host)
+    new, report = recover(fleet, fleet.other)
+    assert (report.open, report.finished, report.complete) == (0, 1, False)
+    join_others(new)
+    assert (new.submit(key="order-a")["id"], new.show(task)["state"]) == (task["id"], "DONE")
+
+
+def test_one_damaged_journal_fails_no_task() -> None:
+    fleet = shared_fleet()
+    waiting = waiting_task(fleet)
+    fleet.sim.world.stop(fleet.sim[fleet.one])
+    flip_in_journal(fleet, fleet.one, b"waiting")
+    fleet.sim.world.start(fleet.sim[fleet.one])
+    fleet.sim.world.run(10 * SECOND)
+    for name in fleet.leader, fleet.other:
+        fleet.host(name).obstacle = lambda: "it leaves the leadership to another voter"
+    fleet.serving(fleet.one)
+    assert fleet.show(waiting)["question"] == waiting["question"]
+
+
+def test_an_action_is_not_repeated_if_both_voters_that_stored_its_grant_have_lost_it() -> None:
+    fleet = shared_fleet()
+    sim, (leader, one, behind) = fleet.sim, (fleet.leader, fleet.one, fleet.other)
+    fleet.agents.takes = 100 * SECOND
+    for name in one, behind:
+        fleet.configure(name)
+    sim.world.run(SECOND)
+    blocker, task = fleet.start(), fleet.submit(key="refund")
+    sim.world.run(SECOND)
+    copies = {name: sim[name].records for name in (leader, one)}
+    lose(fleet, behind)
+    fleet.agents.effects = ("pay",)
+    fleet.ask(TaskStop(task=blocker["id"]), at=leader)
+    sim.world.run_until(lambda: fleet.agents.runs[-1].granted == [GRANTED])
+    lose(fleet, leader, one)
+    for name, before in copies.items():
+        sim[name].lose(*(new for new in sim[name].records if new[0] == RecordKind.SHARED_LOG and new not in before))
+        sim.world.start(sim[name])
+        sim.node(name).services.find(SharedLog).storage.update(Outbox(), is_doubtful=True)
+    sim.world.start(sim[behind])
+    fleet.agents.takes = SECOND
+    fleet.serving()
+    assert (fleet.wait(task)["error_code"], len(fleet.agents.runs)) == ("restored", 2)
