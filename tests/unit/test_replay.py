@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import itertools
 import sys
 import time
@@ -17,6 +18,7 @@ import pytest
 
 from zenmesh import StreamRestart, TaskCancelled, TaskFailed
 from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation, history_store
+from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.testing import CrashTestFailed, ReplayWarning, attempts, run_with_crashes, run_worker
 
 LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
@@ -248,6 +250,20 @@ def test_a_result_of_the_wrong_type_is_replayed_as_its_error() -> None:
         task.ask("Go on?")
 
     assert run_worker(worker, answers=["yes"]).step_calls == ["amount"]
+
+
+def test_an_abandoned_step_does_not_change_the_names_of_other_calls() -> None:
+    async def worker(task: Task) -> None:
+        abandoned = task.step_async("abandoned", asyncio.Event().wait)
+        contextvars.Context().run(abandoned.send, None)
+
+        async def inner() -> tuple[str, ...]:
+            abandoned.close()  # as the garbage collector does
+            return ENCLOSING_STEPS.get()
+
+        assert await task.step_async("mine", inner) == ("mine",)
+
+    run_worker(worker)
 
 
 def test_counted_failures_are_stored_before_an_action(services, monkeypatch) -> None:

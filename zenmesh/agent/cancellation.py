@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from zenmesh.agent import history
 from zenmesh.agent.context import TaskContext
+from zenmesh.agent.current import setting
 from zenmesh.agent.errors import Failed, UnknownOutcome
 from zenmesh.agent.replay import IN_HANDLER, requires_history
 from zenmesh.agent.steps import Step, run_step
@@ -112,16 +113,13 @@ class CancelHandlers:
         attempt.check()
         if replay.store.error:
             raise Failed(replay.store.error)
-        token = IN_HANDLER.set(True)
-        try:
+        with setting(IN_HANDLER, True):
             for name, step in reversed(list(self._steps.items())):
                 try:
                     if step is not None and replay.history.handlers.get(name, True):
                         await run_step(self._context, step, runner)
                 except Exception as error:
                     errors.append(error)
-        finally:
-            IN_HANDLER.reset(token)
         if errors:
             raise errors[0]
         if missing := self._missing():

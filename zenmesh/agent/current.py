@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
     from zenmesh.agent.task import Task
+
+T = TypeVar("T")
 
 CURRENT_TASK: ContextVar[Task | None] = ContextVar("zenmesh_task", default=None)
 # `zenmesh.testing` sets this to a function that returns the schema of a fake agent, as there is no node to ask.
@@ -17,13 +19,19 @@ FAKE_SCHEMAS: ContextVar[Callable[[str], dict[str, Any]] | None] = ContextVar("z
 
 
 @contextmanager
-def on_behalf_of(task: Task | None) -> Iterator[None]:
-    """Make `task` the current task for the duration of the block."""
-    token = CURRENT_TASK.set(task)
+def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
+    """Set a context variable for the duration of the block."""
+    token = variable.set(value)
     try:
         yield
     finally:
-        CURRENT_TASK.reset(token)
+        with suppress(ValueError):  # the garbage collector is closing an abandoned coroutine, in another context
+            variable.reset(token)
+
+
+def on_behalf_of(task: Task | None) -> AbstractContextManager[None]:
+    """Make `task` the current task for the duration of the block."""
+    return setting(CURRENT_TASK, task)
 
 
 def shared_slots() -> int:

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, NoReturn
 from zenmesh.agent import history
 from zenmesh.agent.attempt import Attempt
 from zenmesh.agent.causes import FailureCauses
+from zenmesh.agent.current import setting
 from zenmesh.agent.errors import Failed, Interrupted, is_storable, unwrap_group
 from zenmesh.agent.history import Entry, History, Key
 from zenmesh.agent.history_store import HistoryStore
@@ -141,14 +142,11 @@ class Replay:
         with self._attempt.changes:
             turn = Turn((*key, (name, self._uses[key, name])), runner, blocks_loop(runner))
             self._uses[key, name] += 1
-        _SCOPE.set(_Scope(self, turn.key, handling))
-        try:
+        with setting(_SCOPE, _Scope(self, turn.key, handling)):
             if self.is_closed:
                 work.check(stored := await work.look_up() or await work.perform())
                 return stored
             return await self._take_turn(turn, work, handling)
-        finally:
-            _SCOPE.set(outer)
 
     async def park(self, runner: Runner) -> NoReturn:
         """Wait until the attempt is stopped, instead of starting new work."""

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import NamedTuple
 
+from zenmesh.agent.current import setting
 from zenmesh.agent.errors import Failed, unstored
 from zenmesh.agent_contract import exceeded_limit
 
@@ -41,12 +42,8 @@ _RECORDINGS: ContextVar[tuple[Recording, ...]] = ContextVar("zenmesh_writes", de
 @contextmanager
 def recording_writes() -> Iterator[Recording]:
     """Collect the values that the block passes to `Task.write`."""
-    outer, recording = _RECORDINGS.get(), Recording()
-    _RECORDINGS.set((*outer, recording))
-    try:
+    with setting(_RECORDINGS, (*_RECORDINGS.get(), recording := Recording())):
         yield recording
-    finally:
-        _RECORDINGS.set(outer)
 
 
 class Stream:

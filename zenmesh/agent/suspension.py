@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from zenmesh.agent.attempt import Attempt
+from zenmesh.agent.current import setting
 from zenmesh.agent.errors import Interrupted
 from zenmesh.agent.waiting import Runner, settle
 
@@ -49,12 +50,10 @@ class Suspension:
         """Prevent suspension while the step `name` is in progress, unless the step is itself waiting."""
         with self._attempt.changes:
             self._working.add(name)
-        outer = ENCLOSING_STEPS.get()
-        ENCLOSING_STEPS.set((*outer, name))
         try:
-            yield
+            with setting(ENCLOSING_STEPS, (*ENCLOSING_STEPS.get(), name)):
+                yield
         finally:
-            ENCLOSING_STEPS.set(outer)
             with self._attempt.changes:
                 self._working.remove(name)
                 self._quiet_since = time.monotonic()
