@@ -46,6 +46,9 @@ _UNITS = {  # in microseconds
     for name in names.split()
 }
 _AMOUNT = re.compile(r"(\d+(?:\.\d+)?) ?([a-z]+)(?:,? (?:and )?)?", re.ASCII)
+_MONTHS_OR_YEARS = re.compile(
+    r"[+-]?((?i:p\d[^t]*[ym]|[\d.]+ ?(mos?|months?|y|yrs?|years?)(?![a-z]))|\d.*(?<=[\d ])M$)"
+)
 _CLOCK = re.compile(r"(?:(\d+) ?d(?:ays?)?,? )?(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)", re.ASCII)
 
 
@@ -63,8 +66,9 @@ def read_number(text: str, *, is_integer: bool = False) -> str | None:
     if (found := _ONE_GROUP.fullmatch(digits)) and (found[1] == "," or is_integer):
         whole, fraction = digits.split(found[1])
         small = f"{whole}.{fraction}".rstrip("0").removesuffix(".")
-        other = "" if is_integer and "." in small else f" or {sign}{small}"
-        raise Ambiguous(text, f"type {sign}{whole}{fraction}{other}")
+        other = "" if is_integer and "." in small else f", or {sign}{small} if it is a decimal point"
+        mark = "comma" if found[1] == "," else "dot"
+        raise Ambiguous(text, f"type {sign}{whole}{fraction} if the {mark} separates thousands{other}")
     if _PLAIN.fullmatch(digits):
         return sign + digits
     if found := _GROUPED.fullmatch(digits):
@@ -109,9 +113,9 @@ def read_time(text: str, *, may_be_range: bool = True) -> str | None:
 def read_duration(text: str) -> str | None:
     if re.fullmatch(r"[+-]?\d+([.,:]\d+)?", text, re.ASCII):
         raise Ambiguous(text, "type a duration with units, such as 1h 30m or 90s")
-    if re.search(r"(?i:^[+-]?p[^t]*[ym]|\d ?(mo|y))|^[^P]*\d ?M$", text):
+    if _MONTHS_OR_YEARS.match(text):
         raise Ambiguous(text, "months and years vary in length, so type days, such as 30d")
-    if re.match(r"[+-]?P", text):
+    if re.match(r"[+-]?PT?\d", text):
         return text
     sign, rest = "-" * text.startswith("-"), _simplify(text).removeprefix("-")
     if found := _CLOCK.fullmatch(rest):

@@ -2,6 +2,7 @@
 
 In a union, the text is tried as each of the specific types first, and is taken literally only if none of them fits.
 For example, `no` is False for `bool | str`. A string such as "no" would count as an approval in `if answer:`.
+If one of those types recognizes the text but refuses it, the text is taken literally only in double quotes.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from decimal import Decimal
 from fractions import Fraction
 
 import msgspec
@@ -43,6 +45,7 @@ _FORMATS: Mapping[str, Callable[[str], str | None]] = {
 }
 _ORDER = ("choice", "boolean", "integer", "number", "decimal", *_FORMATS, "object", "array", "text")
 _NUMBERS = {"integer", "number", "decimal"}
+_DATES = {"date", "date-time"}
 _JSON_NUMBER = re.compile(r"-?(0|[1-9]\d*)(\.\d+)?", re.ASCII)
 
 
@@ -79,25 +82,31 @@ class TextReader:
         """Return the value that `text` stands for. The error's message says what to type instead."""
         members = self._members(part)
         kinds = [kind_of(one) for one in members]
-        if "text" in kinds:  # pydantic prefers the earlier member, so it would return a converted string as text
-            end = kinds.index("text")
-            members[end:] = [one for one in members[end:] if kind_of(one) not in (*_FORMATS, "decimal")]
-            kinds = [kind_of(one) for one in members]
+        if "text" in kinds and set(kinds) - {"text", "null"} and (quoted := _unquote(text)) is not None:
+            if not self._stays_text(quoted, members):
+                raise ValueError(f"{quoted[:40]!r} cannot be passed as text: remove the quotes, or add a word")
+            return quoted
+        if _DATES & set(kinds) and _NUMBERS & set(kinds):
+            self._check_compact_date(text.strip())
         problems: list[str] = []
+        refusal = ""  # from a member that has recognized the text
         order = (*_ORDER, "null") if "text" in kinds else (_ORDER[0], "null", *_ORDER[1:])  # "null" may be a word
         for one in sorted(members, key=lambda one: order.index(kind_of(one))):
-            if problems and kind_of(one) == "text" and self._is_formatted(text, members):
-                break  # pydantic would take the ambiguous text as a time or a duration
+            if refusal and kind_of(one) == "text":
+                how = "put it in double quotes" if self._stays_text(text, members) else "add a word"
+                raise ValueError(f"{refusal}. If you mean it as text, {how}")
             try:
                 value = self._read_member(text, one, kinds, is_item)
             except ValueError as error:
                 problems.append(str(error))
+                refusal = refusal or ("" if kind_of(one) in ("object", "array", "text") else str(error))
                 continue
             if value is _NOTHING:
                 continue
             if not (problem := self._problem(value, one)):
                 return value
             problems.append(problem)
+            refusal = refusal or ("" if kind_of(one) in ("uuid", "text") else problem)
         if problems:
             raise ValueError(problems[0])
         with suppress(ValueError):  # for example, a string in quotes
@@ -125,13 +134,19 @@ class TextReader:
             return self._validator.problem(value, part)
         return ""
 
-    def _is_formatted(self, text: str, members: list[Schema]) -> bool:
-        return any(kind_of(one) in _FORMATS and not self._problem(text, one) for one in members)
+    def _stays_text(self, text: str, members: list[Schema]) -> bool:
+        """Return True if the worker would receive `text` as a string. pydantic prefers the earliest member."""
+        for one in members:
+            if kind_of(one) in _DATES and TIMESTAMP.fullmatch(text):
+                return False
+            if kind_of(one) in ("text", "decimal", *_FORMATS) and not self._problem(text, one):
+                return kind_of(one) == "text"
+        return False
 
     def _read_member(self, text: str, part: Schema, kinds: list[str], is_item: bool) -> object:
         kind, word, may_be_text = kind_of(part), text.strip(), "text" in kinds
         if kind == "text":
-            if TIMESTAMP.fullmatch(text) and {"date", "date-time"} & set(kinds):
+            if TIMESTAMP.fullmatch(text) and _DATES & set(kinds[: kinds.index(kind)]):
                 raise Ambiguous(text, "type a date such as 2027-01-31, or add a word")
             if "type" not in part and self._problem(text, part):  # for example, its type is in `allOf`
                 with suppress(ValueError):
@@ -152,14 +167,29 @@ class TextReader:
             return None if word.lower() in ("null", "none") else _NOTHING
         if kind == "boolean":
             return _BOOLEANS.get(word.lower(), _NOTHING)
-        if kind in _NUMBERS and (not may_be_text or _JSON_NUMBER.fullmatch(word)):  # 007 and +4930123 stay text
-            is_like_date = kind == "decimal" and bool({"date", "date-time"} & set(kinds))  # as a string, to pydantic
-            return _read_number(word, "exact" if is_like_date else kind)
+        if kind in _NUMBERS:
+            return self._read_numeric(word, kind, kinds)
         return self._read_format(word, part, kinds) if kind in _FORMATS else _NOTHING
+
+    def _read_numeric(self, word: str, kind: str, kinds: list[str]) -> object:
+        # pydantic would give a decimal in the form of a string to such a member.
+        is_string_taken = _DATES & set(kinds) or "text" in kinds[: kinds.index(kind)]
+        value = _read_number(word, "exact" if kind == "decimal" and is_string_taken else kind)
+        if value is not _NOTHING and "text" in kinds and not _JSON_NUMBER.fullmatch(word):
+            raise Ambiguous(word, f"type {Decimal(str(value)):f} for the number")  # 007 or +4930123 may be text
+        return value
+
+    def _check_compact_date(self, word: str) -> None:
+        """Raise Ambiguous if a number is also a date."""
+        day = spellings.read_date(word) if len(word) == len("YYYYMMDD") and word.isdigit() else None
+        if day and not self._problem(day, {"type": "string", "format": "date"}):
+            raise Ambiguous(word, f"type {day} for the date, or {word}.0 for the number")
 
     def _read_format(self, word: str, part: Schema, kinds: list[str]) -> object:
         kind = kind_of(part)
         value = _FORMATS[kind](word)
+        if value and "text" in kinds[: kinds.index(kind)] and not self._problem(value, part):
+            raise Ambiguous(word, f"the question's type lists text first, so it cannot be read as a {kind}")
         if value and kind == "time" and "duration" in kinds[: kinds.index(kind)]:
             raise Ambiguous(word, "it would be read as a duration, so type one with units, such as 1h 30m")
         if value and kind == "date-time" and "text" in kinds and "T" not in value:
@@ -187,6 +217,14 @@ class TextReader:
 
     def _decode(self, text: str) -> object:
         return decode_json(text, _exact_float if self._has_decimals else None)
+
+
+def _unquote(text: str) -> str | None:
+    """Return the value of `text` if it is a JSON string."""
+    with suppress(ValueError):
+        if text.lstrip().startswith('"'):
+            return str(decode_json(text))
+    return None
 
 
 def _read_choice(text: str, part: Schema, may_be_text: bool) -> object:
@@ -240,6 +278,9 @@ def _check_separators(text: str, *, is_integer: bool) -> None:
         has_group = re.search(r"\d[,\s]\d{3}(?!\d)", part)
         has_decimal_comma = re.search(r"\d,\d", part) and not re.fullmatch(r"([^,.]*\.[^,.]*,)+[^,]*", part)
         if has_group or (has_decimal_comma and not is_integer):
-            raise Ambiguous(part[:40], "separate the numbers with a comma and a space, as in 1000, 2")
+            several = ", ".join(re.split(r"[,\s]+", part))[:60]
+            one = re.sub(r"[,\s](?=\d{3}(?!\d))", "", part).replace(",", ".")[:60]
+            other = f", or type {one} for one number" if _JSON_NUMBER.fullmatch(one) else ""
+            raise Ambiguous(part[:40], f"separate numbers with a comma and a space, as in {several}{other}")
         if re.search(r"\d,\d", part) and part != text.strip():  # the two kinds of comma may differ in meaning
             raise Ambiguous(part[:40], "put a space after each comma")
