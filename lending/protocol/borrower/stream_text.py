@@ -19,6 +19,7 @@ class StreamText:
     def __init__(self) -> None:
         self._cursor = ""
         self._begun = ""
+        self._has_restarted = False  # nothing has been written since the last notice
 
     def skip(self, log: StreamLog, begun: str) -> None:
         """Continue at the end of a restored log, whose last line of text so far is `begun`."""
@@ -40,13 +41,14 @@ class StreamText:
 
         for item in log.read(self._cursor):
             self._cursor = item.cursor
+            is_repeated, self._has_restarted = self._has_restarted, item.kind == "restart"
             if item.kind == "value" and isinstance(value := msgspec.json.decode(item.json), str):
                 parts.append(value)
                 continue
             take_lines(end=True)
             if item.kind == "value":
                 parts.append(f"{item.json.decode()}\n")
-            elif item.kind == "restart":
+            elif item.kind == "restart" and not is_repeated:
                 events.append(RESTARTED)
         take_lines(end=final)
         self._begun = parts[0]

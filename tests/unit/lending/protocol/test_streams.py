@@ -161,6 +161,18 @@ def test_a_restart_within_an_attempt_reaches_live_late_and_resuming_readers():
     assert log.splitlines() == ["Hi. The par", "the agent has started its output again", "Hi. The parcel"]
 
 
+def test_the_log_has_one_notice_for_consecutive_restarts():
+    one = Restarting()
+    one.write("first")
+    one.write(RESTART)
+    one.stream.write(b'"replayed, and withdrawn before it is sent"')
+    one.write(RESTART, "second")
+    one.end()
+    assert one.read() == ["first", RESTART, RESTART, "second", "DONE"]
+    log = ask(one.sim, "alpha", TaskLogs(task=one.task["id"]))["log"]
+    assert log.splitlines() == ["first", "the agent has started its output again", "second"]
+
+
 def test_the_result_delivers_a_restart_that_nothing_follows():
     one = Restarting()
     one.write("withdrawn")
