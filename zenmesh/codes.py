@@ -72,6 +72,7 @@ class Code(StrEnum):
     QUEEN_REPLACED = auto()
     RESTORED = auto()
     CLEANED_UP = auto()
+    CLEANUP_ABANDONED = auto()
     NO_SANDBOX = auto()
 
     # task warnings

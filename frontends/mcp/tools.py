@@ -12,6 +12,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, Literal
 
+from frontends.text.task_states import cleanup_text, reason_text
 from zenmesh import Client, Task, UsageError, WaitTimeout
 from zenmesh.coding.conversation.conversation import next_turn
 from zenmesh.coding.conversation.requested import current_requests
@@ -26,6 +27,7 @@ from zenmesh.results import PlanInfo
 MAX_WAIT_S = 40  # clients time out tool calls after 45 to 60 s
 ANSWER_S = 300  # how long the model has to answer, since it may ask its user first
 _NAMES_BYTES = 2000  # size limit for the list of files remaining after a page of a diff
+_WARNINGS_BYTES = 2000
 _MISSING = object()
 _REQUEST_CHARS = 300  # of a change request's text, and of the owner's comment
 
@@ -178,7 +180,11 @@ class Tools:
             return f"Task {found.id} is waiting{limit} for answer_task.\n{quoted(question)}"
         info = found.info
         head = f"Task {found.id} is {info['state']}."
+        if cleanup := cleanup_text(info):
+            head += f" {cleanup.capitalize()}."
         compared = _only(info, "comparison", "warnings") if info.get("comparison") else {}
+        if info.get("warnings") and not (compared or offset):
+            head += f" It has warnings:\n{quoted(info['warnings'], max_bytes=_WARNINGS_BYTES)}\n"
         if info.get("works_on") and (request := self._request(found.id)):
             compared = {"request": request}
         if info["state"] == "DONE":
@@ -196,7 +202,8 @@ class Tools:
         if info["ended_ms"]:
             report = {**_only(info, "swarm", "error", "exit_status", "output"), **compared, "log": found.logs()}
             return f"{head}\n{quoted(report, max(0, offset))}"
-        return f"{head} Call wait_task again.\n{quoted(_only(info, 'swarm', 'reason', 'progress', 'note'))}"
+        progress = _only({**info, "reason": reason_text(info)}, "swarm", "reason", "progress", "note")
+        return f"{head} Call wait_task again.\n{quoted(progress)}"
 
     def _request(self, task: str) -> dict[str, Any] | None:
         """Return the change request that a task belongs to, or None if there is none.
@@ -246,7 +253,10 @@ class Tools:
     def cancel_task(self, task: str) -> str:
         """Cancel a task, wherever it is running, or withdraw a change request."""
         found = self._node.task(task)
-        is_cancelled, info = found.cancel(), found.info
+        is_cancelled, info = found.cancel(), found.refresh()  # a cleanup starts just after the cancellation
+        if cleanup := cleanup_text(info):
+            advice = " Call wait_task with the cleanup task for the outcome." * (info["cleanup_state"] == "pending")
+            return f"{cleanup.capitalize()}.{advice}"
         if not is_cancelled and info.get("works_on") and (request := self._request(found.id)):
             return f"The request had already ended.\n{quoted(request)}"
         if is_cancelled and info["state"] != "CANCELLED":

@@ -462,10 +462,12 @@ class TaskLogs(ServiceOperation):
 @operation("task/cancel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskStop(ServiceOperation):
-    """Cancel a task."""
+    """Cancel a task. A cleanup task, which runs a cancelled task's `on_cancel` handlers, is returned unchanged."""
 
     task: Id
     """The task ID, or a prefix of it."""
+    abandon_cleanup: bool = False
+    """Stop the cleanup of a task that has already been cancelled. Its remaining handlers do not run."""
 
 
 @operation("task/cancel-batch")

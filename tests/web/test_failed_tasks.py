@@ -24,6 +24,10 @@ def refund(order):
 def billing(task):
     task.step("refund", refund, task.input["order"], once=True)
     return {"EUR": "€"}[task.input["currency"]]
+
+def trial(task):
+    task.on_cancel("notify", print)
+    task.sleep(86400, name="trial")
 """
 SHARED = "us/1", "us/2"  # the others belong to the node
 NOTE = "<img src=x onerror=alert(1)> " + "please " * 50 + "the end"
@@ -83,4 +87,14 @@ def test_failures_are_found_explained_and_rerun(tmp_path, monkeypatch) -> None:
             page.get_by_role("link", name="Home").click()
             expect(card("Waiting for you").locator("a")).to_contain_text(["uk/1"])
             expect(card("Waiting for you").locator("a")).to_have_count(1)
+
+            node.lend("trial", "desk_workers:trial")
+            page.goto(f"{web.page}/#/tasks/{node.submit('trial', {}).id}")
+            expect(page.get_by_text("Sleeping until")).to_be_visible()
+            press("Cancel task", "Cancel task")
+            page.get_by_role("link", name="Open the cleanup").click()
+            expect(page.get_by_text("This is the cleanup of task")).to_contain_text("handlers have run")
+            expect(page.get_by_role("button", name="Rerun")).to_have_count(0)
+            page.goto(f"{web.page}/#/tasks")
+            expect(page.locator("tbody .badge").first).to_have_text("cleanup done")
         assert (faults, refunds.read_text().split()) == ([], list(currencies))

@@ -214,7 +214,7 @@ class Client:
 
             authorship.remember(task.id, handover[1])
         for warning in warnings_in(task.info, task.id):
-            self._session.warn(warning)
+            task._warn_once(warning)
         if sent := fields.get("files"):
             from zenmesh.client.new_rules import warn_of_earlier_tasks
 

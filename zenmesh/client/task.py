@@ -98,6 +98,9 @@ class Task:
             self._update(next(answers), deadline)
             if on_change:
                 call_back(on_change, self.info)
+        for warning in warnings_in(self.info, self.id):
+            if warning.code == Code.LENDER_WARNING:  # it concerns the result, even if it is older than this handle
+                self._warn_once(warning)
         self._warn_of_check()
         return self.info
 
@@ -345,7 +348,8 @@ class Task:
         info = self._wait(deadline)
         code = field_code(info, "error")
         if info["state"] == "CANCELLED":
-            raise TaskCancelled(Coded(code, f"task {self.id[:8]} was cancelled"), self.id)
+            message = info["error"] if info.get("cleans_up") else None
+            raise TaskCancelled(Coded(code, message or f"task {self.id[:8]} was cancelled"), self.id)
         if info["state"] == "FAILED":
             message = f"task {self.id[:8]} failed: {printable(' '.join((info['error'] or '').splitlines()))}"
             raise TaskFailed(Coded(code, message), self.id, info.get("exit_status"), info.get("error_type"))
@@ -420,11 +424,18 @@ class Task:
         """Return the tail of the agent's log. The log contains all of the agent's output except the result."""
         return str(self._session.retry("task/logs", {"task": self.id})["log"])
 
-    def cancel(self) -> bool:
-        """Cancel the task and its subtasks. Return False if it had already finished.
+    def cancel(self, *, abandon_cleanup: bool = False) -> bool:
+        """Cancel the task and its subtasks. Return False if it had already finished or been cancelled.
+
+        Cancelling again does not affect the task's `on_cancel` handlers. To give up on them, pass `abandon_cleanup`,
+        which raises `Rejected` if no cleanup is in progress.
 
         A change to a lender's project can be cancelled until the project's owner has accepted or rejected the change.
         """
+        if abandon_cleanup:
+            self._session.call("task/cancel", {"task": self.id, "abandon_cleanup": True})
+            self.refresh()
+            return True
         # A forwarded call is repeated if its answer is lost, and the borrower rejects the repetition.
         is_forwarded = self.info.get("shared") or isinstance(self._session.transport, TaskSocketTransport)
         may_repeat = bool(is_forwarded) and self.refresh()["state"] not in ENDED
@@ -433,8 +444,8 @@ class Task:
         except Rejected:
             if self.refresh()["state"] not in ENDED:
                 raise
-            return may_repeat and self.info["state"] == "CANCELLED"
-        return True
+            return may_repeat and self.info["state"] == "CANCELLED" and not self.info.get("cleans_up")
+        return not self.info.get("cleans_up")
 
     @blocking
     def download(self, directory: StrPath) -> list[str]:

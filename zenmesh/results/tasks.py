@@ -5,6 +5,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 from zenmesh.results.common import Id, Priority, ReviewState, TaskState
 
 EntryKind = Literal["task", "attempt", "step", "once", "question"]
+CleanupState = Literal["pending", "done", "failed", "abandoned"]
 EntryState = Literal[
     "queued",
     "running",
@@ -466,6 +467,12 @@ class TaskInfo(TypedDict):
     """If this task failed or was cancelled, the ID of the newest task that has reused its key; otherwise null."""
     retried_state: NotRequired[TaskState | None]
     """The state of the task `retried_as`."""
+    cleans_up: NotRequired[str | None]
+    """If this is a cleanup task, the ID of the cancelled task whose `on_cancel` handlers it runs; otherwise null."""
+    cleanup_state: NotRequired[CleanupState | None]
+    """If the task `retried_as`, or else this task, is a cleanup task, the state of its handlers; otherwise null."""
+    wakes_ms: NotRequired[int | None]
+    """When the task's next named sleep ends; null if it has none."""
     shared: NotRequired[bool]
     """Whether the task belongs to the fleet, instead of to this node."""
 
@@ -500,7 +507,7 @@ class TreeEntry(TypedDict):
     result: str | None
     """The first 200 characters of a step's result or a question's answer, as JSON; null if there is none."""
     error: str | None
-    """The start of a task's error, or why an attempt failed or was lost; otherwise null."""
+    """The start of a task's or a once-only step's error, or why an attempt failed or was lost; otherwise null."""
     reused: bool
     """Whether the result comes from an earlier task with the same key."""
 

@@ -20,6 +20,7 @@ from frontends.cli.node.health_text import (
 )
 from frontends.cli.work.waiting import waiting_lines
 from frontends.text.offers import free_text
+from frontends.text.task_states import cleanup_text, is_sleeping
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
 from zenmesh.codes import Code
@@ -31,7 +32,7 @@ from zenmesh.errors import UsageError
 if TYPE_CHECKING:  # the node also imports this module, and does not need the client
     from zenmesh import Client
 
-MAX_TASKS = 200  # running tasks that are searched for an open question
+MAX_TASKS = 200  # the newest tasks of each state that are searched
 MAX_NAMED = 12  # the maximum number of online members, and of offers, to list
 MAX_WAITING = 3  # queued tasks whose reason is shown
 BRIEF = 100  # characters of a question
@@ -57,6 +58,7 @@ class Activity:
     running: Sequence[Result] = ()
     queued: Sequence[Result] = ()
     without_access: Sequence[Result] = ()
+    failed: Sequence[Result] = ()
 
 
 def activity_of(node: Client) -> Activity:
@@ -66,8 +68,8 @@ def activity_of(node: Client) -> Activity:
     contains only the agents.
     """
 
-    def tasks(state: str, limit: int) -> list[Result]:
-        return list(node.call("task/list", {"state": state, "limit": limit, "results": False})["tasks"])
+    def tasks(state: str) -> list[Result]:
+        return list(node.call("task/list", {"state": state, "limit": MAX_TASKS, "results": False})["tasks"])
 
     try:
         pools = node.call("agents")
@@ -75,7 +77,7 @@ def activity_of(node: Client) -> Activity:
         return Activity()
     activity = Activity(pools["agents"], pools["offers"], without_access=pools.get("without_access", ()))
     try:
-        return replace(activity, running=tasks("RUNNING", MAX_TASKS), queued=tasks("QUEUED", MAX_WAITING))
+        return replace(activity, running=tasks("RUNNING"), queued=tasks("QUEUED"), failed=tasks("FAILED"))
     except UsageError:
         return activity
 
@@ -117,7 +119,8 @@ def attention(status: Result, activity: Activity) -> list[str]:
     # A restart finishes quickly, but an agent that is waiting for Ray may wait indefinitely.
     unready = [row for row in activity.agents if field_code(row, "problem") != Code.AGENT_RESTARTING]
     problems = Counter((row["type"], row["problem"]) for row in unready if row.get("problem"))
-    queued = [task for task in activity.queued if not task.get("question")]  # questions are listed separately
+    # Questions are listed separately.
+    queued = [task for task in activity.queued if not (task.get("question") or is_sleeping(task))][-MAX_WAITING:]
     # Listed first, as it may cause the other problems.
     disk = [warning for warning in warnings_in(status) if warning.code == Code.SLOW_DISK]
     return [
@@ -125,6 +128,7 @@ def attention(status: Result, activity: Activity) -> list[str]:
         *_limits(status),
         *(f"{counted(count, f'{type_} agent')} cannot run: {why}" for (type_, why), count in problems.items()),
         *(f"task {task['id'][:8]} is waiting: {task['reason']}" for task in queued if task["reason"]),
+        *_failed_cleanups(activity),
         *_decisions(status),
         *other_version(status),
         *(warning for warning in warnings_in(status) if warning.code not in (Code.SLOW_DISK, Code.DRAINING)),
@@ -265,6 +269,15 @@ def _question(task: Result) -> str:
         return f"task {short} has a plan awaiting your approval: `zenmesh task show {short}`"
     brief = shortened(" ".join(question["text"].split()), BRIEF)
     return f'task {short} asks "{brief}": `zenmesh task answer {short}`'
+
+
+def _failed_cleanups(activity: Activity) -> Iterator[str]:
+    failed = [task for task in activity.failed if task.get("cleanup_state") == "failed" and not task["retried_as"]]
+    for task in failed[-MAX_WAITING:]:
+        short = task["id"][:8]
+        yield f"{cleanup_text(task)}: run `zenmesh task retry {short}`, or `zenmesh task rm {short}` to give up"
+    if len(failed) > MAX_WAITING:
+        yield f"{counted(len(failed) - MAX_WAITING, 'more cleanup')} failed: see `zenmesh task list --state failed`"
 
 
 def _reviews(status: Result) -> Iterator[str]:

@@ -12,6 +12,7 @@ from frontends.cli.asking import Result, warn
 from frontends.cli.console import clean, on_terminal, rich_console
 from frontends.cli.work.task_questions import ask, how_to_answer
 from frontends.text.task_events import EventView, LatestResponse, Row, is_note, plain_row, styled_row
+from frontends.text.task_states import reason_text
 from zenmesh import Event, Task
 from zenmesh.common.times import expected_text
 
@@ -200,7 +201,7 @@ def _where(task: Result) -> str:
     if task["state"] == "QUEUED" and task.get("comparison"):
         return str(task["reason"])
     if task["state"] == "QUEUED":
-        why = "; ".join(filter(None, (task["reason"], expected_text(task.get("expected_ms")))))
+        why = "; ".join(filter(None, (reason_text(task), expected_text(task.get("expected_ms")))))
         return f"{task['type']}: waiting ({why or 'for an agent'})"
     if task.get("question"):
         return f"{task['agent']} on {task['swarm']} is waiting for your answer"

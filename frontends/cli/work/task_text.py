@@ -16,6 +16,7 @@ from frontends.cli.work.task_comparison import show_comparison
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_tree import show_tree
 from frontends.text.costs import cost_text
+from frontends.text.task_states import cleanup_label, cleanup_text, reason_text
 from frontends.text.turns import question_lines, review_lines, review_text
 from wire.text import shortened
 from zenmesh import Task
@@ -73,7 +74,10 @@ def show_failure(task: Result, with_output: bool) -> None:
     error = " ".join((task["error"] or "").splitlines())
     what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {error}"
     hint = f"; run `zenmesh task logs {short}` to see its log" if task["agent"] else ""
-    warn(f"task {short} {what}{hint}")
+    if not (cleanup := cleanup_text(task)) or task["state"] == "FAILED":
+        warn(f"task {short} {what}{hint}")
+    if cleanup:
+        warn(cleanup + cleanup_advice(task))
     is_over_limit = field_code(task, "error") in (Code.OUT_OF_DOLLARS, Code.OUT_OF_TOKENS)
     if is_over_limit and chosen_key(task) and not task.get("conversation") and not task.get("repo"):
         warn("to continue from its finished steps, submit it again with the same --key and input, and a higher limit")
@@ -81,6 +85,14 @@ def show_failure(task: Result, with_output: bool) -> None:
         warn(f"its changes were kept but not applied: see `zenmesh task diff {short}`")
         more = " --conversation-usd N" if field_code(task, "error") == Code.CONVERSATION_LIMIT else ""
         warn(f"to continue from those changes, run: zenmesh task submit --continue {short}{more} --text …")
+
+
+def cleanup_advice(task: Result) -> str:
+    """Return the next step for a cleanup that has not succeeded, as a suffix for `cleanup_text`."""
+    short = (task["retried_as"] or task["id"])[:8]
+    if task["cleanup_state"] == "pending":
+        return f": run `zenmesh task wait {short}` to wait for them"
+    return "" if task["cleanup_state"] == "done" else f": run `zenmesh task retry {short}` to try them again"
 
 
 def show_submitted(task: Result) -> None:
@@ -105,20 +117,23 @@ def show_task(task: Result) -> None:
             "key": chosen_key(task) or None,
             "input": _shown_input(task),
             "state": state,
-            "retried as": task.get("retried_as") and f"{task['retried_as']} ({task['retried_state'].lower()})",
+            "cleanup": cleanup_text(task) or None,
+            "retried as": f"{task['retried_as']} ({task['retried_state'].lower()})" if _is_retried(task) else None,
             "agent": f"{task['agent']} on {task['swarm']}" if task["agent"] else None,
             "model": task.get("model"),
             "effort": task.get("effort"),
             "image": task.get("image"),
             "commit": task.get("commit"),
             "progress": f"{task['progress']:.0%} {task['note']}".strip() if has_progress else None,
-            "waiting": task["reason"] if state == "QUEUED" else None,
+            "waiting": reason_text(task) if state == "QUEUED" else None,
             "expected": expected_text(task.get("expected_ms")) or None,
             "started": task["reason"] if state == "RUNNING" else None,
             "result": f"too large to show: use `zenmesh task wait {task['id'][:8]} --raw`"
             if task.get("output_files")
             else result,
-            "error": (task["error"] or "").splitlines() or None,
+            "error": None
+            if task.get("error_code") == Code.CLEANED_UP
+            else (task["error"] or "").splitlines() or None,
             "exit": task.get("exit_status") or None,
             "output": (task.get("output") or "").expandtabs().splitlines() or None,
             "check": check_lines(task.get("check")),
@@ -212,11 +227,17 @@ def _brief(task: Result) -> str | None:
     """
     # A short note has room only for the cause of a failed call.
     error = re.sub(r"(TaskFailed: )?the call to '(.+?)' \(task \w+\) failed", r"\2", task["error"] or "")
-    said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": error}.get(task["state"])
+    said = {"QUEUED": reason_text(task), "RUNNING": task["note"], "FAILED": error}.get(task["state"])
     said = "waiting for your answer" if task.get("question") else said or review_text(task) or _input(task)
-    if task.get("retried_as"):
+    if label := cleanup_label(task):
+        said = f"{label}: {said}" if said else label
+    elif _is_retried(task):
         said = f"retried as {task['retried_as'][:8]} ({task['retried_state'].lower()}){f': {said}' if said else ''}"
     return said and shortened(said, BRIEF)
+
+
+def _is_retried(task: Result) -> bool:
+    return bool(task.get("retried_as")) and not task.get("cleanup_state")
 
 
 def _shown_input(task: Result) -> str | None:

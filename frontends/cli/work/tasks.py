@@ -32,6 +32,7 @@ from frontends.cli.work.task_reviews import check_own_files, print_review_status
 from frontends.cli.work.task_tree import with_tree
 from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.costs import cost_text
+from frontends.text.task_states import cleanup_text
 from frontends.text.turns import answered_text
 from wire.errors import FailureKind
 from wire.text import counted, dump_json
@@ -417,11 +418,17 @@ def cancel(
     ] = False,
     is_shared: shared.SharedOption = False,
     key: shared.KeyOption = None,
+    abandon_cleanup: Annotated[
+        bool,
+        typer.Option("--abandon-cleanup", help="Give up on the on_cancel handlers of a task that was cancelled."),
+    ] = False,
 ) -> None:
     """Cancel a task and its subtasks, wherever they are running.
 
     This also withdraws a change request that is still open.
     """
+    if batch and abandon_cleanup:
+        raise UsageError("--abandon-cleanup cannot be used with --batch")
     node = node_of(home, credentials, shared=is_shared)
     if key is not None or task is None:
         task = node.task(task, key=key, shared=is_shared or None).id
@@ -431,8 +438,14 @@ def cancel(
             done, as_json, lambda one: say(f"cancelled {counted(one['cancelled'], 'task')} of batch {one['batch']}")
         )
         return
-    row = node.call("task/cancel", {"task": _id_of(node, task)})
-    if row.get("works_on") and row["state"] != "CANCELLED":
+    row = node.call("task/cancel", without_none(task=_id_of(node, task), abandon_cleanup=abandon_cleanup or None))
+    if "cleanup_state" in row:  # a cleanup starts just after the cancellation
+        row = node.call("task/show", {"task": row["id"], "peek": True})
+    if told := cleanup_text(row):
+        told += task_text.cleanup_advice(row)
+        if row["cleans_up"] and not row["ended_ms"]:
+            told += ". If they can never run, cancel it with --abandon-cleanup"
+    elif row.get("works_on") and row["state"] != "CANCELLED":
         told = (
             f"asked {row['swarm']} to withdraw request {row['id'][:8]}. If the owner has already decided on it, that"
             " decision stands"

@@ -21,6 +21,12 @@ export function cancelButton(task) {
     );
 }
 
+export function abandonButton(task) {
+    const text = h("p", {}, "The remaining on_cancel handlers will not run, so their steps will not be undone.");
+    const abandon = () => call("task/cancel", { task: task.id, abandon_cleanup: true });
+    return may("tasks") && button("Abandon cleanup", () => ask("Abandon the cleanup?", text, "Abandon", abandon));
+}
+
 export function dismissButton(conversation) {
     const dismiss = () =>
         call("conversation/dismiss", { conversation }).then(

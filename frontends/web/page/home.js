@@ -185,7 +185,7 @@ const unresolvedFailures = (status) =>
 /** One item for the failed tasks of an agent type, which describes the newest of them. */
 function failureItem(tasks, mayBeMore) {
     const [task] = tasks;
-    const about = joined(ago(task.ended_ms), briefError(task));
+    const about = joined(task.cleans_up && "cleanup", ago(task.ended_ms), briefError(task));
     if (tasks.length === 1 && !mayBeMore) return item(`#/tasks/${task.id}`, badge("failed"), headline(task), about);
     const name = `${mayBeMore ? "At least " : ""}${plural(tasks.length, `${task.type} task`)} failed`;
     const href = `#/tasks?${new URLSearchParams({ state: "unresolved", type: task.type })}`;

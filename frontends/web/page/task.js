@@ -1,6 +1,6 @@
 // One task: why it waits, its input, its tree, its live output, its result and its changes.
 
-import { cancelButton } from "./actions.js";
+import { abandonButton, cancelButton } from "./actions.js";
 import { call, parse } from "./api.js";
 import { comparison } from "./comparison.js";
 import { perform } from "./conversations.js";
@@ -29,24 +29,27 @@ export async function task({ id, memo, redraw }) {
     const ended = task.ended_ms !== null;
     const result = task.result ?? task.output ?? null;
     const standsAlone = !(task.parent || task.continues || task.repo || task.works_on);
+    const canRerun = UNSUCCESSFUL.includes(task.state) && !task.retried_as && task.cleanup_state !== "done";
     return [
         heading(
             shorten(headline(task), MAX_HEADING),
             [badge(task.state), " ", ended ? "" : task.note],
             task.conversation && h("a.button", { href: `#/conversations/${task.id}` }, "Open conversation"),
             task.parent && h("a.button", { href: `#/tasks/${task.parent}` }, "Open parent"),
-            !ended && cancelButton(task),
-            UNSUCCESSFUL.includes(task.state) && standsAlone && !task.retried_as && rerunButton(task),
+            !ended && (task.cleans_up ? abandonButton(task) : cancelButton(task)),
+            canRerun && standsAlone && rerunButton(task),
         ),
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
         questions.map((question) => h("div", { key: question.id }, questionCard(question, task, act))),
         memo.problem && h("div", { role: "alert" }, notice("bad", "The answer was refused.", memo.problem)),
         task.state === "QUEUED" &&
             task.reason_code !== "waits_for_answer" &&
-            notice("warn", "Waiting:", task.reason ?? "looking for an agent"),
+            (task.reason_code === "sleeping" && task.wakes_ms
+                ? notice("idle", "Sleeping until", new Date(task.wakes_ms).toLocaleString())
+                : notice("warn", "Waiting:", task.reason ?? "looking for an agent")),
         task.expected_ms > 0 &&
             notice("warn", "An agent will be free by", new Date(task.expected_ms).toLocaleString()),
-        task.retried_as && rerunNotice(task),
+        task.cleanup_state ? cleanupNotice(task) : task.retried_as && rerunNotice(task),
         task.state === "FAILED" && notice("bad", "Failed:", visible(task.error)),
         [...(task.warnings ?? []), ...(memo.changes?.warnings ?? [])].map((warning) =>
             notice("warn", "Warning.", warning),
@@ -131,6 +134,19 @@ function inputCard(task, input) {
     if (input.problem) return card("Input", null, empty(input.problem, command));
     const aside = input.length > MAX_RESULT && h("span.muted", {}, "For the rest, run ", h("code", {}, command));
     return card("Input", aside, h("pre", { tabindex: 0 }, visible(shorten(input, MAX_RESULT))));
+}
+
+function cleanupNotice({ cleans_up, cleanup_state, retried_as }) {
+    const [style, text] = {
+        pending: ["busy", "have not finished yet."],
+        done: ["good", "have run."],
+        failed: ["bad", "have failed."],
+        abandoned: ["warn", "were abandoned."],
+    }[cleanup_state];
+    const subject = cleans_up ? `This is the cleanup of task ${shortId(cleans_up)}.` : "This task has a cleanup.";
+    const label = retried_as ? "Open the cleanup" : "Open the cancelled task";
+    const link = h("a", { href: `#/tasks/${retried_as ?? cleans_up}` }, label);
+    return notice(style, `${subject} Its on_cancel handlers ${text}`, link);
 }
 
 function rerunNotice({ retried_as, retried_state }) {

@@ -66,14 +66,18 @@ export async function tasks({ status, query, memo }) {
 }
 
 function taskTable(rows) {
+    const cleanup = ({ state, retried_as, cleanup_state }) =>
+        `${retried_as ? `${state.toLowerCase()}, ` : ""}cleanup ${cleanup_state}`;
     const state = (task) =>
         task.state === "RUNNING" && task.progress
             ? badge(task.state, `running ${Math.round(task.progress * 100)}%`)
             : task.review
               ? stateBadge(task.review)
-              : task.retried_as
-                ? badge("rerun", `${task.state.toLowerCase()}, rerun`)
-                : badge(task.state);
+              : task.cleanup_state
+                ? badge(task.state, cleanup(task))
+                : task.retried_as
+                  ? badge("rerun", `${task.state.toLowerCase()}, rerun`)
+                  : badge(task.state, task.reason_code === "sleeping" ? "sleeping" : undefined);
     const key = (task) =>
         task.parent
             ? h("span.clip.muted", {}, `subtask of ${shortId(task.parent)}`)

@@ -31,7 +31,16 @@ from wire.time import Instant
 from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.coded_rows import warning_fields
 from zenmesh.common.old_sentences import recognise
-from zenmesh.results import AgentHistory, AskedReview, ProjectCheck, TaskEvent, TaskInfo, TaskLimits, Words
+from zenmesh.results import (
+    AgentHistory,
+    AskedReview,
+    CleanupState,
+    ProjectCheck,
+    TaskEvent,
+    TaskInfo,
+    TaskLimits,
+    Words,
+)
 from zenmesh.results import Attempt as AttemptRow
 
 OUTPUT_TAIL = 8192  # bytes of a failed task's output in its row
@@ -114,6 +123,7 @@ class Answers:
         shows_files = task.files or task.result_files or task.output_files or task.checkpoint
         kept = task.roots if shows_files and self._store.has_files(task, now) else []
         reason = None if task.ended else self.reason(task)
+        sleeps = [one.expires_ms for one in self._tasks.questions.of(task.id) if one.is_timer]
         rerun = None
         with suppress(StoreError):  # a task in memory is shown even if the archive is damaged
             rerun = rerun_of(self._store, task)
@@ -182,6 +192,9 @@ class Answers:
             "requested_from": task.requested or None,
             "retried_as": None if rerun is None else rerun.id,
             "retried_state": None if rerun is None else rerun.state.value,
+            "cleans_up": task.cleans_up or None,
+            "cleanup_state": _cleanup_state(rerun or task),
+            "wakes_ms": min(sleeps, default=None),
             "shared": self._store.is_shared,
         }
 
@@ -247,6 +260,14 @@ def output_of(task: Task) -> bytes:
         return msgspec.json.decode(task.value, type=str).encode() + b"\n"
     except (msgspec.MsgspecError, UnicodeError):
         return task.value + b"\n"
+
+
+def _cleanup_state(task: Task) -> CleanupState | None:
+    if not task.cleans_up or task.code == Code.QUEEN_REPLACED:
+        return None
+    if task.state is TaskState.CANCELLED:
+        return "done" if task.code == Code.CLEANED_UP else "abandoned"
+    return "failed" if task.ended else "pending"
 
 
 def _result(task: Task) -> msgspec.Raw | None:

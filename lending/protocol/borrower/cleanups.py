@@ -4,7 +4,8 @@
 
 A cleanup task has the cancelled task's key and input, so it inherits its steps like any rerun. Its worker replays
 them, runs the handlers, and starts nothing else. It then ends as CANCELLED, so that the key never seems to have
-succeeded. If a handler keeps failing, it ends as FAILED, and can be retried.
+succeeded. If a handler keeps failing, it ends as FAILED, and can be retried. It has no parent, batch or deadline, and
+`task/cancel` stops it only with `abandon_cleanup`.
 """
 
 from __future__ import annotations

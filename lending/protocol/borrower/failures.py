@@ -13,6 +13,7 @@ from lending.protocol.borrower.store import DAY_MS, KEEP_FILES_MS, TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.commands import TaskState
 from wire.time import Instant
+from zenmesh.codes import Code
 
 UNSUCCESSFUL = (TaskState.FAILED, TaskState.CANCELLED)
 
@@ -37,6 +38,8 @@ def why_not_retryable(store: TaskStore, task: Task, now: Instant) -> str:
     short = task.id[:8]
     if task.state not in UNSUCCESSFUL:
         return "it has succeeded" if task.ended else "it has not ended"
+    if task.code == Code.CLEANED_UP:
+        return "its on_cancel handlers have undone its steps: submit it with a new key"
     if owner := task.parent or task.charged_to:
         return f"it is part of task {owner[:8]}: retry that task instead"
     if task.in_plan:

@@ -44,7 +44,7 @@ from mesh.protocol.outbox import Outbox
 from wire.time import SECOND, Instant
 from wire.types import MIB
 from zenmesh import results
-from zenmesh.codes import Code
+from zenmesh.codes import Code, Coded
 from zenmesh.common.old_sentences import frozen
 
 WAIT_BYTES = 4 * MIB  # the maximum size of the results in one reply
@@ -247,10 +247,22 @@ class TaskOperations(Service):
 
     def _cancel(self, request_id: int, operation: TaskStop, now: Instant, out: Outbox) -> None:
         task = self._answers.find(operation.task)
-        if task.ended and not self._cancel_request(task, now, out):
+        if operation.abandon_cleanup:
+            task = self._cleanup_of(task)
+            why = f"the cleanup of task {task.cleans_up[:8]} was abandoned"
+            self._tasks.terminate(task, TaskState.CANCELLED, Coded(Code.CLEANUP_ABANDONED, why), now, out)
+        elif task.ended and not self._cancel_request(task, now, out):
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has already ended: {task.state}")
-        self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
+        elif not task.cleans_up:  # a repeated cancellation by key finds the cleanup task
+            self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
         self._answers.reply(request_id, self._answers.row(task, now), now, out)
+
+    def _cleanup_of(self, task: Task) -> Task:
+        """Return the cleanup task that is in progress for a task's key. Raises Refused."""
+        newest = self._store.with_key(task.key)
+        if newest is None or newest.ended or not newest.cleans_up:
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has no cleanup in progress")
+        return newest
 
     def _cancel_batch(self, request_id: int, operation: CancelBatch, now: Instant, out: Outbox) -> None:
         active, name = self._store.all_active(), operation.batch

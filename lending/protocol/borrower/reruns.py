@@ -151,7 +151,7 @@ class Reruns(Service):
             trace_context=failed.trace_context,
         )
         derive_rerun(task, failed)
-        task.cleans_up = "" if failed.code == Code.CLEANED_UP else failed.cleans_up
+        task.cleans_up = failed.cleans_up
         task.describe()
         self._submission.check_new(task, now)
         return task

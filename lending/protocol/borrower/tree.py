@@ -8,13 +8,16 @@ The tree is derived from the task and step records on each request, so it is ava
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import count
 from typing import NamedTuple
 
 from lending.protocol.archive_io import STEP_PREFIX, Search
 from lending.protocol.borrower.answers import Answers
 from lending.protocol.borrower.attempt import task_of
 from lending.protocol.borrower.questions.index import OpenQuestions
+from lending.protocol.borrower.step_errors import find_errors
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.submission import subtask_key
 from lending.protocol.borrower.subtask_steps import call_key
@@ -22,6 +25,7 @@ from lending.protocol.borrower.task import Effect, Task
 from lending.protocol.borrower.tree_entries import (
     attempt_entry,
     effect_entry,
+    mark_failed,
     question_entry,
     spending,
     step_name,
@@ -35,7 +39,7 @@ from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 from wire.types import MIB
 from zenmesh import results
-from zenmesh.agent_contract import HISTORY
+from zenmesh.agent_contract import HISTORY, page_name
 from zenmesh.common.old_sentences import names_task
 from zenmesh.results import TreeEntry
 
@@ -96,6 +100,7 @@ class _Builder:
         self._questions = questions
         self._subtasks: dict[str, list[Task]] = {}  # by parent
         self._tasks_left, self._steps_left, self._bytes_left = MAX_SUBTASKS, MAX_STEPS, MAX_STEP_BYTES
+        self._pages_left = MAX_STEPS
 
     def build(self, task: Task) -> tuple[list[TreeEntry], Usage]:
         """Return the entries of a task's tree, and the usage of the whole tree."""
@@ -152,13 +157,15 @@ class _Builder:
 
     def _steps(self, task: Task, subtask_keys: set[str]) -> list[_Branch]:
         """Return the steps that the task ran or reuses. A call is represented by its subtask, if that is known."""
-        branches = []
+        branches, unfinished = [], {}
         for effect in self._read_effects(task):
             runs = (effect.holder or effect).run, effect.run
             run = next((run for run in runs if task_of(run) == task.id), "")
             if not (run or _is_inherited(task, effect)):
                 continue
             entry = effect_entry(task, effect, run)
+            if entry["state"] == "unfinished":
+                unfinished[effect.key] = entry
             if effect.step is not None and (result := effect.step.result).kind == "call":
                 key = subtask_key(task, call_key(task, step_name(task, effect), result.arguments))
                 if key in subtask_keys:
@@ -166,7 +173,22 @@ class _Builder:
                 if not result.failed and (earlier := self._store.with_key(key)) is not None:
                     entry = {**task_entry(earlier, Usage()), "reused": True, "result": entry["result"]}
             branches.append(_Branch([entry], run))
+        for name, error in find_errors(task.id, unfinished, self._read_history(task)).items():
+            mark_failed(unfinished[name], error)
         return branches
+
+    def _read_history(self, task: Task) -> Iterator[tuple[int, bytes]]:
+        """Yield the numbers and contents of the pages of a task's history, newest first."""
+        sizes, prefix = self._store.effect_sizes(task.key), task.step_prefix
+        total = next(number for number in count() if prefix + page_name(number) not in sizes)
+        for number in reversed(range(total)):
+            key = prefix + page_name(number)
+            if not self._pages_left or sizes[key] > self._bytes_left:
+                return
+            self._pages_left -= 1
+            self._bytes_left -= sizes[key]
+            effect = self._store.effect(task.key, key)
+            yield number, effect.step.result.value if effect and effect.step else b""
 
 
 def _is_inherited(task: Task, effect: Effect) -> bool:

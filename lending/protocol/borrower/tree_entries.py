@@ -99,6 +99,10 @@ def effect_entry(task: Task, effect: Effect, run: str) -> TreeEntry:
     return {**entry, "reused": not run, "result": None if result.failed else _preview(result)}
 
 
+def mark_failed(entry: TreeEntry, error: str) -> None:
+    entry["state"], entry["error"] = "failed", _text(error)
+
+
 def _preview(result: StepResult) -> str:
     value = result.value
     if result.kind == "streamed":  # the pair of the result and the step's writes

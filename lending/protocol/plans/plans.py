@@ -266,6 +266,8 @@ class Plans(Service):
         out.notify(StepsDropped(tuple(step.change for step in steps if step.review is ReviewState.WAITING)))
         tasks = [(task, step) for step in steps if (task := self._store.active(step.task)) is not None]
         for task, step in sorted(tasks, key=lambda pair: pair[0].state is TaskState.RUNNING):
+            if task.cleans_up:  # the step was cancelled in an earlier run, and ends with its cleanup
+                continue
             self._tasks.terminate(task, TaskState.CANCELLED, Coded(Code.PLAN_CANCELLED, why), now, out)
             self._note_end(step, task)
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
-from lending.protocol.agent_io import Awaited, Mode, RunEnded, StepQuestion, SubtaskRequest
+from lending.protocol.agent_io import Awaited, EffectAsked, Mode, RunEnded, StepQuestion, SubtaskRequest
 from lending.protocol.borrower.cleanups import Cleanups
 from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.reruns import TaskFind, TaskRetry
 from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList
+from lending.protocol.commands import CancelBatch, MoveAgent, TaskAnswer, TaskList, TaskStop
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, pool, refused, show, sim_of, wait
@@ -17,6 +19,8 @@ from tests.support.lenders import forget_feature, tell
 from tests.unit.lending.protocol.test_durable_steps import Worker
 from wire.time import SECOND
 from zenmesh import agent_contract
+from zenmesh.agent.history import ERROR, STARTED, Entry
+from zenmesh.agent.stored_errors import describe_error
 from zenmesh.agent_contract import CANCELLED, HAS_HANDLERS, TIMER, page_name
 
 SLEEP = TIMER + "trial"
@@ -99,6 +103,7 @@ def test_a_timer_is_invisible_survives_a_restart_and_resumes_its_task() -> None:
         None,
         0,
     )
+    assert 0 <= task["wakes_ms"] - 30_000 - task["submitted_ms"] < 10_000
     refused(sim, "alpha", TaskAnswer(task=task["id"], value=b"null"))
     sim.world.run(20 * SECOND)
     assert len(worker.agents.runs) == 1
@@ -149,6 +154,8 @@ def test_a_cancelled_task_with_handlers_gets_one_cleanup_task(moment: str, monke
     cleanup = wait(sim, newest(worker))
     assert (cleanup["state"], cleanup["error_code"]) == ("CANCELLED", "cleaned_up")
     assert cleanup["id"][:8] in str(show(sim, worker.task)["warnings"])
+    assert (cleanup["cleans_up"], show(sim, worker.task)["cleanup_state"]) == (worker.task["id"], "done")
+    assert "new key" in ask(sim, "alpha", TaskRetry(tasks=(cleanup["id"],)))["tasks"][0]["reason"]
     assert len(ask(sim, "alpha", TaskList())["tasks"]) == 2
 
 
@@ -176,3 +183,56 @@ def test_the_retry_of_a_failed_cleanup_is_a_cleanup() -> None:
     ask(worker.sim, "alpha", TaskRetry(tasks=(newest(worker)["id"],)))
     worker.sim.world.run(5 * SECOND)
     assert [run.order.cleanup for run in worker.agents.runs] == [False, True, True]
+
+
+def test_only_an_explicit_request_stops_a_cleanup() -> None:
+    worker = start()
+    sim, abandon = worker.sim, TaskStop(task=worker.task["id"], abandon_cleanup=True)
+    worker.put(HAS_HANDLERS, b"null")
+    refused(sim, "alpha", abandon)
+    worker.cancel()
+    cleanup = newest(worker)["id"]
+    assert ask(sim, "alpha", TaskStop(task=cleanup))["state"] == "QUEUED"
+    cleanup_run(worker)
+    assert ask(sim, "alpha", TaskStop(task=cleanup))["state"] == "RUNNING"
+    refused(sim, "alpha", CancelBatch(batch=cleanup))
+    assert show(sim, worker.task)["cleanup_state"] == "pending"
+    assert ask(sim, "alpha", abandon)["error_code"] == "cleanup_abandoned"
+    assert (newest(worker)["id"], show(sim, worker.task)["cleanup_state"]) == (cleanup, "abandoned")
+    ask(sim, "alpha", TaskRetry(tasks=(cleanup,)))
+    assert newest(worker)["cleans_up"] == worker.task["id"]
+
+
+def test_the_cleanup_of_a_subtask_survives_the_cancellation_of_its_parent() -> None:
+    worker = Worker(*sim_of({"beta": (pool(mode=Mode.LINES, count=2),)}), subtask_depth=1)
+    sim, parent = worker.sim, worker.run
+    subtask = worker.answer(worker.call("start", type=worker.task["type"])).subtask
+    sim.world.run_until(lambda: len(worker.agents.runs) == 2)
+    worker.run = worker.agents.runs[-1]
+    worker.put(HAS_HANDLERS, b"null")
+    worker.run = parent
+    worker.answer(worker.call("cancel"))
+    worker.answer(worker.call("cancel"))
+    worker.cancel()
+    assert (cleanup_run(worker).task, show(sim, {"id": subtask})["cleanup_state"]) == (subtask, "pending")
+
+
+def test_the_tree_shows_the_last_exception_of_a_once_only_step() -> None:
+    worker = start()
+    error = describe_error(KeyError("\x1b[2J"))
+
+    def shown(number: int, *entries: Entry, **fields: object) -> tuple[str, str | None]:
+        page = {"task": worker.task["id"], "entries": [entry.to_json() for entry in entries], **fields}
+        worker.put(page_name(number), json.dumps(page).encode())
+        entries = ask(worker.sim, "alpha", ShowTree(task=worker.task["id"]))["entries"]
+        return next((entry["state"], entry["error"]) for entry in entries if entry["name"] == "visa")
+
+    tell(worker.sim, worker.run.host, EffectAsked(run=worker.run.order.run, key="visa"))
+    worker.sim.world.run(SECOND)
+    worker.lose_lender()
+    first, second = (("visa", 0),), (("visa", 1),)
+    assert shown(0, Entry(STARTED, first), Entry(ERROR, first, error=error)) == ("failed", r"KeyError: '\x1b[2J'")
+    assert shown(1, Entry(STARTED, second)) == ("unfinished", None)
+    assert shown(2, Entry(ERROR, second, error={"classes": [["m", "E"]], "text": "\x1b"})) == ("failed", r"E: \x1b")
+    assert shown(3, replaces=[2]) == ("unfinished", None)
+    assert shown(4, Entry(ERROR, second, error={"classes": 7})) == ("unfinished", None)

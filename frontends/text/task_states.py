@@ -1,0 +1,47 @@
+"""Describes a task's cleanup, and what a queued task is waiting for."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from zenmesh.codes import Code
+from zenmesh.common.times import time_text
+
+_HANDLERS = {
+    "pending": "have not finished yet",
+    "done": "have run",
+    "failed": "have failed",
+    "abandoned": "were abandoned",
+}
+
+
+def cleanup_text(task: Mapping[str, Any]) -> str:
+    """Describe the cleanup of a cancelled task, given either of the two tasks. Return "" if there is none."""
+    if not (state := task.get("cleanup_state")):
+        return ""
+    cancelled, cleanup = task["cleans_up"] or task["id"], task["retried_as"] or task["id"]
+    return (
+        f"task {cancelled[:8]} was cancelled, and its on_cancel handlers {_HANDLERS[state]} (cleanup task"
+        f" {cleanup[:8]})"
+    )
+
+
+def cleanup_label(task: Mapping[str, Any]) -> str:
+    """Like `cleanup_text`, for a list."""
+    if not (state := task.get("cleanup_state")):
+        return ""
+    if task["retried_as"]:
+        return f"cleanup {state} in {task['retried_as'][:8]}"
+    return f"cleanup of {task['cleans_up'][:8]} {state}"
+
+
+def is_sleeping(task: Mapping[str, Any]) -> bool:
+    return task.get("reason_code") == Code.SLEEPING
+
+
+def reason_text(task: Mapping[str, Any]) -> str | None:
+    """Return a task's `reason`, with the local time at which a sleep ends."""
+    if is_sleeping(task) and task.get("wakes_ms"):
+        return f"{task['reason']} until {time_text(task['wakes_ms'])}"
+    return task["reason"] and str(task["reason"])

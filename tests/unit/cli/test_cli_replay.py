@@ -1,0 +1,78 @@
+"""How the CLI and the MCP tools present cleanups, sleeps and a lender's warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from frontends.mcp.tools import Tools
+from lending.protocol.agent_io import Awaited, StepQuestion
+from tests.support.borrower import show
+from tests.support.commands import Machine, serving_sim
+from tests.unit.lending.protocol.borrower.test_replay_support import SLEEP, cleanup_run, end, newest, start
+from tests.unit.lending.protocol.test_durable_steps import Worker
+from zenmesh import Client
+from zenmesh.agent_contract import HAS_HANDLERS
+from zenmesh.common.times import time_text
+
+Setup = tuple[Worker, Machine, Tools]
+
+
+@pytest.fixture
+def setup(tmp_path: Path) -> Iterator[Setup]:
+    worker = start()
+    with serving_sim(worker.sim, tmp_path, "alpha") as (alpha,), Client(alpha.home.path) as node:
+        yield worker, alpha, Tools(node, tmp_path)
+
+
+def test_a_cleanup_is_labelled_from_its_start_to_its_end(setup: Setup) -> None:
+    worker, alpha, tools = setup
+    short = worker.task["id"][:8]
+    worker.put(HAS_HANDLERS, b"null")
+    assert "handlers have not finished yet" in alpha("task", "cancel", "--key", "order").out
+    assert "--abandon-cleanup" in alpha("task", "cancel", "--key", "order").out
+    assert "handlers have not finished yet" in tools.cancel_task(newest(worker)["id"])
+    worker.sim.world.run_until(lambda: len(worker.agents.runs) == 2)
+    worker.run = worker.agents.runs[-1]
+    end(worker, error="the airline is down", is_permanent=True)
+    failed = newest(worker)["id"][:8]
+    assert f"handlers have failed (cleanup task {failed})" in alpha("status").out
+    listed = alpha("task", "list").out
+    assert (f"cleanup of {short} failed" in listed, "retried as" in listed) == (True, False)
+
+    alpha("task", "retry", failed)
+    assert "handlers were abandoned" in alpha("task", "cancel", short, "--abandon-cleanup").out
+    assert "handlers" not in alpha("status").out
+
+
+def test_waiting_for_a_cleanup_reports_that_the_handlers_have_run(setup: Setup) -> None:
+    worker, alpha, tools = setup
+    worker.put(HAS_HANDLERS, b"null")
+    worker.cancel()
+    cleanup_run(worker)
+    end(worker, value=b"null")
+    told = f"{worker.task['id'][:8]} was cancelled, and its on_cancel handlers have run"
+    assert told in alpha("task", "wait", "--key", "order").err
+    assert told in tools.wait_task(worker.task["id"])
+
+
+def test_waiting_for_an_ended_task_shows_its_warning_once(setup: Setup) -> None:
+    worker, alpha, tools = setup
+    end(worker, value=b"1", warning="the task has taken a different path")
+    submit = "submit", "--type", worker.task["type"], "--wait"
+    for command in (("wait",), submit):
+        assert alpha("task", *command, "--key", "order").err.count("different path") == 1
+    assert "different path" in tools.wait_task(worker.task["id"])
+
+
+def test_a_sleep_shows_its_end_and_needs_no_attention(setup: Setup) -> None:
+    worker, alpha, tools = setup
+    worker.get(SLEEP, question=StepQuestion("sleep: trial", timeout_ms=86_400_000))
+    end(worker, error="waiting", lost=True, suspended=Awaited(questions=(SLEEP,)))
+    until = f"sleeping until {time_text(show(worker.sim, worker.task)['wakes_ms'])}"
+    assert until in alpha("task", "show", "--key", "order").out
+    assert until in alpha("task", "list").out
+    assert until in tools.wait_task(worker.task["id"], seconds=0)
+    assert "sleeping" not in alpha("status").out
