@@ -146,7 +146,7 @@ class Overloaded(Unavailable):
 
 
 class StoreError(ZenmeshError):
-    """A disk operation failed or lost data. This is fatal for the node. The message includes the file's path."""
+    """A disk operation failed or lost data. The message includes the file's path."""
 
     _general_code = Code.STORAGE
 

@@ -222,7 +222,7 @@ def _rebuild_http(
     module, content = sys.modules[package], None if body is None else base64.b64decode(body)
     request = sent and module.Request(*sent)
     if package in _HTTPX:
-        options = {"stream": module.ByteStream(b"")} if content is None else {"content": content}
+        options: dict[str, object] = {"stream": module.ByteStream(b"")} if content is None else {"content": content}
         options["extensions"] = {"reason_phrase": (reason or "").encode()}
         return module.Response(status, headers=headers, request=request, **options) if status else request
     request = request and request.prepare()

@@ -8,7 +8,6 @@ import os
 import re
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast, overload
@@ -155,7 +154,7 @@ class Task:
         await self._sleep(seconds, name, ASYNC_RUNNER)
 
     async def _sleep(self, seconds: float, name: str | None, runner: Runner) -> None:
-        if isinstance(seconds, timedelta):
+        if hasattr(seconds, "total_seconds"):
             raise TypeError("the length of a sleep is a number of seconds: pass the timedelta's total_seconds()")
         if name is None:
             is_replaying = not self._context.replay.may_start

@@ -355,7 +355,7 @@ class SharedLog(Service):
         """Warn if older, new or absent voters would keep the others from replacing a leader that is working."""
         context, seen, voters = self._context, reach(self._context, now), self._peers.chain_voters()
         older = set(filter(self._replica.refuses, voters))
-        if LogVoters(voters).have_majority(older) or (older and set(voters) <= {leader.peer, *older}):
+        if LogVoters(voters).have_majority(older) or (older and set(voters) <= {leader.peer} | older):
             return f"shared tasks cannot fail over, because {self._too_old_to_lead()}"
         stored = self.storage.voters_at(self.commit) if self._replica.is_current else None
         if stored and len(voters) > 2 and not stored.have_majority(set(stored.everyone) - {leader.peer}):
