@@ -214,6 +214,8 @@ def _show_export(result: Result) -> None:
     )
     if result["shared_tasks"]:
         say(f"It has {shared_tasks_text(result['shared_tasks'])}")
+        if result["shared_tasks"]["finished"] is None:
+            say("Start the node, so that it repairs shared.db from the other voters. Then export the home again.")
     if not result["with_root_key"]:
         say("The root key is not included.")
 
