@@ -105,6 +105,8 @@ def _federation_of(home: Home) -> bytes:
 def _show_recovery(result: Result) -> None:
     say(f"Wrote a recovery secret to {result['file']}. Copy it over the old secret on each machine.")
     say("No restart is needed. Each machine then moves to this federation, unless its own still has a quorum.")
+    say("A machine whose root key is not in its home, as is usual after a restore, does not move automatically.")
+    say("On that machine, run the `zenmesh join` command that `zenmesh status` prints, with --root-key FILE.")
 
 
 def _show_first(result: Result) -> None:

@@ -146,8 +146,8 @@ def announce_switch(home: Home, leaving: MembershipStatus, *, creates: bool = Fa
             f"the shared entries, shared tasks, decisions and policies of {name} are not carried over"
             if creates
             else f"if the new federation was created from {name} with `federation create --abandon`, it already has"
-            " the shared entries and shared tasks. Otherwise, they are not carried over. Decisions and policies"
-            " never are"
+            " the shared entries and shared tasks that were imported then. This node's copies are not carried over,"
+            " even if they are newer, and neither are decisions and policies"
         )
         warn("members of the new federation can read your swarm's own memory entries")
     if leaving.is_member and leaving.others:
