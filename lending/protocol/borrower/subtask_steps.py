@@ -5,6 +5,9 @@
 The subtask's key derives from the step, so every attempt of the caller finds the same subtask. A failure is final
 only for the calling task. A new task that reuses the caller's key runs a failed subtask again, as it would if it had
 submitted the subtask with a key of its own.
+
+A subtask whose `on_cancel` handlers have run cannot be resumed, because its steps are undone. The call then gets a
+new key. That is recorded among the caller's steps, so it does not depend on how long the earlier subtasks are kept.
 """
 
 from __future__ import annotations
@@ -29,9 +32,9 @@ from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
-from wire.ids import PeerId
+from wire.ids import PeerId, sha256
 from wire.time import Instant, seconds
-from zenmesh.agent_contract import CALL_RESULT_TOO_LARGE
+from zenmesh.agent_contract import CALL_RESULT_TOO_LARGE, HISTORY
 from zenmesh.codes import Code, Coded
 from zenmesh.common.nesting import check_value_depth
 
@@ -40,6 +43,10 @@ OPTIONS = frozenset(
 )
 RECHECK = seconds(30)  # how often a wait confirms that its run still holds the task
 MAX_ERROR = 4000  # characters of a subtask's error
+_UNFINISHED_CLEANUP = (
+    "its earlier subtask {} was cancelled, and has not been cleaned up: run `zenmesh task retry {}`, and then retry"
+    " this task"
+)
 
 
 class SubtaskSteps:
@@ -75,18 +82,28 @@ class SubtaskSteps:
             return answer(error="the borrower no longer accepts calls from this task")
         if stored := self._steps.outcome(task, request.name):
             return answer(stored)
-        key = call_key(task, request.name, call.arguments)
+        key = call_key(self._store, task, request.name, call.arguments)
         subtask = self._store.with_key(subtask_key(task, key))
         ended = self._store.get(subtask.cleans_up) if subtask is not None and subtask.cleans_up else subtask
         if ended is not None and _has_outcome(ended, task) and (whole := self._store.whole(ended)):
             return answer(self._store_outcome(task, request, call, whole, now, out))
-        if call.action == "start":
+        if subtask is not None and subtask.cleans_up and subtask.ended and call.action != "cancel":
+            if subtask.code != Code.CLEANED_UP:
+                return answer(error=_UNFINISHED_CLEANUP.format(subtask.cleans_up[:8], subtask.id[:8]))
+            subtask = self._cleanup_below(subtask.cleans_up)
+            if subtask is None and call.action == "start":
+                self._steps.put(task, _undone_name(key), StepResult(b"null", kind="history"), now, out)
+                key = call_key(self._store, task, request.name, call.arguments)
+        is_cleaning_up = subtask is not None and bool(
+            subtask.cleans_up
+        )  # the caller waits for that, then starts again
+        if call.action == "start" and not is_cleaning_up:
             try:
                 subtask = self._submission.call(_options(task, call, key), task, now, out)
             except Refused as refused:
                 is_busy = refused.failure.kind is FailureKind.BUSY  # the lender resends the request
                 return None if is_busy else answer(error=refused.failure.message[:512])
-        elif subtask is not None and call.action == "cancel" and not subtask.cleans_up:
+        elif subtask is not None and call.action == "cancel" and not is_cleaning_up:
             why = Coded(Code.CALL_CANCELLED, "the task that called it stopped waiting for its result")
             self._tasks.terminate(subtask, TaskState.CANCELLED, why, now, out)
         elif call.action == "wait" and subtask is not None and not subtask.ended and not self._is_waiting(subtask):
@@ -94,6 +111,16 @@ class SubtaskSteps:
             return None
         self._store.commit(now, out)
         return answer(subtask="" if subtask is None or subtask.ended else subtask.id)
+
+    def _cleanup_below(self, id_: str) -> Task | None:
+        """Return an unfinished cleanup of one of a task's descendants, if there is one."""
+        for cleanup in self._store.all_active():
+            task = self._store.get(cleanup.cleans_up) if cleanup.cleans_up else None
+            while task is not None and task.parent != id_:
+                task = self._store.get(task.parent)
+            if task is not None:
+                return cleanup
+        return None
 
     def _is_waiting(self, subtask: Task) -> bool:
         return bool(self._tasks.questions.under(subtask.id))
@@ -140,9 +167,17 @@ class SubtaskSteps:
         return stored
 
 
-def call_key(task: Task, name: str, arguments: str) -> str:
-    """Return the key with which the call `name` submits its subtask."""
-    return f"{task.step_prefix}{arguments}:{name}"
+def call_key(store: TaskStore, task: Task, name: str, arguments: str) -> str:
+    """Return the key with which the call `name` submits its subtask. Raises StoreError."""
+    key = f"{task.step_prefix}{arguments}:{name}"
+    while store.effect(task.key, task.step_prefix + (undone := _undone_name(key))) is not None:
+        key = undone
+    return key
+
+
+def _undone_name(key: str) -> str:
+    """Return the name of the step which records that the subtask with this key has been cleaned up."""
+    return f"{HISTORY}undone:{sha256(key.encode())[:16].hex()}"
 
 
 def _has_outcome(subtask: Task, caller: Task) -> bool:

@@ -167,7 +167,7 @@ class _Builder:
             if entry["state"] == "unfinished":
                 unfinished[effect.key] = entry
             if effect.step is not None and (result := effect.step.result).kind == "call":
-                key = subtask_key(task, call_key(task, step_name(task, effect), result.arguments))
+                key = subtask_key(task, call_key(self._store, task, step_name(task, effect), result.arguments))
                 if key in subtask_keys:
                     continue
                 if not result.failed and (earlier := self._store.with_key(key)) is not None:
