@@ -34,6 +34,7 @@ from zenmesh.codes import Code
 AGAIN = seconds(2)  # the delay before a request is resent, plus the same again for each 64 KiB of its size
 MAX_OPEN_CALLS = 64  # per run
 RECONNECT = seconds(3)  # how long a call about a project waits for an unreachable borrower
+RECORD_EXCEPTION = seconds(1)  # how long a stop waits for a worker to store the exception of an action
 _OFFLINE = (
     "the user's node is offline or unreachable, and other projects can only be reached through that node. Continue"
     " without this call and tell the user, or retry the call later"
@@ -58,6 +59,7 @@ class Questions:
         self.steps = StepRelay(context, direct, self.grants)
         self._open: dict[str, dict[int, _Question]] = {}  # by run and number
         self._is_stopping = False
+        self._recording_until: Instant = 0
 
     def ask_effect(
         self, run: Run, key: str, now: Instant, out: Outbox, *, polls: bool = False, timeout_ms: int = 0
@@ -79,6 +81,10 @@ class Questions:
         if self._is_stopping:
             self.steps.confirm_done(name, key, now, out)
 
+    def expect_exception(self, now: Instant) -> None:
+        """Delay a stop, because a worker whose action has failed is about to add the exception to its history."""
+        self._recording_until = now + RECORD_EXCEPTION
+
     def prepare_stop(self, runs: Iterable[str], now: Instant, out: Outbox) -> None:
         """Stop forwarding effect requests, and ask the borrowers of `runs` to confirm the completed effects.
 
@@ -93,10 +99,11 @@ class Questions:
             if (key := self.grants.last_done(name)) is not None:
                 self.steps.confirm_done(name, key, now, out)
 
-    def has_unfinished_effects(self) -> bool:
+    def has_unfinished_effects(self, now: Instant) -> bool:
         """Return True if an effect is running, or a reachable borrower is about to grant or record one."""
         is_asking = any(self._direct.reaches(borrower_of(name)) for name, _ in self._effect_requests())
-        return is_asking or self.grants.is_any_held() or self.steps.has_unrecorded_effects()
+        is_recording = now < self._recording_until or self.steps.has_unrecorded_effects()
+        return is_asking or self.grants.is_any_held() or is_recording
 
     def _effect_requests(self) -> list[tuple[str, int]]:
         """Return the run name and the number of each unanswered effect request."""
@@ -117,8 +124,9 @@ class Questions:
             self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
 
     def is_calling(self, run: Run) -> bool:
-        """Return True if the run is waiting for the answer to a call."""
-        return any(one.kind is MessageType.TASK_CALL for one in self._open.get(run.name, {}).values())
+        """Return True if the run is waiting for the answer to a call, either on its task socket or as a step."""
+        on_socket = any(one.kind is MessageType.TASK_CALL for one in self._open.get(run.name, {}).values())
+        return on_socket or self.steps.is_calling(run.name)
 
     def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
         """Forward the borrower's answer to an effect request to the agent, ignoring duplicates.

@@ -159,7 +159,7 @@ class Runs(Service):
             StepAsked: self._step_asked,
             EffectAsked: self._of_run(self._effect_asked),
             EffectDone: self._effect_done,
-            EffectReleased: lambda notice, now, out: self._grants.release(notice.run, notice.key, now, out),
+            EffectReleased: self._effect_released,
             RunSaved: self._of_run(self._run_saved),
             RunUsage: self._run_usage,
             RunEnded: self._run_ended,
@@ -719,6 +719,11 @@ class Runs(Service):
     def _effect_done(self, notice: EffectDone, now: Instant, out: Outbox) -> None:
         if self._under_way(notice.run):
             self._questions.finish_effect(notice.run, notice.key, now, out)
+
+    def _effect_released(self, notice: EffectReleased, now: Instant, out: Outbox) -> None:
+        self._grants.release(notice.run, notice.key, now, out)
+        if (run := self._roster.runs.get(notice.run)) is not None and run.has_history:
+            self._questions.expect_exception(now)
 
     def _run_ended(self, notice: RunEnded, now: Instant, out: Outbox) -> None:
         self._grants.release_run(notice.run, now, out)

@@ -85,6 +85,10 @@ class StepRelay:
         """Return True if the run has an unanswered request."""
         return name in self._open
 
+    def is_calling(self, name: str) -> bool:
+        """Return True if the run has an unanswered request about a subtask."""
+        return any(entry.request.subtask is not None for entry in self._open.get(name, {}).values())
+
     def ask(self, run: Run | None, asked: StepAsked, now: Instant, out: Outbox) -> None:
         """Forward an agent's request to the borrower. `run` is None if the run is stopping or has ended."""
         number = self._number()

@@ -37,13 +37,13 @@ class Stopping(Service):
 
     def _prepare(self, notice: PrepareStop, now: Instant, out: Outbox) -> None:
         self._questions.prepare_stop(self._lender.roster.runs, now, out)
-        if self._questions.has_unfinished_effects():
+        if self._questions.has_unfinished_effects(now):
             self._lender.availability.stops_ms = self._context.wall_ms(now) + FINISH_ACTIONS_S * 1000
             self._lender.offers.publish(now, out)
         self._check(now, out)
 
     def _check(self, now: Instant, out: Outbox) -> None:
-        if self._questions.has_unfinished_effects():
+        if self._questions.has_unfinished_effects(now):
             self._context.timers.set("stopping", now + CHECK_INTERVAL, self._check)
         else:
             out.add(Instruct(order=ReadyToStop()))

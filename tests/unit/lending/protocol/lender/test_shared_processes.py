@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import combinations
 
 import pytest
 
-from lending.protocol.agent_io import Mode, RunCall
+from lending.protocol.agent_io import Mode, RunCall, StepAsked, SubtaskRequest
 from lending.protocol.call_io import ForTask
-from lending.protocol.commands import TaskShow, TaskStop, TaskSubmit
+from lending.protocol.commands import TaskList, TaskShow, TaskStop, TaskSubmit
 from tests.support.borrower import ask, batch, pool, running, show, sim_of, submit, wait
 from tests.support.lenders import tell
 from wire.time import SECOND
@@ -78,17 +79,24 @@ def test_a_process_stops_draining_if_the_other_borrower_gives_up() -> None:
     assert show(sim, second)["state"] == "RUNNING"
 
 
-def test_a_draining_process_runs_the_subtask_that_its_last_task_waits_for() -> None:
+@pytest.mark.parametrize("is_step", [False, True], ids=["socket", "task.call"])
+def test_a_draining_process_runs_the_subtask_that_its_last_task_waits_for(is_step: bool) -> None:
     sim, agents = shared(count=1, concurrency=4)
     _, run = running(sim, agents, takes_s=1000, subtask_depth=1)
     sim.world.run(3 * SECOND)
     submit(sim, "gamma")
     sim.world.run(SECOND)
     agents.takes = SECOND
-    subtask = ask(sim, "alpha", ForTask(run=run, operation=TaskSubmit(type="indexer")))
+    step = partial(StepAsked, run=agents.runs[0].order.run, name="call")
+    if is_step:
+        tell(sim, "beta", step(call=1, subtask=SubtaskRequest("start", "hash", b'{"type": "indexer"}', b"7")))
+        subtask = next(row for row in ask(sim, "alpha", TaskList())["tasks"] if row["parent"])
+    else:
+        subtask = ask(sim, "alpha", ForTask(run=run, operation=TaskSubmit(type="indexer")))
     sim.world.run(10 * SECOND)
     assert show(sim, subtask)["state"] == "QUEUED"
-    tell(sim, "beta", RunCall(run=agents.runs[0].order.run, call=1, operation="task/wait", body=b"{}"))
+    on_socket = RunCall(run=agents.runs[0].order.run, call=1, operation="task/wait", body=b"{}")
+    tell(sim, "beta", step(call=2, subtask=SubtaskRequest("wait", "hash")) if is_step else on_socket)
     assert wait(sim, subtask)["state"] == "DONE"
 
 

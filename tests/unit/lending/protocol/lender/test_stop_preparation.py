@@ -29,6 +29,7 @@ from tests.support.shared_fleet import shared_fleet
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
+from zenmesh.agent_contract import page_name
 
 
 class Payment:
@@ -118,6 +119,18 @@ def test_only_actions_that_were_requested_before_the_stop_are_granted() -> None:
     payment.tell(EffectAsked(run=payment.run, key="mail"))
     assert (payment.granted, payment.record("mail"), payment.is_ready) == (["pay"], None, False)
     payment.tell(EffectReleased(run=payment.run, key="pay"))
+    assert payment.is_ready
+
+
+def test_a_worker_has_time_to_store_the_exception_of_an_action() -> None:
+    payment = Payment()
+    payment.tell(StepAsked(run=payment.run, call=1, name=page_name(0), result=StepResult(b"{}")))
+    payment.tell(EffectAsked(run=payment.run, key="pay"))
+    payment.tell(PrepareStop())
+    payment.deliver(EffectReleased(run=payment.run, key="pay"))
+    payment.sim.world.run(SECOND // 2)
+    assert not payment.is_ready
+    payment.sim.world.run(SECOND)
     assert payment.is_ready
 
 
