@@ -29,7 +29,8 @@ class Attempt:
         self.pid = os.getpid()
         self.is_interrupted = False
         self.is_dismissed = False  # the node has asked for the interruption
-        self.is_cancelled = False  # the node has cancelled the run, as opposed to moving it
+        self.is_cancelled = False  # with `cancel` instead of `drain`, which in a shared process can be a move
+        self.is_failed_by_node = False  # the node has stopped it as a failure, so the next attempt is a retry
         self.is_unwinding = False  # `Interrupted` was raised, or the function's `await` was cancelled
         self.has_ended = False  # the function has returned or raised
         self.failure: BaseException | None = None  # replaces the function's outcome
@@ -71,11 +72,12 @@ class Attempt:
         self.check_running()
         return was_set
 
-    def dismiss(self, *, is_cancelled: bool = False) -> None:
+    def dismiss(self, *, is_cancelled: bool = False, is_failure: bool = False) -> None:
         """Interrupt the function because the node has told it to stop."""
         with self.changes:
             self.is_dismissed = True
             self.is_cancelled |= is_cancelled
+            self.is_failed_by_node |= is_failure
             self.interrupt()
 
     def interrupt(self) -> None:

@@ -17,6 +17,8 @@ from zenmesh.agent.task import Task
 from zenmesh.agent.values import dump_model
 from zenmesh.agent.waiting import Changes
 
+_LAST_WRITE_S = 1.0  # how long a process that is exiting waits for its task's history to be stored
+
 
 def encode_message(op: str, members: dict[str, object]) -> bytes:
     """Encode a message for the node as JSON.
@@ -71,7 +73,7 @@ def deliver(task: Task, message: dict[str, Any]) -> None:
     elif op == "step":
         task._context.requests.on_answer(message)
     elif op == "cancel":
-        task._attempt.dismiss(is_cancelled=True)
+        task._attempt.dismiss(is_cancelled=True, is_failure=message.get("failed") is True)
 
 
 class Connection:
@@ -86,6 +88,8 @@ class Connection:
         self.changes = Changes()
         self.tasks: deque[Task | None] = deque()  # None: there will be no more
         self.draining = False
+        self._task: Task | None = None  # the latest task
+        self._is_closed = False  # the node sends nothing more
 
     def send(self, op: str, **members: object) -> None:
         self.write_line(encode_message(op, members))
@@ -96,10 +100,16 @@ class Connection:
             self._output.flush()
 
     def take_task(self) -> Task | None:
-        """Remove the next task from the queue, and undo any `os.chdir` of the previous task."""
+        """Remove the next task from the queue, and undo any `os.chdir` of the previous task.
+
+        If there are no more tasks, first finish writing the last task's history, whose pages are sent one at a time.
+        """
         if (task := self.tasks.popleft()) is not None:
             with suppress(OSError):
                 os.chdir(self._directory)
+        elif self._task is not None:
+            store = self._task._context.replay.store
+            self.changes.wait(lambda: self._is_closed or store.flush(), _LAST_WRITE_S)
         return task
 
     def confirm_cancellation(self, task: Task) -> None:
@@ -115,24 +125,30 @@ class Connection:
             self.tasks.append(None)
 
     def listen(self) -> None:
-        """Read and handle the node's messages, until the node sends `drain` or closes standard input."""
-        task, resumed = None, False
+        """Read and handle the node's messages, until the node closes standard input."""
+        resumed = False
         try:
             for message in map(json.loads, self._input):
                 op = message["op"]
                 if op == "start":
                     resumed = message["resume"]
                 elif op == "task":
-                    task, resumed = Task(self, message, resumed=resumed or message.get("resume", False)), False
+                    self._task, resumed = Task(self, message, resumed=resumed or message.get("resume", False)), False
                     with self.changes:
-                        self.tasks.append(task)
+                        self.tasks.append(self._task)
                 elif op == "drain":
-                    break
-                elif task is not None and message.get("task", task.id) == task.id:
+                    self._drain()
+                elif (task := self._task) is not None and message.get("task", task.id) == task.id:
                     deliver(task, message)
         finally:
+            self._drain()
+            with self.changes:
+                self._is_closed = True
+
+    def _drain(self) -> None:
+        if not self.draining:
             self.draining = True
-            if task is not None:
-                task._attempt.dismiss()
+            if self._task is not None:
+                self._task._attempt.dismiss()
             with self.changes:
                 self.tasks.append(None)

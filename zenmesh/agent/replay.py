@@ -351,14 +351,16 @@ class Replay:
         with attempt.changes:
             if self.is_cleanup or not (self.store.is_loaded and self.store.has_pages):
                 return
+            # A framework may have replaced `Interrupted` with an exception of its own.
+            was_interrupted = attempt.is_unwinding or any(isinstance(one, Interrupted) for one in leaves)
             if self.is_strict and self.skipped:
                 self.store.add(Entry(history.DIVERGED))
-            elif not (attempt.is_dismissed and any(isinstance(one, Interrupted) for one in leaves)):
+            elif not attempt.is_dismissed or (attempt.is_failed_by_node and not was_interrupted):
                 entry = self._describe_end(history.FAILED, (), error, None)
                 if any(isinstance(one, Failed) and not one.retry for one in leaves):  # it may follow a rollback
                     entry.raised, entry.is_cautious = [], True
                 self.store.add(entry)
-            elif attempt.is_cancelled and self._has_new_error:
+            elif attempt.is_failed_by_node and self._has_new_error:
                 # A lender stops a task whose model is failing, and that error must not end the retry.
                 self.store.add(Entry(history.STOPPED))
 

@@ -14,7 +14,7 @@
     agent → {"op": "result", "task": "t1", "value": {…}}
     agent → {"op": "error", "task": "t1", "message": "…", "type": "RateLimit", "retry_after_s": 30}
     agent → {"op": "suspend", "task": "t1", "value": {…}}                frees the slot until an answer arrives
-    node  → {"op": "cancel", "task": "t1"}                               end this task soon
+    node  → {"op": "cancel", "task": "t1", "failed": true}               end this task soon; see `Run.stop`
     node  → {"op": "drain", "within_s": 10}                              write what you need, exit with 0
 
 `durable_steps.py` adds the messages for steps.
@@ -26,6 +26,7 @@ For a coding agent, `task` also contains the borrower's options, and there are t
 
 `drain` is the last message that the node sends. Before sending it, the node answers every effect request that it has
 forwarded to the borrower. An agent can therefore exit when it reads `drain`, without missing a granted effect.
+The exception is an agent that writes a history: during a move, it still receives the answers to its last writes.
 
 Unknown fields and operations are ignored, and any other line is written to the agent's log. Because libraries also
 print, a message may follow other text on its line, and a task's last message may lack its newline.
@@ -256,7 +257,7 @@ class Dialogue:
     async def cancel(self) -> None:
         """Ask the agent to end its task."""
         if self._run is not None:
-            self.say("cancel", task=self._run.order.task)
+            self.say("cancel", task=self._run.order.task, **({"failed": True} if self._run.is_failing else {}))
 
     def answer(self, answer: AnswerEffect) -> None:
         """Tell the agent whether its effect is granted."""
@@ -282,7 +283,8 @@ class Dialogue:
         """Ask the agent to exit."""
         self.leaving = True
         self.say("drain", within_s=within_s)
-        self.process.close_input()
+        if self._run is None or not self._run.steps.has_history:
+            self.process.close_input()
 
     async def shut_down(self, within_s: float) -> None:
         """Give the agent time to exit, because the node is stopping.
@@ -294,6 +296,7 @@ class Dialogue:
                 self.process.kill()
             else:
                 self.drain(within_s)
+                self.process.close_input()
                 await self.process.pump()
             await self.process.wait()
 
@@ -380,7 +383,7 @@ class Dialogue:
         error = f"the agent's {op} message {_NO_JSON}"
         if op == "write":  # the agent is still working
             run.live.stream.error = run.live.stream.error or error
-            run.stop(error)
+            run.stop(error, is_failure=True)
         else:
             run.fail(error)
 
@@ -442,7 +445,7 @@ class Dialogue:
         if (run := self._run) is not None and said.task in ("", run.order.task):
             run.live.write_value(bytes(said.value))
             if run.live.stream.error:
-                run.stop(run.live.stream.error)
+                run.stop(run.live.stream.error, is_failure=True)
 
     def _on_restart_stream(self, said: _Line) -> None:
         if (run := self._run) is not None and said.task in ("", run.order.task) and run.order.restarts_stream:
@@ -554,6 +557,8 @@ class Dialogue:
 
     def _on_error(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is not None:
+            if self.leaving and run.steps.is_used and not run.reason:
+                return  # the drain may have caused the error. If not, the replay after the move repeats it
             wait_s = said.retry_after_s if isinstance(said.retry_after_s, int | float) else 0
             message = _text(said.message) or "the agent reported a failure without a message"
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))

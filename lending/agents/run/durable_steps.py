@@ -39,6 +39,7 @@ from lending.protocol.agent_io import (
     StepResult,
     SubtaskRequest,
 )
+from zenmesh.agent_contract import HISTORY
 from zenmesh.common.nesting import check_nesting
 from zenmesh.common.structs import prepare
 
@@ -91,6 +92,8 @@ class DurableSteps:
     """Validates the step requests of one run, and returns each answer to the process that sent the request."""
 
     def __init__(self, order: RunTask, report: Callable[[StepAsked], None]) -> None:
+        self.is_used = False  # the agent has sent a request
+        self.has_history = False  # it has written a part of its history
         self._order = order
         self._report = report
         self._calls = itertools.count(1)
@@ -111,6 +114,8 @@ class DurableSteps:
             return
         details = request.arguments, request.kind, request.failed, request.duration_ms
         result = StepResult(text, *details) if op == "put_step" else None
+        self.is_used = True
+        self.has_history |= result is not None and request.name.startswith(HISTORY)
         self._waiting[call := next(self._calls)] = waiting
         self._report(
             StepAsked(

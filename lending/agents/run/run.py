@@ -82,6 +82,8 @@ class Run:
         self.start: Start | None = None  # None until it has files
         self.outcome: RunEnded | None = None  # the result, before any files are attached
         self.reason = ""  # why the node is stopping the run
+        self.is_failing = False  # `reason` is a failure of this attempt, so a later attempt is a retry
+        self.has_waited = False  # it has spent part of its time limit waiting for other tasks
         self._commit = ""  # the commit of the copy of `knows`
         self.aborted = False  # this machine cannot continue the run, but another one may
         self.uses_state = False  # its agent can resume from its saved state
@@ -163,14 +165,18 @@ class Run:
 
     # ending the run
 
-    def stop(self, reason: str = "the run was stopped") -> None:
-        """Ask the agent to end the run. The agent is killed if it does not stop in time."""
-        self.reason = self.reason or reason
+    def stop(self, reason: str = "the run was stopped", *, is_failure: bool = False) -> None:
+        """Ask the agent to end the run. The agent is killed if it does not stop in time.
+
+        `is_failure` lets the next attempt run failed steps again, instead of replaying their exceptions.
+        """
+        if not self.reason:
+            self.reason, self.is_failing = reason, is_failure
         self._context.changes.notify()
 
     def time_out(self) -> None:
         """Stop the run because its deadline has passed."""
-        self.stop(f"the run timed out after {self.order.duration_s} s")
+        self.stop(f"the run timed out after {self.order.duration_s} s", is_failure=not self.has_waited)
 
     def abort(self, reason: str) -> None:
         """Kill the run immediately and report it as lost, so that the borrower can retry."""
@@ -817,7 +823,7 @@ class Run:
     def _on_upstream_error(self, failure: UpstreamError) -> None:
         if not failure.of_task:
             self._upstream_error = self._upstream_error or failure
-        self.stop(failure.reason)
+        self.stop(failure.reason, is_failure=True)
 
     # limits
 

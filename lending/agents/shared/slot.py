@@ -155,21 +155,22 @@ class Slot(LinesAgent):
     async def _run_shared(self, run: Run) -> None:
         process, space = self._process, self.context.workspace
         assert isinstance(space, TaskWorkspace), "`begin` has created the workspace"
-        has_joined = is_node_stopping = has_waited = False
+        has_joined = is_node_stopping = False
         arrived = trio.current_time()
         try:
             while self.run is run:
                 if await self._await_process(run) and not has_joined:
                     process.join(run)
                     has_joined = True
-                    has_waited = trio.current_time() - arrived > SLACK_S and bool(process.suspects.find(run.order))
+                    is_late = trio.current_time() - arrived > SLACK_S
+                    run.has_waited = is_late and bool(process.suspects.find(run.order))
                     self._create_directories(run, space)
                 if run.outcome is None and not run.is_arriving:
                     await self._work_shared(run, space)
                 if run.outcome is None:
                     await self._settle(run, "")
                     continue
-                if has_waited and _has_timed_out(run):  # the time that it has waited must not cost it a retry
+                if run.has_waited and _has_timed_out(run):  # the time that it has waited must not cost it a retry
                     run.outcome = replace(run.outcome, error=CUT_SHORT, lost=True, interrupted=True)
                 await self._finish(run)
         except BaseException as error:
