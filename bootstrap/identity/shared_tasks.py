@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 
 import msgspec
 
@@ -35,7 +35,9 @@ def describe_shared_tasks(home: Home) -> SharedSummary | None:
         if genesis is not None:
             with closing(SharedArchive(home.shared_archive)) as archive:
                 log = align_log(log, archive, _check_archive(archive, genesis.federation_id))
-                return summarize_tasks(log, archive, genesis.federation_id) if log.last else None
+                if log.last:
+                    summary = summarize_tasks(log, archive, genesis.federation_id)
+                    return replace(summary, finished=None) if archive.damage else summary
     return None
 
 
