@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import threading
+from contextlib import closing
 from contextvars import ContextVar
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date
@@ -268,6 +269,33 @@ def test_a_lambda_runs_on_the_loop_only_if_it_refers_to_asyncio_itself() -> None
             return [await task.step_async(name, function) for name, function in functions.items()]
 
     assert run_worker(worker).result == ["loop"] * 6 + ["thread"] * 4
+
+
+def test_the_loop_is_recognised_in_arguments_slots_and_bound_methods() -> None:
+    @dataclass(slots=True)
+    class App:
+        loop: asyncio.AbstractEventLoop
+
+    async def worker(task: Task) -> object:
+        loop, other = asyncio.get_running_loop(), asyncio.new_event_loop()
+        loop.set_debug(True)  # so that it refuses calls from other threads
+        app, spawn, echo = App(loop), loop.create_task, partial(asyncio.sleep, 0)
+        with closing(other):
+            async with asyncio.TaskGroup() as group:
+                calls: list[tuple[Any, ...]] = [
+                    (lambda given: given.create_task(echo(0)), loop),
+                    (partial(lambda given, value: given.create_task(echo(value)), loop), 1),
+                    (partial(lambda given: given.create_task(echo(2)), given=loop),),
+                    (lambda *, given=loop: given.create_task(echo(3)),),
+                    (lambda: app.loop.create_task(echo(4)),),
+                    (lambda: spawn(echo(5)),),
+                    (partial(loop.create_task, echo(6)),),
+                    (partial(group.create_task, echo(7)),),
+                    (lambda: other.run_until_complete(other.create_task(echo(8))),),
+                ]
+                return [await task.step_async(str(index), *call) for index, call in enumerate(calls)]
+
+    assert run_worker(worker).result == list(range(9))
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
