@@ -23,7 +23,7 @@ from zenmesh.agent.errors import Interrupted
 from zenmesh.agent.shared import ExitCodes, TaskChannel, channel_of
 from zenmesh.agent.task import Task
 
-_KILL_ROUNDS = 10  # a process may fork while it is being killed
+_SEARCH_ROUNDS = 10  # a process may fork before it is stopped
 
 
 def follow_popen() -> None:
@@ -112,21 +112,35 @@ def _open_output_pipe(channel: TaskChannel) -> int:
 
 
 def kill_subprocesses(task: Task, channel: TaskChannel) -> None:
-    """Kill the task's subprocesses. On Linux, also kill their descendants, which have inherited its socket's path."""
+    """Kill the task's subprocesses and, on Linux, their descendants.
+
+    All are stopped first, because killing a process would hide whose children its children were.
+    """
     if not channel.has_subprocesses:
         return
     marker = os.fsencode(f"ZENMESH_SOCKET={task._socket}")
-    found = [pid for pid, code in channel.subprocesses.items() if code() is None]
-    for _ in range(_KILL_ROUNDS):
-        for pid in found:
-            with suppress(OSError):
-                os.kill(pid, signal.SIGKILL)
-        if not (found := [int(path.name) for path in Path("/proc").glob("[0-9]*") if _has_variable(path, marker)]):
-            return
+    found = {pid for pid, code in channel.subprocesses.items() if code() is None}
+    _send_signal(found, signal.SIGSTOP)
+    for _ in range(_SEARCH_ROUNDS):
+        if not (new := _find_descendants(found, marker)):
+            break
+        _send_signal(new, signal.SIGSTOP)
+        found |= new
+    _send_signal(found, signal.SIGKILL)
 
 
-def _has_variable(process: Path, variable: bytes) -> bool:
-    try:
-        return variable in (process / "environ").read_bytes().split(b"\0")
-    except OSError:
-        return False
+def _send_signal(pids: set[int], number: int) -> None:
+    for pid in pids:
+        with suppress(OSError):
+            os.kill(pid, number)
+
+
+def _find_descendants(known: set[int], marker: bytes) -> set[int]:
+    """Return the other processes that descend from a known one, or whose environment contains `marker`."""
+    found = set(known)
+    for pid in sorted(int(path.name) for path in Path("/proc").glob("[0-9]*")):  # parents usually come first
+        with suppress(OSError, IndexError):  # the process has exited, or is another user's
+            parent = int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1])
+            if parent in found or marker in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
+                found.add(pid)
+    return found - known

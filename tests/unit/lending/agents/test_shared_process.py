@@ -156,6 +156,23 @@ async def test_cancelling_or_moving_a_task_leaves_its_neighbour_running(tmp_path
         await eventually(lambda: not list(tmp_path.glob("agents/test@process-1/*/test-*")))
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="descendants are found through /proc")
+async def test_cancelling_a_task_kills_descendants_that_have_their_own_environment(tmp_path: Path) -> None:
+    lingers = """
+script = "(sleep 600 & echo started; wait) & wait"
+shared["shell"] = await asyncio.create_subprocess_shell(script, env={"PATH": os.defpath}, stdout=subprocess.PIPE)
+await shared["shell"].stdout.readline()
+task.progress(0.5)
+await asyncio.sleep(600)
+"""
+    async with working(tmp_path, pool_of()) as driver:
+        run = await waiting(driver, "test-1", lingers)
+        driver.stop(run)
+        await end_of(driver, run)
+        # The pipe reaches its end only when every process that has inherited it has exited.
+        assert await result_of(driver, "test-2", "return (await shared['shell'].stdout.read()).decode()") == ""
+
+
 async def test_another_borrower_waits_until_the_process_is_empty(tmp_path: Path) -> None:
     async with working(tmp_path, pool_of()) as driver:
         await waiting(driver, "test-1", borrower="aa")
