@@ -3,3 +3,18 @@
 Each public module imports its framework, which zenmesh does not install. Nothing else in zenmesh imports this
 package. docs/reference/stability.md lists the stable names.
 """
+
+from typing import TypeVar
+
+__all__ = ["not_stored"]
+
+_Class = TypeVar("_Class", bound=type)
+
+
+def not_stored(kind: _Class) -> _Class:
+    """Mark a class whose instances are not part of a task's state, such as a client or a long-lived service.
+
+    A tool's changes to them are neither sent to the borrower nor repeated in a replay.
+    """
+    kind.__zenmesh_not_stored__ = True  # type: ignore[attr-defined]
+    return kind

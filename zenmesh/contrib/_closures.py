@@ -9,10 +9,10 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, partial
-from types import CellType, CodeType, FunctionType, MethodType
+from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, MethodWrapperType
 from typing import Any
 
-from zenmesh.contrib._objects import VALUES, is_own_module, read_contents
+from zenmesh.contrib._objects import VALUES, is_open, is_own_module, read_contents
 
 _FRAMEWORKS = ("agents.", "pydantic_ai.", "langgraph.", "langchain.", "langchain_core.", "zenmesh.contrib.")
 _NO_TOOLS = re.compile("model|checkpointer|store|cache|session|messages")  # attributes of a framework's objects
@@ -25,7 +25,8 @@ def read_closure(function: Any) -> dict[str, object]:
     """
     if isinstance(function, partial):
         return {**read_closure(function.func), "args": function.args, **function.keywords}
-    variables: dict[str, object] = {"self": function.__self__} if inspect.ismethod(function) else {}
+    is_bound = inspect.ismethod(function) or _is_container_method(function)
+    variables: dict[str, object] = {"self": function.__self__} if is_bound else {}
     return variables | _read_cells(inspect.unwrap(function) if callable(function) else None)
 
 
@@ -33,8 +34,8 @@ def collect_variables(function: object, shared: Mapping[str, object], owner: obj
     """Return `shared`, and the closures of `function` and of the program's functions that the arguments refer to."""
     variables, counts = {**read_closure(function), **shared}, Counter[str]()
     for found in _find_functions([function, owner, *shared.values()]):
-        counts[name := found.__code__.co_name] += 1
-        if closure := read_closure(found) if isinstance(found, MethodType) else _read_cells(found):
+        counts[name := found.__name__ if _is_container_method(found) else found.__code__.co_name] += 1
+        if closure := _read_cells(found) if isinstance(found, FunctionType) else read_closure(found):
             variables |= {f"{name}#{counts[name]}.{key}": value for key, value in closure.items()}
     return variables
 
@@ -46,9 +47,14 @@ def _find_functions(roots: Iterable[object]) -> Iterator[Any]:
             continue
         seen[id(value)] = value
         function = value.__func__ if isinstance(value, MethodType) else value
-        if isinstance(function, FunctionType) and is_own_module(function.__globals__.get("__name__", "")):
+        is_own = isinstance(function, FunctionType) and is_own_module(function.__globals__.get("__name__", ""))
+        if is_own or _is_container_method(value):
             yield value
         pending.extend(_list_references(value))
+
+
+def _is_container_method(value: object) -> bool:
+    return isinstance(value, BuiltinMethodType | MethodWrapperType) and is_open(type(value.__self__))
 
 
 def _list_references(value: Any) -> Iterable[object]:

@@ -20,17 +20,22 @@ import uuid
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from fractions import Fraction
 from functools import cache
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import PurePath
 from types import CellType, MemberDescriptorType, SimpleNamespace
 from typing import Any
 
-from pydantic import BaseModel, TypeAdapter
+from pydantic import AnyUrl, BaseModel, TypeAdapter
 
 Contents = dict[Any, Any] | list[Any] | set[Any]  # the attributes or items of an open object
 
 SCALARS = (str, int, float, bytes, type(None))
-VALUES = (*SCALARS, enum.Enum, decimal.Decimal, uuid.UUID, PurePath, datetime.date, datetime.time, datetime.timedelta)
+_TIMES = (datetime.date, datetime.time, datetime.timedelta)
+VALUES = (*SCALARS, *_TIMES, enum.Enum, decimal.Decimal, Fraction, uuid.UUID, PurePath)
+_ADDRESSES = (AnyUrl, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
+_DATA_MODULES = ("pydantic_ai.messages", "pydantic_ai.usage", "agents.usage", "langgraph.types")
 _CONTAINERS = (dict, list, deque, bytearray, tuple, set, frozenset)
 _PLAIN = (*_CONTAINERS, OrderedDict, Counter, defaultdict, SimpleNamespace)
 _FACTORIES = {kind.__name__: kind for kind in (list, dict, set, int, float, str)}  # of a `defaultdict`
@@ -57,7 +62,7 @@ def register_package(function: object) -> None:
 
 def is_open(kind: type) -> bool:
     """Return whether instances of a class have contents."""
-    if issubclass(kind, (*VALUES, type, BaseException)):
+    if issubclass(kind, (*VALUES, type, BaseException)) or hasattr(kind, "__zenmesh_not_stored__"):
         return False
     if issubclass(kind, (*_CONTAINERS, BaseModel, SimpleNamespace, CellType)):
         return True
@@ -139,6 +144,8 @@ class Encoder:
         record: dict[str, Any] = {"class": name}
         if _find_class(name) is not type(value) or not _can_create(type(value)):
             raise Unstorable(type(value).__qualname__)
+        if constants := [name for name, one in _list_constants(type(value)).items() if one is value]:
+            return {**record, "constant": constants[0]}
         if not isinstance(value, tuple | frozenset):
             record["number"] = self._numbers[id(value)] = len(self._numbers)
         if isinstance(value, deque):
@@ -182,6 +189,8 @@ class Decoder:
         return data
 
     def _create(self, kind: Any, data: dict[str, Any]) -> Any:
+        if "constant" in data:
+            return _list_constants(kind)[data["constant"]]
         if issubclass(kind, tuple | frozenset):
             base: Any = tuple if issubclass(kind, tuple) else frozenset
             return base.__new__(kind, [self.decode(item) for item in data["items"]])
@@ -211,14 +220,24 @@ class Decoder:
 def _can_create(kind: type) -> bool:
     """Return whether an instance consists only of its contents. That of a subclass of `list` or `Thread` does not."""
     if kind in _PLAIN or issubclass(kind, tuple | BaseModel):
-        return True
+        return is_open(kind)
     bases = [base for base in kind.__mro__ if base.__module__ not in ("abc", "typing") and base is not object]
     is_plain = all(is_open(base) or base.__name__.endswith("Mixin") for base in bases)
     return bool(bases) and is_plain and not issubclass(kind, (*_CONTAINERS, CellType))
 
 
 def _is_value_class(kind: type) -> bool:
-    return issubclass(kind, VALUES) or dataclasses.is_dataclass(kind) or hasattr(kind, "__get_pydantic_core_schema__")
+    """Validation runs the code of a class on data from the borrower, so only these classes are allowed."""
+    is_framework_data = dataclasses.is_dataclass(kind) and kind.__module__ in _DATA_MODULES
+    return is_framework_data or issubclass(kind, (*VALUES, *_ADDRESSES))
+
+
+def _list_constants(kind: type) -> dict[str, object]:
+    """Return the instances that a class of the program or its module defines. A copy would not be equal to them."""
+    if kind.__eq__ is not object.__eq__ or not is_own_module(kind.__module__):
+        return {}
+    namespace = {**getattr(sys.modules.get(kind.__module__), "__dict__", {}), **vars(kind)}
+    return {name: value for name, value in namespace.items() if type(value) is kind}
 
 
 def _dump_value(value: object) -> str:

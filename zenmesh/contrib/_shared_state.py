@@ -124,7 +124,8 @@ class SharedState:
         except Unstorable as error:
             self._refuse(
                 f"the task cannot resume, because a change that the tool {call.tool!r} made cannot be restored:"
-                f" {error}. Keep only data in a tool's context, such as an ID instead of a function or a client"
+                f" {error}. Keep only the task's own data in a tool's context, and mark the class of a client or a"
+                " long-lived service with `zenmesh.contrib.not_stored`"
             )
         (attempt, number), changed = record["order"], current.find_changed()
         for key in changed:

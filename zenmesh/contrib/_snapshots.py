@@ -8,7 +8,9 @@ import threading
 import uuid
 from collections import deque
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from functools import cached_property
+from numbers import Number
 from typing import Any, NamedTuple
 
 from zenmesh.contrib._objects import (
@@ -24,6 +26,7 @@ from zenmesh.contrib._objects import (
 )
 
 Change = dict[str, Any]  # JSON data
+_Located = tuple[object, tuple[Any, ...]]  # an object and its path
 
 _MAX_REMEMBERED = 10_000
 
@@ -44,20 +47,32 @@ class Snapshot:
         self.nodes: dict[int, _Node] = {}
         self.paths: dict[int, tuple[Any, ...]] = {}  # also those of opaque objects
         self.opaque: list[object] = []
-        pending: deque[tuple[object, tuple[Any, ...]]] = deque([(root, ())])
+        self._known = known or {}
+        members = self._visit([(root, ())])
+        ordered = len(self.paths)
+        while members:
+            members = self._visit(members)
+        self._unordered = set(list(self.paths)[ordered:])  # these objects have only the path of their set
+
+    def _visit(self, objects: list[_Located]) -> list[_Located]:
+        """Add these objects and what they contain. Return the members of the sets among them."""
+        pending, in_sets = deque(objects), list[_Located]()
         while pending:
             value, path = pending.popleft()
             if isinstance(value, VALUES) or id(value) in self.paths:
                 continue
             self.paths[id(value)] = path
-            contents = known[id(value)].contents if known and id(value) in known else read_contents(value)
+            contents = self._known[id(value)].contents if id(value) in self._known else read_contents(value)
             if contents is None:
                 self.opaque.append(value)
                 continue
             self.nodes[id(value)] = _Node(value, contents)
-            if not isinstance(contents, set):
+            if isinstance(contents, set):
+                in_sets += ((item, path) for item in contents if type(item) not in SCALARS)
+            else:
                 members = contents.items() if isinstance(contents, dict) else enumerate(contents)
                 pending.extend((item, (*path, key)) for key, item in members if type(item) not in SCALARS)
+        return in_sets
 
     @cached_property
     def mutable(self) -> set[int]:
@@ -70,13 +85,14 @@ class Snapshot:
 
     def digest(self) -> str:
         """Return a hash of the data that is the same in every process. Of an opaque object, only the class counts."""
-        numbers = {key: number for number, key in enumerate(self.nodes)}
+        ordered = {key: node for key, node in self.nodes.items() if key not in self._unordered}
+        numbers = {key: number for number, key in enumerate(ordered)}
 
         def describe(value: object) -> str:
             return repr(value) if isinstance(value, VALUES) else f"{type(value).__name__}{numbers.get(id(value), '')}"
 
         parts: list[object] = [describe(self.root)]
-        for _, contents in self.nodes.values():
+        for _, contents in ordered.values():
             if isinstance(contents, dict):
                 parts.append([(describe(key), describe(item)) for key, item in contents.items()])
             else:
@@ -85,15 +101,18 @@ class Snapshot:
 
     def describe_changes(self, changed: Iterable[int]) -> list[Change]:
         """Describe how the given objects have changed. A change that cannot be stored has a `problem`."""
-        encoder, changes = Encoder(self.paths), []
+        encoder, changes = Encoder({key: path for key, path in self.paths.items() if key not in self._unordered}), []
         for key in changed:
             (value, old), path = self.nodes[key], self.paths[key]
             change: Change = {"id": uuid.uuid4().hex, "path": []}
+            where = ".".join(map(str, path))
             try:
                 change["path"] = [Encoder().encode(one) for one in path]
-                change |= _describe(value, old, encoder)
+                if key in self._unordered:
+                    change["problem"] = f"it changed a member of the set {where}, which has no fixed position"
+                else:
+                    change |= _describe(value, old, encoder)
             except (Unstorable, RecursionError) as error:
-                where = ".".join(map(str, path))
                 change["problem"] = f"it put an object of the class {error} in {where}, which cannot be stored"
             _applied.add(change, value)
             changes.append(change)
@@ -128,10 +147,20 @@ def _describe(value: object, old: Any, encoder: Encoder) -> Change:
     kept = [key for key in old if key in new]
     kept = set(kept if kept == list(new)[: len(kept)] or not isinstance(value, dict) else ())  # type: ignore[assignment]
     updated = [key for key in new if key not in kept or not _is_same(old[key], new[key])]
+    lazy = [key for key in updated if _is_lazy(value, key, old)]
+    if not any(type(new[key]) is bool for key in updated if lazy):  # a flag may say that the client exists
+        updated = [key for key in updated if key not in lazy]
     return {
         "delete": [encoder.encode(key) for key in old if key not in kept],
-        "set": [[encoder.encode(key), encoder.encode(new[key])] for key in updated if not _is_lazy(value, key, old)],
+        "set": [[encoder.encode(key), encoder.encode(new[key])] for key in updated],
+        "old": [_hash_member(old, key) for key in updated],
     }
+
+
+def _hash_member(contents: Any, key: object) -> str:
+    """Identify a member's value, or only its class if it is an object. The value may be secret."""
+    value = contents.get(key, Ellipsis)
+    return hashlib.sha256(ascii(value if isinstance(value, VALUES) else type(value)).encode()).hexdigest()[:4]
 
 
 def _is_lazy(owner: Any, name: Any, old: Mapping[Any, Any]) -> bool:
@@ -139,8 +168,32 @@ def _is_lazy(owner: Any, name: Any, old: Mapping[Any, Any]) -> bool:
     if isinstance(owner, dict) or old.get(name) is not None:
         return False
     value = getattr(owner, name)
-    is_client = name.startswith("_") and not (isinstance(value, VALUES) or is_open(type(value)) or callable(value))
-    return is_client or isinstance(getattr(type(owner), name, None), cached_property)
+    is_client = any(hasattr(value, one) for one in ("close", "aclose", "__zenmesh_not_stored__"))
+    if name.startswith("_") and is_client and not is_open(type(value)):
+        return True
+    return isinstance(getattr(type(owner), name, None), cached_property)
+
+
+def _is_unchanged(target: object, change: Change) -> bool:
+    """Return whether an object is as it was before a decoded change."""
+    contents: Any = read_contents(target)
+    if "add" in change:
+        return bool(contents.isdisjoint(change["add"]) and contents.issuperset(change["discard"]))
+    if "items" in change:
+        return bool(len(contents) == change["length"])
+    return [_hash_member(contents, key) for key, _ in change["set"]] == change["old"] and all(
+        key in contents for key in change["delete"]
+    )
+
+
+def _find_conflict(target: object, change: Change) -> object:
+    """Return the key of a number that the change would overwrite although it has another origin, or None."""
+    contents: Any = read_contents(target)
+    for (key, new), old in zip(change.get("set", ()), change.get("old", ()), strict=True):
+        is_number = isinstance(current := contents.get(key), Number) and not isinstance(current, bool)
+        if is_number and current != new and _hash_member(contents, key) != old:
+            return key
+    return None
 
 
 def apply_changes(root: object, changes: list[Change]) -> None:
@@ -153,24 +206,40 @@ def apply_changes(root: object, changes: list[Change]) -> None:
             if id(value) not in known:
                 known[id(value)] = read_contents(value)
             value = known[id(value)][key]
+        if isinstance(value, VALUES):
+            raise ValueError  # an encoder never refers to a value, which may be secret
         return value
 
     decoder = Decoder(resolve)
     try:
         # Paths refer to the objects as they were before the first of these changes.
         targets = [decoder.decode({"path": change["path"]}) for change in changes]
-        if all(map(_applied.has, changes, targets)):
+        if all(map(_applied.has, changes, targets)) and not any(map(_was_reset, targets, changes)):
             return
         for change in changes:
             if "problem" in change:
                 raise Unstorable(change["problem"])
         decoded = [{name: _decode(part, decoder) for name, part in change.items()} for change in changes]
         for change, target in zip(decoded, targets, strict=True):
-            if not _applied.has(change, target):
-                _apply(target, change)
-                _applied.add(change, target)
+            if _is_unchanged(target, change):
+                _applied.forget(change, target)
+            if _applied.has(change, target):
+                continue
+            if (key := _find_conflict(target, change)) is not None:
+                raise Unstorable(f"{key!r} does not have the value that it had in the earlier attempt")
+            _apply(target, change)
+            _applied.add(change, target)
     except (LookupError, TypeError, AttributeError, ValueError):
         raise Unstorable("the objects that it changed differ from those of the earlier attempt") from None
+
+
+def _was_reset(target: object, change: Change) -> bool:
+    """Return whether the program has undone a change that is still encoded, as far as that can be told."""
+    with suppress(Unstorable, LookupError):
+        keys = {"set": [(_decode(key, Decoder()), None) for key, _ in change.get("set", ())]}
+        plain = {name: _decode(change[name], Decoder()) for name in ("add", "discard", "delete") if name in change}
+        return _is_unchanged(target, change | keys | plain)
+    return False
 
 
 def _decode(part: Any, decoder: Decoder) -> Any:
@@ -218,6 +287,12 @@ class _AppliedChanges:
     def has(self, change: Change, target: object) -> bool:
         with self._lock:
             return id(target) in self._entries and change["id"] in self._entries[id(target)][1]
+
+    def forget(self, change: Change, target: object) -> None:
+        """Forget all changes of an object, if the program has reset it to what it was before `change`."""
+        if self.has(change, target):
+            with self._lock:
+                self._entries.pop(id(target), None)
 
     def add(self, change: Change, target: object) -> None:
         with self._lock:
