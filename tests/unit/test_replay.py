@@ -516,6 +516,14 @@ def check_before_a_failed_step(task: Task, services: Services) -> None:
         task.step("mail", lambda: mail(services))
 
 
+def cards_without_a_step(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "pay 1!")
+    except Declined:
+        task.once("pay 2", lambda: services("pay 2"))
+    services("mail!")
+
+
 def cards_in_a_loop_before_a_bug(task: Task, services: Services) -> None:
     for card in "pay 1!", "pay 2":
         with suppress(Declined):
@@ -537,7 +545,7 @@ def batch_with_a_group(task: Task, services: Services) -> None:
 
 FALLBACKS = cards, cards_in_a_loop, cards_before_a_bug, cards_in_a_step, cards_before_a_failure
 RETRIES = {
-    **dict.fromkeys((*FALLBACKS, check_before_a_failed_step), ("pay 2", "mail")),
+    **dict.fromkeys((*FALLBACKS, check_before_a_failed_step, cards_without_a_step), ("pay 2", "mail")),
     **dict.fromkeys((alert, alert_with_a_cause), ("alert", "work")),
     batch_with_a_group: ("send b", "send a"),
 }
@@ -608,6 +616,14 @@ def test_the_retry_of_a_step_that_timed_out_keeps_the_failures_that_it_acted_on(
 
     run_worker(agent(loop=loop)(worker))
     assert services.done == ["pay 2", "ship"]
+
+
+def test_a_generator_function_is_not_taken_for_an_action() -> None:
+    def pay():
+        yield
+
+    for worker in (lambda task: task.once("pay", pay), lambda task: task.step("pay", pay, once=True)):
+        assert run_worker(worker, allow=TypeError).actions == []
 
 
 def test_a_step_backs_off_in_every_try_of_its_task() -> None:

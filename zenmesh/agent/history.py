@@ -24,6 +24,7 @@ ERROR = "error"
 CANCELLED = "cancelled"  # by the function's own code
 UNSTORED = "unstored"  # an exception that is not replayed, because its cause may have passed
 STARTED = "started"  # a once-only step
+ACTED = "acted"  # `Task.once` after a failure. A replay need not repeat the call, so it has no position
 SKIPPED = "skipped"  # an attempt stopped waiting for the function to ask for this step
 # Entries about a cancellation handler.
 REGISTERED = "registered"
@@ -114,6 +115,11 @@ class History:
         """Return the preferred position of a result that is not in `ordered`, if an earlier attempt received it."""
         return self._ranks.get(name)
 
+    @property
+    def has_unfollowed_failure(self) -> bool:
+        """Whether a step has failed since the last once-only action."""
+        return bool(self._unfollowed)
+
     def has_entries_in(self, scope: Key) -> bool:
         return scope in self._scopes
 
@@ -129,6 +135,10 @@ class History:
                 self.add(replace(entry, key=_next_use(entry.key, number), times=1))
         elif kind in (OK, ERROR, CANCELLED, UNSTORED, STARTED):
             self._add_step(entry)
+        elif kind == ACTED:
+            self._follow_failures(entry.key)
+            for length in range(len(entry.key)):
+                self._scopes.setdefault(entry.key[:length], []).append(entry)
         elif kind == SKIPPED:
             self.ordered.pop((entry.key, True), None)
             if (outcome := self.ordered.pop((entry.key, False), None)) is not None:
@@ -192,7 +202,7 @@ class History:
             self.failed_tries += 1
             self.completed_earlier |= self.started.keys() & _expected_again(entries, end)
         for entry in entries:
-            if entry in self._retired or not entry.key:
+            if entry in self._retired or entry.kind in (SAVED, ACTED):
                 continue
             self._retired.add(entry)
             self.ordered.pop((entry.key, entry.kind == STARTED), None)
@@ -225,7 +235,7 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry) -> set[Entry]:
     started after it and before whatever stopped the try. A function that raises its own exception may be reporting
     the failures that it has collected, so those are forgotten, unless `end` is cautious.
     """
-    starts = [entry for entry in entries if entry.kind == STARTED]
+    starts = [entry for entry in entries if entry.kind in (STARTED, ACTED)]
     handled = {name for entry in starts for name in entry.causes} - _ending(starts, end)
     kept = {entry for entry in entries if entry.is_failure and entry.name in handled}
     if end.kind == RESUMED:  # the saved state does not reflect what came after it
@@ -235,7 +245,7 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry) -> set[Entry]:
     was_stopped = end.is_cautious or end.kind in (CANCELLED, STOPPED, RESUMED)
     started_later: set[str] = set()
     for entry in reversed(entries[: next(fatal, len(entries) if was_stopped else 0)]):
-        if entry.kind == STARTED:
+        if entry.kind in (STARTED, ACTED):
             started_later.add(entry.name)
         elif entry.is_failure and len(started_later) > (entry.name in started_later):
             kept.add(entry)

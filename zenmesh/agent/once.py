@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -12,6 +13,11 @@ from zenmesh.agent.hooks import Hooks
 from zenmesh.agent.waiting import Runner
 
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
+
+
+def refuse_generator(key: str, action: object) -> None:
+    if inspect.isgeneratorfunction(action) or inspect.isasyncgenfunction(action):
+        raise TypeError(f"the action of {key!r} is a generator function, so calling it would not run its code")
 
 
 class OnceActions:

@@ -128,8 +128,12 @@ class Replay:
         store, attempt = self.store, self._attempt
         await runner.wait(attempt.changes, lambda: store.is_loaded or store.error or attempt.is_interrupted)
 
-    async def await_stored(self, runner: Runner) -> None:
-        """Wait until a replay would reach this point, or the attempt must stop."""
+    async def prepare_action(self, key: str, runner: Runner) -> None:
+        """Before `Task.once`, store the failures that have led to it, so that no later attempt forgets them."""
+        with self._attempt.changes:
+            self._asked.add(key)
+            if self.history.has_unfollowed_failure and not self.is_cleanup:
+                self.store.add(Entry(history.ACTED, (*self.current_key, (key, 0)), self._list_handled()))
         await runner.wait(self._attempt.changes, lambda: self.store.flush() or self._attempt.is_stopping)
 
     async def run(self, name: str, runner: Runner, work: Work) -> Answer:
@@ -137,8 +141,7 @@ class Replay:
         self._attempt.check_running()
         if self.is_closed and not IN_HANDLER.get():
             raise Interrupted
-        outer, key = _SCOPE.get(), self.current_key
-        handling = [*(outer.handling if outer and key else ()), *self.causes.being_handled()]
+        key, handling = self.current_key, self._list_handled()
         with self._attempt.changes:
             turn = Turn((*key, (name, self._uses[key, name])), runner, blocks_loop(runner))
             self._uses[key, name] += 1
@@ -156,6 +159,11 @@ class Replay:
                 await self._attempt.wait(Signal(), runner)
         finally:
             self.parked.remove(key)
+
+    def _list_handled(self) -> list[str]:
+        """Return the steps in whose `except` blocks the current code is running."""
+        outer = _SCOPE.get()
+        return [*(outer.handling if outer and self.current_key else ()), *self.causes.being_handled()]
 
     async def _take_turn(self, turn: Turn, work: Work, handling: list[str]) -> Answer:
         with self._attempt.changes:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from zenmesh.agent.context import TaskContext
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, is_storable, unstored, unwrap_group
 from zenmesh.agent.introspection import read_signature
+from zenmesh.agent.once import refuse_generator
 from zenmesh.agent.replay import Work
 from zenmesh.agent.round_trip import find_certain_change
 from zenmesh.agent.step_requests import Answer, Reply, size_of
@@ -60,6 +61,8 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
         raise ValueError(
             "`retries` with once=True requires `happened`, because an action can fail after it has acted"
         )
+    if step.once:
+        refuse_generator(step.name, step.function)
     step = step._replace(result_type=result_type_of(step.function, step.result_type))
     fingerprint = fingerprint_arguments(step.args, context.directories)
     for value in fingerprint.opaque:

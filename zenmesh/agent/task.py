@@ -19,6 +19,7 @@ from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.context import TaskContext
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.hooks import Hooks
+from zenmesh.agent.once import refuse_generator
 from zenmesh.agent.questions import ask
 from zenmesh.agent.step_signatures import INFER
 from zenmesh.agent.steps import Step, run_step
@@ -268,8 +269,9 @@ class Task:
     ) -> bool:
         validate_key(key, "the key of a once-only action")
         _validate_timeout(limit)
+        refuse_generator(key, action)
         context = self._context
-        await context.replay.await_stored(runner)
+        await context.replay.prepare_action(key, runner)
         has_run = await context.once.run(key, action if context.replay.may_start else None, happened, limit, runner)
         return await context.replay.park(runner) if has_run is None else has_run
 
