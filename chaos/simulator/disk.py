@@ -153,6 +153,11 @@ class SimulatedDisk:
         if room < len(data):
             raise OSError(errno.ENOSPC, "no space left on device")
 
+    def overwrite(self, handle: int, data: bytes) -> None:
+        """Change only the page cache. A crash during this call is like one at the next call, so it is not a step."""
+        self._fail("overwrite")
+        self._handles[handle].data[: len(data)] = data
+
     def start_sync(self, handle: int) -> None:
         """Do nothing. The simulation already allows any part of the unsynced data to survive a crash."""
 

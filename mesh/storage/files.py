@@ -96,6 +96,10 @@ class FileSystem(Protocol):
         """Write all of `data` to the file. A crash may leave the data partially written."""
         ...
 
+    def overwrite(self, handle: int, data: bytes) -> None:
+        """Write `data` at the start of a file from `open_new`. A crash may leave the data partially written."""
+        ...
+
     def start_sync(self, handle: int) -> None:
         """Hint that `sync` will follow, so that the disk can start writing. This does not ensure durability."""
         ...
@@ -167,6 +171,9 @@ class PosixFileSystem:
         view = memoryview(data)
         while view:
             view = view[os.write(handle, view) :]
+
+    def overwrite(self, handle: int, data: bytes) -> None:
+        os.pwrite(handle, data, 0)
 
     def start_sync(self, handle: int) -> None:
         if hasattr(os, "posix_fadvise"):  # Linux starts to write the dirty pages, and keeps them in its cache

@@ -14,7 +14,7 @@ The reader distinguishes a crash from a failing disk:
 | found | meaning |
 |---|---|
 | bad bytes, no good record after them | a torn tail: the last write was never durable, or is corrupt. Cut. |
-| the same, but shorter than their record | the write was never durable: corruption does not shorten a file |
+| the same, but shorter than their record | the write was never durable, unless the `watermark` shows that it was |
 | bad bytes, good records after them | damage: reported and skipped; later records are returned |
 | a good record after a gap in the sequence | damage: reported; later records are returned |
 | one of the two headers is bad | damage: reported; nothing is lost |
@@ -196,7 +196,7 @@ class Segment:
         self.path = path
         self.extent = (len(image), zlib.crc32(image))  # bytes that are durable, and their checksum
         self._fs = fs
-        self._salt = salt
+        self.salt = salt
         self._sequence = sequence
         with disk_errors(path):
             self._handle = fs.open_append(path)
@@ -216,7 +216,7 @@ class Segment:
         If this raises StoreError, it is unknown how much reached the disk, and the segment must not be written to
         again.
         """
-        data = encode_records(self._salt, self._sequence, records)
+        data = encode_records(self.salt, self._sequence, records)
         with disk_errors(self.path):
             self._fs.write(self._handle, data)
             self._fs.sync(self._handle)

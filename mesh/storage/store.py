@@ -3,6 +3,7 @@
     journal-00000007.log   the segment in use (see `journal`); records become durable in order
     <name>.snap            a sealed file (see `files`): state that the journal no longer holds
     <name>.cache           a sealed file that can be lost without harm to safety (the peer book)
+    watermark              how much of the journal is known to be durable (see `watermark`)
     *.damaged              corrupt files, kept for inspection
     in-use                 empty: a process has written here, and has not closed cleanly with all data synced
 
@@ -51,6 +52,7 @@ from mesh.storage.files import (
 )
 from mesh.storage.journal import Record, Scan, Segment, is_segment, scan, segment_name, segment_number
 from mesh.storage.scrub import SealedTarget, SegmentTarget, scrub
+from mesh.storage.watermark import Watermark, find_lost_tail
 from wire.errors import StoreError
 
 __all__ = ["Damage", "Record", "Recovered", "Store", "read_store"]
@@ -122,6 +124,7 @@ class Store:
         self._doubt, self._torn = doubt, torn
         self._failure: str | None = None
         self._is_closed = False
+        self._watermark = Watermark(directory, fs)
 
     @classmethod
     def create(cls, directory: Path, fs: FileSystem = POSIX) -> None:
@@ -154,6 +157,7 @@ class Store:
         found = scan(raw, str(path)) if numbers else Scan()
         if not numbers and (expected or recovered.snapshots or recovered.damage):
             found.damage.append(Damage(str(path), 0, "the journal is missing"))
+        found.damage += find_lost_tail(path, found, fs)
         _interpret(directory, found, recovered)
         if volatile:
             _rewrite_snapshots(directory, names, fs, recovered.snapshots)
@@ -164,7 +168,10 @@ class Store:
                 fs.rename(bad, bad.with_name(bad.name + DAMAGED))
             for older in numbers[:-1]:
                 fs.remove(directory / segment_name(older))
-        return cls(directory, fs, segment, number, recovered.doubt, recovered.torn), recovered
+        store = cls(directory, fs, segment, number, recovered.doubt, recovered.torn)
+        if recovered.records:
+            store._set_watermark()
+        return store, recovered
 
     @property
     def journal_bytes(self) -> int:
@@ -187,6 +194,7 @@ class Store:
         )
         with self._guarded():
             self._segment.append(records)
+        self._set_watermark()
 
     def save_file(self, name: str, data: bytes, durable: bool = True) -> None:
         """Atomically replace the checksummed file `name`. Raises StoreError if this write or an earlier one has
@@ -243,6 +251,7 @@ class Store:
         finally:
             if not self._is_closed:
                 self._segment.close()
+                self._watermark.close()
                 self._failure, self._is_closed = "the store is closed", True
 
     def scrub(self) -> Iterator[Damage | None]:
@@ -253,6 +262,9 @@ class Store:
             names = self._fs.names(self._directory)
         targets += [SealedTarget(self._directory / file, name_of(file, suffix)) for file, suffix in _sealed(names)]
         return scrub(targets, self._fs)
+
+    def _set_watermark(self) -> None:
+        self._watermark.set(self._segment.salt, self.journal_bytes)
 
     def _manifest(self) -> Record:
         names = [file for file in self._fs.names(self._directory) if file.endswith(SNAPSHOT)]
@@ -282,7 +294,9 @@ def read_store(directory: Path, fs: FileSystem = POSIX) -> Recovered:
         _load_files(directory, names, fs, recovered)
         if segments := sorted(filter(is_segment, names), key=segment_number):
             path = directory / segments[-1]
-            _interpret(directory, scan(fs.read(path), str(path)), recovered)
+            found = scan(fs.read(path), str(path))
+            found.damage += find_lost_tail(path, found, fs)
+            _interpret(directory, found, recovered)
     return recovered
 
 

@@ -109,7 +109,7 @@ def test_opening_after_a_clean_shutdown_writes_almost_nothing() -> None:
     disk = begun()
     disk.log = []
     store, _ = Store.open(HOME, disk)
-    assert disk.log == ["sync_directory", "open_new", "write", "sync"]
+    assert disk.log == ["sync_directory", "open_new", "write", "sync", "open_new"]
     disk.log.clear()
     store.close(None)
     assert disk.log == ["remove"]

@@ -10,6 +10,7 @@ import pytest
 
 from chaos.simulator.disk import Crash, SimulatedDisk
 from mesh.storage.store import Doubt, Record, Recovered, Store
+from mesh.storage.watermark import WATERMARK
 from tests.support.store import flip, flip_file
 from wire.errors import DiskFull, StoreError
 
@@ -28,6 +29,12 @@ def write(path: Path, *records: Record, marker: bytes | None = None) -> None:
     store, _ = Store.open(path)
     store.append(list(records))
     store.close(marker)
+
+
+def write_unconfirmed(path: Path, *records: Record) -> None:
+    """Like `write`, but lose the watermark as a power cut may."""
+    write(path, *records)
+    (path / WATERMARK).unlink()
 
 
 def settle(path: Path) -> None:
@@ -130,10 +137,30 @@ def test_impossible_names_are_refused(tmp_path: Path, name: str) -> None:
     "harm", [lambda raw: raw[:-1], lambda raw: flip(raw, len(raw) - 1, 1)], ids=["torn", "rotten"]
 )
 def test_a_bad_last_record_is_cut_and_reported(tmp_path: Path, harm: Callable[[bytes], bytes]) -> None:
-    write(tmp_path, A, B)
+    write_unconfirmed(tmp_path, A, B)
     journal(tmp_path).write_bytes(harm(journal(tmp_path).read_bytes()))
     recovered = reopen(tmp_path)
     assert (recovered.records, recovered.cut, recovered.damage) == ([A], True, [])
+
+
+@pytest.mark.parametrize("restarts", [0, 1])
+@pytest.mark.parametrize("is_zeroed", [False, True], ids=["truncated", "zeroed"])
+@pytest.mark.parametrize("kept", [0, 5, 30], ids=["between records", "in a header", "in a body"])
+def test_losing_durable_records_at_the_end_is_damage(
+    tmp_path: Path, kept: int, is_zeroed: bool, restarts: int
+) -> None:
+    store, _ = Store.open(tmp_path)
+    store.append([A])
+    end = store.journal_bytes + kept
+    store.append([B])
+    store.close(None)
+    for _ in range(restarts):
+        assert reopen(tmp_path).doubt is Doubt.NONE
+    raw = journal(tmp_path).read_bytes()
+    journal(tmp_path).write_bytes(raw[:end].ljust(len(raw) if is_zeroed else 0, b"\0"))
+    for _ in range(2):
+        recovered = reopen(tmp_path)
+        assert (recovered.records, recovered.doubt) == ([A], Doubt.DAMAGE)
 
 
 def test_damage_in_the_middle_is_reported_and_the_rest_is_returned(tmp_path: Path) -> None:
@@ -300,7 +327,7 @@ def test_interrupted_call_also_poisons_the_store() -> None:
 
 
 def test_torn_write_is_recognised_until_corruption_occurs(tmp_path: Path) -> None:
-    write(tmp_path, A, B)
+    write_unconfirmed(tmp_path, A, B)
     path = journal(tmp_path)
     path.write_bytes(path.read_bytes()[:-1])
     store, torn = Store.open(tmp_path)
@@ -311,6 +338,7 @@ def test_torn_write_is_recognised_until_corruption_occurs(tmp_path: Path) -> Non
     assert (again.doubt, again.torn) == (Doubt.TAIL, True)
     store.append([C])
     store.close(None)
+    (tmp_path / WATERMARK).unlink()
     path = journal(tmp_path)
     flip_file(path, len(path.read_bytes()) - 1, 1)
     for _ in range(2):
@@ -322,7 +350,7 @@ def test_torn_write_is_recognised_until_corruption_occurs(tmp_path: Path) -> Non
 
 
 def test_torn_tail_is_reported_as_tail_doubt_until_damage_occurs(tmp_path: Path) -> None:
-    write(tmp_path, A, B)
+    write_unconfirmed(tmp_path, A, B)
     path = journal(tmp_path)
     path.write_bytes(path.read_bytes()[:-1])
     store, torn = Store.open(tmp_path)
