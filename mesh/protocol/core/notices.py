@@ -138,3 +138,10 @@ class DialsDue(Struct, frozen=True):
 
 class CompactionDue(Struct, frozen=True):
     """Requests a journal compaction, because the journal has records that are obsolete or must be erased."""
+
+
+class SuccessorMet(Struct, frozen=True):
+    """A member of the federation that this node's recovery secret identifies has proven that it knows the secret."""
+
+    federation: bytes
+    address: str

@@ -22,6 +22,7 @@ from consensus.governance.state import CUSTOM_ACTIONS
 from consensus.secret import Secret
 from mesh.protocol.commands import Outcome, SalvageSharedTasks, Success
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import SuccessorMet
 from mesh.protocol.core.reachability import reach
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.core.shared_leader import Leader, named_leader
@@ -66,6 +67,9 @@ _SEALED = (
     "they were moved to a new federation by `zenmesh federation create --abandon`. Install its recovery secret on"
     " this machine, or repeat that command if it was interrupted"
 )
+_SUPERSEDED = (
+    "they were moved to the federation that the recovery secret is for. Run `zenmesh status` for how to join it"
+)
 
 
 class SharedLog(Service):
@@ -89,6 +93,7 @@ class SharedLog(Service):
         self._recovery: Recovery | None = None
         self._leadership: Leadership | None = None
         self._is_serving = False
+        self._superseding_secret: Secret | None = None  # its recovered federation has been met
         self._since: Instant = context.started  # when the current phase began
         self._wanted_until: Instant | None = None
         self._asked_at: Instant | None = None
@@ -211,6 +216,8 @@ class SharedLog(Service):
         """Explain why no leader may be serving at the moment."""
         if self.storage.header.seal:
             return _SEALED
+        if self._is_superseded:
+            return _SUPERSEDED
         recovery, own = self._recovery, self.storage.voters
         is_voter = self._context.me.peer in self._peers.chain_voters()  # a worker does not know every node's version
         if is_voter and not self._is_in_use and (obstacle := self._nomination.obstacle()):
@@ -294,7 +301,10 @@ class SharedLog(Service):
         return {SalvageSharedTasks: reply_immediately(self._poll_salvage)}
 
     def notices(self) -> Mapping[type, OnNotice]:
-        return {LeaderChanged: lambda changed, now, out: self._wake(now)}
+        return {
+            LeaderChanged: lambda changed, now, out: self._wake(now),
+            SuccessorMet: self._on_successor_met,
+        }
 
     def load_files(self, files: Mapping[str, bytes]) -> None:
         """Take the node's snapshots by name. Call this before `restore`."""
@@ -379,6 +389,10 @@ class SharedLog(Service):
         return self._has_been_used and self.secret is not None
 
     @property
+    def _is_superseded(self) -> bool:
+        return self.secret is not None and self.secret == self._superseding_secret
+
+    @property
     def _period(self) -> int:
         return self._context.config.profile.probe // _HEARTBEATS_PER_PROBE
 
@@ -408,6 +422,8 @@ class SharedLog(Service):
     def _own_obstacle(self) -> str:
         if self.storage.header.seal:
             return _SEALED
+        if self._is_superseded:
+            return _SUPERSEDED
         return "" if self.machine is None else self.machine.obstacle()
 
     def _recover(self, leader: Leader, now: Instant, out: Outbox) -> None:
@@ -471,6 +487,11 @@ class SharedLog(Service):
     def _flush(self, now: Instant, out: Outbox) -> None:
         if self._leadership is not None:
             self._leadership.flush(now, out)
+
+    def _on_successor_met(self, met: SuccessorMet, now: Instant, out: Outbox) -> None:
+        """Stop leading. Unlike a seal, this can be undone, in case the recovery secret was installed by mistake."""
+        self._superseding_secret = self.secret
+        self._step_down(_SUPERSEDED, now, out)
 
     def _on_wanted(self, peer: PeerId, wanted: LogWanted, now: Instant, out: Outbox) -> None:
         if wanted.as_standby and self._leadership is not None:

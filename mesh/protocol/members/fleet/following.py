@@ -11,11 +11,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import SuccessorMet
 from mesh.protocol.core.reachability import reach
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.members.fleet.holder import Holder
-from mesh.protocol.members.fleet.notices import Follow, SuccessorMet
+from mesh.protocol.members.fleet.notices import Follow
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds
 

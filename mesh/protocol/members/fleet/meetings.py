@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from consensus.governance.autopilot import can_return
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import SuccessorMet
 from mesh.protocol.core.reachability import quorate, reach
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Dial
@@ -30,7 +31,6 @@ from mesh.protocol.members.fleet.notices import (
     MemberAnswered,
     SecretChanged,
     StandbyOffered,
-    SuccessorMet,
     WorkerReturned,
     WouldVote,
 )

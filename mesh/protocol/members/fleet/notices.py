@@ -36,13 +36,6 @@ class MemberAnswered(Struct, frozen=True):
     said: FleetAnswer
 
 
-class SuccessorMet(Struct, frozen=True):
-    """A member of the federation that this node's recovery secret identifies has proven that it knows the secret."""
-
-    federation: bytes
-    address: str
-
-
 class Follow(Struct, frozen=True):
     """Instructs the runtime to abandon the current federation and join `federation`."""
 

@@ -18,7 +18,9 @@ from lending.protocol.commands import TaskAnswer, TaskList, TaskRemove, TaskStop
 from lending.protocol.config import NodeConfig
 from lending.storage.shared_archive import MemorySharedArchive
 from mesh.protocol.commands import GetStatus, SalvageSharedTasks
+from mesh.protocol.core.notices import SuccessorMet
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.members.fleet.notices import SecretChanged
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.service import SharedLog
 from tests.support import images
@@ -210,6 +212,19 @@ def test_the_old_federation_runs_nothing_when_its_lost_voters_return(leader_surv
     assert "decide" in ask(fleet.sim, fleet.other, GetStatus())["quorum"]["can"]
     fleet.refused(TaskAnswer(task=waiting["id"], id=waiting["question"]["id"], value=b"7"), at=lost[0])
     assert "moved to a new federation" in warnings(fleet, fleet.other)
+
+
+def test_voters_that_have_met_their_successor_run_nothing_until_the_secret_changes() -> None:
+    fleet = shared_fleet()
+    done = finish(fleet, "done")
+    for name in fleet.sim.hosts:
+        tell(fleet.sim, name, SuccessorMet(b"f" * 32, "/ip4/127.0.0.1/tcp/1"))
+    assert "recovery secret" in fleet.refused(TaskSubmit(type="indexer", key="later")).message
+    assert len(fleet.agents.runs) == 1
+    for name in fleet.sim.hosts:
+        tell(fleet.sim, name, SecretChanged(SECRET.for_recovery(fleet.sim.federation)))
+    fleet.serving()
+    assert fleet.submit(key="done")["id"] == done["id"]
 
 
 def test_only_one_recovery_is_complete_and_it_can_be_repeated() -> None:
