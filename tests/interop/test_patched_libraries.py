@@ -86,3 +86,27 @@ def is_alive(process: psutil.Process) -> bool:
         return process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return False
+
+
+DEFAULT_POOL = """
+import asyncio, threading, uvloop
+from concurrent.futures import ThreadPoolExecutor
+from zenmesh.agent.thread_pool import enlarge_default_pool
+
+async def keeps(pool):
+    if pool:
+        asyncio.get_running_loop().set_default_executor(pool)
+    before = await asyncio.to_thread(threading.current_thread)
+    enlarge_default_pool()
+    after = await asyncio.to_thread(threading.current_thread)
+    return before.name.rpartition("_")[0] == after.name.rpartition("_")[0]
+
+for pool in None, *(ThreadPoolExecutor(**one) for one in ({"max_workers": 2}, {"thread_name_prefix": "own"})):
+    print(uvloop.run(keeps(pool)))
+"""
+
+
+def test_a_configured_thread_pool_is_kept_under_uvloop(python: Path) -> None:
+    variables = os.environ | {"PYTHONPATH": str(ROOT), "ZENMESH_CONCURRENCY": "4"}
+    output = subprocess.check_output([python, "-c", DEFAULT_POOL], env=variables, text=True)
+    assert output.split() == ["False", "True", "True"]

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
 import threading
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
@@ -26,8 +27,10 @@ def enlarge_default_pool() -> None:
             limiter.total_tokens = threads
         return
     loop = asyncio.get_running_loop()
-    existing = getattr(loop, "_default_executor", None)  # asyncio has no public getter
-    if existing is None or getattr(existing, "_thread_name_prefix", "") == "asyncio":
+    # Neither loop has a getter for its pool. asyncio keeps it in an attribute, and uvloop in a C field.
+    candidates = [getattr(loop, "_default_executor", None), *gc.get_referents(loop)]
+    existing = next((one for one in candidates if isinstance(one, Executor)), None)
+    if existing is None or getattr(existing, "_thread_name_prefix", "") in ("asyncio", "uvloop"):
         loop.set_default_executor(AbandoningThreadPool(threads))
 
 
