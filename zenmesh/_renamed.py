@@ -16,7 +16,7 @@ from typing import Any
 FOLDERS = {f"bootstrap.{name}": f"frontends.{name}" for name in ("acp", "chat", "cli", "demo", "hive", "mcp", "web")}
 FOLDERS["bootstrap.live_chaos"] = "chaos.live"
 FOLDERS["bootstrap.pulls"] = "zenmesh.coding.conversation.pulls"
-FOLDERS["zenmesh.handover"] = "zenmesh.coding.handover"
+FOLDERS |= {f"zenmesh.{name}": f"zenmesh.coding.{name}" for name in ("conversation", "handover")}
 FOLDERS |= {"mesh.agents": "lending.agents", "mesh.protocol.work": "lending.protocol"}
 FOLDERS |= {f"lending.agents.{name}": f"lending.{name}" for name in ("gateway", "ray", "sandbox")}
 FOLDERS["lending.agents.acp"] = "lending.coding.acp"

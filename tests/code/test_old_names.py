@@ -2,6 +2,7 @@
 
 import json
 import os
+import pickle
 import re
 import subprocess
 import sys
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import zenmesh
 from tests.support import earlier, public_names
 from zenmesh._renamed import MODULES, in_new_folder
 
@@ -47,3 +49,7 @@ def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
     unlisted = [f"{name}: {why}" for name, why in broken.items() if present(name) not in listed]
     assert not unlisted, "\n".join(["add a row to zenmesh/_renamed.py, or a default to the parameter:", *unlisted])
     assert listed - set(map(present, broken)) == set(), "these work again: remove them from changed_names.txt"
+
+
+def test_a_stable_class_is_found_by_the_name_in_an_earlier_pickle():
+    assert pickle.loads(b"czenmesh.conversation.conversation\nConversation\n.") is zenmesh.Conversation

@@ -1,5 +1,6 @@
 """Parsing of forge responses, in the shapes that their API documentation gives. No server is called."""
 
+import pickle
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -314,3 +315,8 @@ def test_forgejo_gives_the_log_of_the_last_attempt(monkeypatch):
 
     with httpx.Client(base_url=SERVER, transport=httpx.MockTransport(serve), follow_redirects=True) as client:
         assert gitea_with(monkeypatch, {}, client.get).log(Check("ci", "failed", job=job)) == "make: Error 1"
+
+
+def test_an_http_error_survives_pickling():
+    error = pickle.loads(pickle.dumps(HttpError("gh failed: Not Found (HTTP 404)", 404)))
+    assert (str(error), error.status) == ("gh failed: Not Found (HTTP 404)", 404)

@@ -29,7 +29,7 @@ _URL = re.compile(r"https?://[^\s<>]{1,2000}")
 class HttpError(OperationFailed):
     """The forge's server has answered with an error status."""
 
-    def __init__(self, message: str, status: int) -> None:
+    def __init__(self, message: str, status: int = 0) -> None:  # pickle passes only the message
         super().__init__(message)
         self.status = status
 
