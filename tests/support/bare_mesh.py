@@ -24,7 +24,7 @@ from mesh.protocol.machine import Machine
 from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
-from mesh.protocol.node.application import no_application
+from mesh.protocol.node.application import Application
 from mesh.protocol.node.assembly import Recovered, assemble_node
 from mesh.protocol.replication.publishing import PublishMessage
 from mesh.protocol.replication.subscriptions import ReadMessages
@@ -88,7 +88,7 @@ class World:
             wall_ms=START_MS + self.now // MILLISECOND,
             now=self.now,
             secrets=host.rng.bytes,
-            application=no_application,
+            application=lambda context, core: Application(),
             anchor=anchor,
         )
         self._start(host, node)

@@ -19,6 +19,14 @@ from mesh.protocol.features import Feature, needed_for
 from wire.text import counted, shortened
 from zenmesh.coding.presets import MOVABLE, listed
 
+_Conversation = Annotated[
+    str,
+    typer.Argument(
+        metavar="ID",
+        help="The ID of the conversation or of any of its turns. Default: the latest one in this directory.",
+    ),
+]
+
 TITLE = 40  # characters in the list
 _COPIES = {
     "deleted": "has deleted its copies",
@@ -51,13 +59,7 @@ def list_(
 
 
 def show(
-    conversation: Annotated[
-        str,
-        typer.Argument(
-            metavar="ID",
-            help="The ID of the conversation or of any of its turns. Default: the latest one in this directory.",
-        ),
-    ] = "last",
+    conversation: _Conversation = "last",
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -67,13 +69,7 @@ def show(
 
 
 def export(
-    conversation: Annotated[
-        str,
-        typer.Argument(
-            metavar="ID",
-            help="The ID of the conversation or of any of its turns. Default: the latest one in this directory.",
-        ),
-    ] = "last",
+    conversation: _Conversation = "last",
     program: Annotated[
         str | None,
         typer.Option(

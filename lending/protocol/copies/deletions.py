@@ -99,10 +99,6 @@ class Deletions(Service):
         if self._waiting and not self._busy:
             self._next_after(AGAIN, now)
 
-    def delete_all(self, swarm: bytes, peers: Iterable[PeerId], now: Instant, out: Outbox) -> None:
-        """Delete everything that a current or former member stored on this node through its nodes `peers`."""
-        self._add(Deletion(swarm, tuple(peers)), now, out)
-
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
         self._add(Deletion(departed.swarm, departed.peers, keeps_results=departed.may_return), now, out)
 

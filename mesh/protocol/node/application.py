@@ -42,7 +42,3 @@ class Application:
 
 
 MakeApplication = Callable[[Context, Core], Application]
-
-
-def no_application(context: Context, core: Core) -> Application:
-    return Application()

@@ -23,7 +23,7 @@ from mesh.protocol.members.tickets import Tickets
 from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.protocol.peers.dialer import BOOK_FILE
 from mesh.protocol.replication.carried_entries import CarriedEntry
-from mesh.protocol.replication.memory import COLLECTION, parse_json
+from mesh.protocol.replication.memory import COLLECTION, parse_json_or_none
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE
 from mesh.protocol.replication.shared import MAX_SHOWN
 from mesh.protocol.shared_log.packs import PACK_PREFIX
@@ -99,21 +99,14 @@ def entries_of(replica: Replica, swarm: SwarmId) -> dict[str, dict[str, object]]
 
     def shared_value(key: str, kind: Kind) -> object:
         if kind is Kind.SET:
-            return [_parsed(element) for element in shared.elements(key)]
-        return shared.count(key) if kind is Kind.COUNT else _parsed(shared.value(key) or b"")
+            return [parse_json_or_none(element) for element in shared.elements(key)]
+        return shared.count(key) if kind is Kind.COUNT else parse_json_or_none(shared.value(key) or b"")
 
     def owned_by(owner: SwarmId) -> dict[str, object]:
-        return {key: _parsed(entry.value) for key, entry in replica.items(owner, COLLECTION)}
+        return {key: parse_json_or_none(entry.value) for key, entry in replica.items(owner, COLLECTION)}
 
     return {
         **{other.hex(): entries for other in replica.swarms() if other != swarm and (entries := owned_by(other))},
         "own": owned_by(swarm),
         "shared": {key: shared_value(key, kind) for key, kind in shared.keys()},  # noqa: SIM118
     }
-
-
-def _parsed(value: bytes) -> object:
-    try:
-        return parse_json(value)
-    except ValueError:  # a former member may have written any bytes
-        return None

@@ -122,7 +122,7 @@ def get(operation: MemoryGet, context: Context) -> Outcome:
         for swarm in context.replica.swarms():
             entry = context.replica.get(swarm, COLLECTION, operation.key)
             if entry is not None:
-                values[context.name_of(swarm)] = _readable(entry.value)
+                values[context.name_of(swarm)] = parse_json_or_none(entry.value)
         if values:
             return Success(result=results.Values(key=operation.key, values=values))
         message = f"key {operation.key!r} not found in this node's copy of any swarm's memory"
@@ -135,7 +135,7 @@ def get(operation: MemoryGet, context: Context) -> Outcome:
         message = f"key {operation.key!r} not found in this node's copy of the memory of {operation.swarm}"
         return Failure(kind=FailureKind.FAILED, message=message)
     return Success(
-        result=results.Value(key=operation.key, swarm=context.name_of(found), value=_readable(entry.value))
+        result=results.Value(key=operation.key, swarm=context.name_of(found), value=parse_json_or_none(entry.value))
     )
 
 
@@ -173,7 +173,7 @@ def page(rows: Iterable[tuple[str, str]], groups: Iterable[str], prefix: str, li
     return Success(result=results.Keys(prefix=prefix, keys=keys))
 
 
-def _readable(value: bytes) -> object:
+def parse_json_or_none(value: bytes) -> object:
     """Parse a JSON value, or return None if it is invalid. Other swarms may write any bytes."""
     try:
         return parse_json(value)

@@ -19,6 +19,7 @@ from lending.protocol.messages import DeleteCopies
 from lending.protocol.plan_commands import PlanStep, RunPlan, ShowPlan
 from lending.protocol.review_commands import ListReviews, RejectReview
 from mesh.protocol.commands import Leave
+from mesh.protocol.core.notices import Departed
 from mesh.protocol.events import Command
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
@@ -201,8 +202,10 @@ def test_all_data_of_one_borrower_is_deleted_together():
     turn(sim), turn(sim)
     other, me = turn(sim, b"other", "gamma"), sim.node("alpha").context.me
     node = sim.node("beta")
-    deletions = node.services.find(Deletions)
-    node.context.timers.set("test", 0, lambda now, out: deletions.delete_all(me.swarm, [me.peer], now, out))
+    on_departed = node.services.find(Deletions).notices()[Departed]
+    node.context.timers.set(
+        "test", 0, lambda now, out: on_departed(Departed(me.swarm, "alpha", (me.peer,)), now, out)
+    )
     sim.world.run(5 * SECOND)
     assert (conversations(sim), has_decoy(sim, "beta")) == ([other["id"]], False)
 
