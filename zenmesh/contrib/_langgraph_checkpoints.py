@@ -183,12 +183,22 @@ class _Thread:
 
         has_written = False
 
+        async def check() -> None:
+            latest = await access.call("get_tuple", self.locate(""))
+            if latest is not None and latest.checkpoint["id"] not in (self.start, self.written):
+                refuse(
+                    f"another run has written to the thread {self.id!r} since this one read it, and its messages"
+                    " would be lost. Run one task at a time on a thread, and call task.ask_async between the graph's"
+                    " calls, after an interrupt()"
+                )
+
         async def write() -> object:
             nonlocal has_written
             has_written = True
             await self.flush(access)
             return self.written, requests
 
+        await access.step("check", str(self.id), check)  # separately, because a crash may interrupt the write
         self.written, earlier = await access.step("write", str(self.id), write)
         if requests:  # a program that generates its thread IDs has a new thread in each attempt
             first = await access.step("interrupts", None, lambda: resolve_awaitable(requests))

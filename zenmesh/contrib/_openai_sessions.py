@@ -7,24 +7,30 @@ hook for this, so `install` wraps the methods of the session classes. Outside a 
 from __future__ import annotations
 
 import inspect
+import sqlite3
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial, wraps
 from typing import Any
+from weakref import WeakValueDictionary
 
-from agents.memory import OpenAIConversationsSession, SessionABC
+from agents.memory import OpenAIConversationsSession, SessionABC, SQLiteSession
 from agents.memory.session import _current_history_window
 
+from zenmesh.agent import Task
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.agent.values import to_json
 from zenmesh.agent.waiting import resolve_awaitable
+from zenmesh.contrib._objects import is_own_module
 from zenmesh.contrib._steps import attempt_local, run_step
 
 _METHODS = ("get_items", "add_items", "pop_item", "clear_session", "run_compaction")
 
 _INSIDE: ContextVar[bool] = ContextVar("zenmesh_in_session", default=False)  # a session may delegate to another
+_written: WeakValueDictionary[int, object] = WeakValueDictionary()  # the sessions that this process has written to
 
 Operation = Callable[[], Awaitable[Any]]
 
@@ -94,15 +100,37 @@ async def _call(session: Any, name: str, method: Callable[..., Any], /, *args: A
         return await _read(session, session_id, operation)
     items = to_json(args[0] if args else kwargs["items"]) if name == "add_items" else []
     context = {"wrapper": kwargs["wrapper"]} if "wrapper" in kwargs else {}
-    read_tail = partial(_call_directly, session.get_items, limit=len(items) + 1, **context)
-    result, has_run = await _write(name, session_id, items, operation, read_tail)
+    read = partial(_call_directly, session.get_items, **context)
+    result, has_run = await _write(name, session_id, items, operation, read)
     if not has_run and name != "run_compaction":
         replay = attempt_local(task, (_Replay, id(session)), lambda: _Replay(session))
         if replay.is_lost is None:
-            replay.is_lost = not await read_tail()
+            replay.is_lost = not await read(limit=1) and _is_new_storage(task, session)
         if replay.is_lost:
             await operation()
+    with suppress(TypeError):  # its class has `__slots__`
+        _written[id(session)] = session
     return result
+
+
+def _is_new_storage(task: Task, session: Any) -> bool:
+    """Return whether an empty session has ended with an earlier attempt. Otherwise, its history has been deleted."""
+    if id(session) in _written:
+        return False
+    while hasattr(session, "underlying_session"):
+        session = session.underlying_session
+    if isinstance(session, SQLiteSession):
+        key = _is_new_storage, id(session) if str(session.db_path) == ":memory:" else str(session.db_path)
+        return attempt_local(task, key, lambda: not _has_had_messages(session))
+    is_sqlite = hasattr(session, "db_path") or getattr(getattr(session, "engine", None), "name", "") == "sqlite"
+    return is_sqlite or is_own_module(type(session).__module__)
+
+
+def _has_had_messages(session: Any) -> bool:
+    with suppress(sqlite3.Error), session._locked_connection() as connection:
+        query = "SELECT 1 FROM sqlite_sequence WHERE name = ?"
+        return connection.execute(query, (session.messages_table,)).fetchone() is not None
+    return False
 
 
 async def _call_directly(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -132,7 +160,7 @@ def _conversation(session: Any) -> str | None:
 
 
 async def _write(
-    name: str, session_id: object, items: list[Any], operation: Operation, read_tail: Operation
+    name: str, session_id: object, items: list[Any], operation: Operation, read: Callable[..., Awaitable[Any]]
 ) -> tuple[Any, bool]:
     """Write unless an earlier attempt has. Return the result, and whether this attempt has written.
 
@@ -143,15 +171,19 @@ async def _write(
 
     async def prepare() -> object:
         nonlocal is_first
-        is_first, tail = True, to_json(await read_tail())
+        is_first, tail = True, to_json(await read(limit=len(items) + 1))
         return {"hash": hash_arguments((tail,)), "last": tail[-1] if tail and name == "pop_item" else None}
 
     async def write() -> object:
         nonlocal has_run
         if not is_first:
-            tail, added = to_json(await read_tail()), list(map(_identify, items))
-            has_items = bool(items) and list(map(_identify, tail[-len(items) :])) == added
-            if hash_arguments((tail,)) != before["hash"] and (name == "pop_item" or has_items):
+            history, added = to_json(await read()), list(map(_identify, items))
+            ends = range(len(history), -1, -1)
+            tails = ((end, history[max(0, end - len(items) - 1) : end]) for end in ends)
+            end = next((end for end, tail in tails if hash_arguments((tail,)) == before["hash"]), 0)
+            newer = list(map(_identify, history[end:]))  # another task may have added some of these
+            has_items = bool(items) and any(newer[at : at + len(added)] == added for at in range(len(newer)))
+            if has_items or (name == "pop_item" and (end != len(history) or not history)):
                 return before["last"]
         has_run, result = True, await operation()
         return to_json(result) if name == "pop_item" else None

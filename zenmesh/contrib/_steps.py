@@ -12,7 +12,8 @@ import asyncio
 import itertools
 import re
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -22,23 +23,28 @@ from weakref import WeakKeyDictionary
 from zenmesh.agent import Failed, Task
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.errors import unstored
+from zenmesh.agent.history import STARTED, Entry
 from zenmesh.agent.step_requests import Answer, Reply
 from zenmesh.agent.step_results import split_value
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.task import ASYNC_RUNNER
 from zenmesh.agent.waiting import run_blocking
+from zenmesh.agent_contract import page_name
 
 Body = Callable[[], Awaitable[Any]]  # performs a call, and returns its result as JSON data
 Record = dict[str, Any]  # a step's stored value: the `result`, and what else a replay needs
-Fingerprint = list[str]  # hashes of a run's context and instructions
+# Hashes of a run's context and instructions, the times of day that the latter omits, and when the call started.
+Fingerprint = list[str]
 
 T = TypeVar("T")
 
 _MAX_LISTED = 64  # fingerprints in one record
 _GAP = 4  # how many numbers without a record may precede one with a record
 _GRACE_S = 0.25  # how long a record is kept for the run with its fingerprint, once per attempt
-_TIME_OF_DAY = re.compile(r"\d\d?:\d\d(:\d\d(\.\d+)?)?")
+_TIME_OF_DAY = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:\.\d+)?)?")
+_MAX_TIMES = 8  # in one fingerprint
+_CLOCK_ERROR_S = 120  # how far a time in the instructions may lag behind the clock that it was read from
 
 _attempts: WeakKeyDictionary[Task, dict[object, Any]] = WeakKeyDictionary()
 
@@ -65,9 +71,13 @@ class _Numbers:
     def following(self) -> int:
         return next(number for number in itertools.count(1) if number not in self.used)
 
+    def has(self, number: int, fingerprint: Fingerprint) -> bool:
+        """Return whether a number belonged to a run with this context and these instructions."""
+        return number in self.stored and self.stored[number][:3] == fingerprint[:3]
+
     async def load(self, task: Task, prefix: str, fingerprint: Fingerprint) -> None:
         """Read the stored fingerprints, unless the next number is known to have this one."""
-        while self.stored.get(self.following) != fingerprint and self.read < max(self.found, self.following) + _GAP:
+        while not self.has(self.following, fingerprint) and self.read < max(self.found, self.following) + _GAP:
             self.read += 1
             if record := await peek_record(task, f"{prefix}:{self.read}"):
                 self.stored |= {int(number): one for number, one in record.get("runs", {}).items()}
@@ -77,9 +87,15 @@ class _Numbers:
         """Return the next number, unless another one belonged to a more similar run."""
 
         def rank(number: int) -> tuple[int, int]:
-            return sum(map(str.__eq__, fingerprint, self.stored.get(number, ()))), -number
+            return sum(map(str.__eq__, fingerprint[:2], self.stored.get(number, ()))), -number
 
-        return max([self.following, *(self.stored.keys() - self.used)], key=rank)
+        unused = sorted(self.stored.keys() - self.used)
+        best = max([self.following, *unused], key=rank)
+        if best in self.stored and not self.has(best, fingerprint):
+            # If the instructions tell the time, a quick replay of the first run looks like the last one.
+            exact = (one for one in unused if self.has(one, fingerprint))
+            return next((one for one in exact if not _is_clock(self.stored[best], self.stored[one])), best)
+        return best
 
     async def reserve(self, task: Task, prefix: str, fingerprint: Fingerprint) -> int:
         """Reserve a call's number."""
@@ -88,14 +104,14 @@ class _Numbers:
                 if fingerprint:
                     await self.load(task, prefix, fingerprint)
                 number = self.choose(fingerprint)
-            if self.stored.get(number, fingerprint) == fingerprint:
+            if number not in self.stored or self.has(number, fingerprint):
                 break
             # The record is another run's, or this run's fingerprint has changed. The other run would soon claim it.
             if (grace := attempt_local(task, ("grace", asyncio.get_running_loop()), _start_grace_period)).is_set():
                 break
             await grace.wait()
-        is_taken = any(self.stored.get(other) == fingerprint != self.current[other] for other in self.used)
-        if is_taken and self.stored.get(number) != fingerprint:
+        is_taken = any(self.has(one, fingerprint) and self.current[one][:3] != fingerprint[:3] for one in self.used)
+        if is_taken and not self.has(number, fingerprint):
             refuse(
                 "runs with the same prompt have started in a different order than before, and one has received"
                 " another's response. Give each run its own prompt, or its agent its own name"
@@ -107,6 +123,13 @@ class _Numbers:
     def list_near(self, number: int) -> dict[str, Fingerprint]:
         nearest = sorted(self.current, key=lambda other: abs(other - number))[:_MAX_LISTED]
         return {str(other): self.current[other] for other in nearest}
+
+
+def _is_clock(one: Fingerprint, other: Fingerprint) -> bool:
+    """Return whether the times of day in two runs' instructions differ only by the time between those runs."""
+    elapsed = int(other[3]) - int(one[3])
+    gaps = [int(new) - int(old) for old, new in zip(one[2].split(), other[2].split(), strict=False) if old != new]
+    return all((gap - elapsed + _CLOCK_ERROR_S) % (12 * 3600) <= 2 * _CLOCK_ERROR_S for gap in gaps)
 
 
 def _start_grace_period() -> asyncio.Event:
@@ -131,7 +154,12 @@ def refuse(message: str) -> NoReturn:
 
 def fingerprint_run(context_digest: str, instructions: object) -> Fingerprint:
     """Return what distinguishes a run from others with the same prompt."""
-    return [context_digest[:8], hash_arguments((_TIME_OF_DAY.sub("", ascii(instructions)),))[:8]]
+    text = ascii(instructions)
+    times = [
+        int(hour) * 3600 + int(minute) * 60 + int(second or 0) for hour, minute, second in _TIME_OF_DAY.findall(text)
+    ]
+    digest = hash_arguments((_TIME_OF_DAY.sub("", text),))
+    return [context_digest[:8], digest[:8], " ".join(map(str, times[:_MAX_TIMES])), str(int(time.time()))]
 
 
 def name_step(label: str, identity: object) -> str:
@@ -219,6 +247,38 @@ async def is_upgraded(task: Task, *, is_async: bool) -> bool:
         own.set_result(None)  # the next caller tries again
         raise
     return bool(own.result())
+
+
+async def refuse_own_history(label: str, prompts: Sequence[object], identify: Callable[[int], object]) -> None:
+    """Fail if a conversation already includes the run that is being replayed, because 0.9 has saved it to a memory.
+
+    `prompts` has the user's messages, and None for the others. `identify` returns the identity of a request with the
+    given number of messages.
+    """
+    positions = [index for index, prompt in enumerate(prompts) if prompt is not None]
+    if (task := CURRENT_TASK.get()) is None or task._context.requests.is_first_attempt:
+        return
+    for index in (one for one in positions[:-1] if prompts[one] == prompts[positions[-1]]):
+        prefix = name_step(label, (identify(index + 1), ENCLOSING_STEPS.get()))
+        is_replayed = bool(attempt_local(task, prefix, _Numbers).used)
+        if not is_replayed and (record := await peek_record(task, f"{prefix}:1")) and "runs" not in record:
+            refuse(
+                "the task cannot resume, because version 0.9 has added its run to a session or thread without storing"
+                " the earlier history. Check what the task has already done, and submit it again with a new key"
+            )
+
+
+async def has_started(task: Task, name: str) -> bool:
+    """Return whether an earlier attempt has started a once-only step. `History` forgets those of a failed try."""
+    requests, started = task._context.requests, attempt_local(task, has_started, list[set[str]])
+    if not (started or requests.is_first_attempt):
+        names: set[str] = set()
+        for number in itertools.count():
+            if not (page := await requests.request("get_step", page_name(number), ASYNC_RUNNER))["found"]:
+                break
+            names.update(one.name for one in map(Entry.from_json, page["value"]["entries"]) if one.kind == STARTED)
+        started.append(names)
+    return any(name in names for names in started)
 
 
 async def peek_record(task: Task, name: str, *, once: bool = False) -> Record | None:

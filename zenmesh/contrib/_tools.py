@@ -7,17 +7,18 @@ import copy
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import CellType
 from typing import Any, Protocol
 
 from zenmesh.agent import Task
 from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.step_signatures import fingerprint_arguments
 from zenmesh.agent.waiting import resolve_awaitable
 from zenmesh.contrib._closures import collect_variables, read_closure
-from zenmesh.contrib._objects import register_package
+from zenmesh.contrib._objects import Unstorable, register_package
 from zenmesh.contrib._shared_state import SharedState
-from zenmesh.contrib._snapshots import Snapshot
+from zenmesh.contrib._snapshots import Snapshot, apply_changes
 from zenmesh.contrib._steps import (
     Body,
     Fingerprint,
@@ -25,12 +26,14 @@ from zenmesh.contrib._steps import (
     Record,
     attempt_local,
     fingerprint_run,
+    has_started,
     name_step,
     note_format,
     number_step,
     peek_record,
     refuse,
 )
+from zenmesh.contrib._tool_source import find_change
 
 _STATE = "zenmesh_state"  # the attribute of a tool's exception that has the tool's changes
 
@@ -82,12 +85,18 @@ class Invocation:
     usage: Usage | None = None
     owner: object = None  # the framework's object through which it can call more of the user's functions
 
+    @property
+    def deps(self) -> object:
+        """The program's own context object."""
+        return self.shared.get("deps", self.shared.get("context"))
+
 
 @dataclass
 class _Action:
     """What this attempt knows about a once-only step."""
 
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    name: str | None = None
+    deps: object = None  # those of the first call
     subjects: list[tuple[str, list[object]]] = field(default_factory=list)  # before and after the first call
     record: Record | None = None
 
@@ -105,55 +114,85 @@ async def run_tool(label: str, identity: object, call: Invocation, fingerprint: 
 
 
 async def run_once(
-    identity: object, call: Invocation, options: ToolOptions, dump: Callable[[Any], Any], stage: int = 0
+    identity: object, call: Invocation, options: ToolOptions, dump: Callable[[Any], Any], stage: object = 0
 ) -> Any:
     """Run a once-only tool, or return the result of an earlier call with the same key or `identity`.
 
     The identity must not include the ID of the call or anything about the run: a model that repeats a call gives it a
     new ID, and a run may be repeated after an error. `dump` converts the result of `happened` like that of the tool.
-    A tool that has stopped to ask for approval continues in its next `stage`.
+    A tool that has stopped to ask for approval runs again in another `stage`, unless `happened` reports its action.
     """
     if (task := CURRENT_TASK.get()) is None:
         return await call.body()
     register_package(call.function)
-    name, subject = name_step(f"tool:{call.tool}", identity), _describe_subject(call)
+    label, subject = f"tool:{call.tool}", _describe_subject(call)
+    unkeyed = name = name_step(label, (identity, stage) if stage else identity)
     if options.key is not None:
         key = await resolve_awaitable(_bind(options.key, call)())
-        if key is None or Snapshot(key).opaque:
-            refuse(f"the key of the tool {call.tool!r} must be data, such as a string, and not {type(key).__name__}")
-        keyed = name_step(f"tool:{call.tool}", ("key", key, stage))
-        action = attempt_local(task, keyed, _Action)
-    else:
-        action = attempt_local(task, name, _Action)
-    check = options.happened and _bind(options.happened, call)
+        for other in [None] if key is None else fingerprint_arguments((key,), {}).opaque:
+            refuse(f"the key of the tool {call.tool!r} must be data, such as an ID, and not {type(other).__name__}")
+        identity, name = ("key", key), name_step(label, ("key", key, stage))
+    action, body = attempt_local(task, name, _Action), call.body
 
-    async def happened() -> object:
-        assert check is not None
-        result = await resolve_awaitable(check())
-        return None if result is None or result is False else {"result": await resolve_awaitable(dump(result))}
+    async def happened() -> Any:
+        result = await find_outcome(call, options)
+        return None if result is None else await resolve_awaitable(dump(result))
+
+    async def resume() -> Any:
+        return await happened() or await body()
 
     def verify(record: Record) -> None:
         is_another_call = options.key is None and record.get("call", call.call_id) != call.call_id
         if is_another_call and subject[0] not in record["subjects"]:
             _refuse_repeat(call.tool)
 
-    async with action.lock:
+    async with attempt_local(task, (label, name_step(label, identity)), asyncio.Lock):
         if options.key is None and action.subjects and not any(_is_same(subject, one) for one in action.subjects):
             _refuse_repeat(call.tool)
-        if action.record is None:
-            if options.key is not None and not await _adopt_unkeyed(task, name, call, subject[0]):
-                name = keyed
-            action.subjects.append(subject)
+        if action.name is None:
+            is_adopted = options.key is not None and await _adopt_unkeyed(task, unkeyed, call, subject[0])
+            action.name = unkeyed if is_adopted else name
+        if action.record is not None:
+            _repeat_changes(action, action.record, call, subject[0])
+            return copy.deepcopy(action.record["result"])
+        action.subjects.append(subject)
+        action.deps = call.deps
 
-            def fields() -> Record:
-                return {"call": call.call_id, "subjects": [subject[0], _describe_subject(call)[0]]}
+        def fields() -> Record:
+            return {"call": call.call_id, "subjects": [subject[0], _describe_subject(call)[0]]}
 
-            try:
-                extra = {"once": True, "happened": check and happened, "timeout": options.timeout}
-                action.record = await _run(task, name, call, fields, verify, **extra)
-            finally:
-                action.subjects.append(_describe_subject(call))
+        try:
+            guarded, check = replace(call, body=resume if stage else body), happened if options.happened else None
+            action.record = await _run(
+                task, action.name, guarded, fields, verify, check, once=True, timeout=options.timeout
+            )
+        finally:
+            action.subjects.append(_describe_subject(call))
     return copy.deepcopy(action.record["result"])
+
+
+async def find_outcome(call: Invocation, options: ToolOptions) -> object:
+    """Return the result with which a tool's `happened` callback reports its action, or None."""
+    result = options.happened and await resolve_awaitable(_bind(options.happened, call)())
+    return None if result is False else result
+
+
+def _repeat_changes(action: _Action, record: Record, call: Invocation, digest: str) -> None:
+    """Give a repeated call the first one's changes. A run that is repeated may have a new context without them."""
+    if "state" not in record:
+        return
+    (before, _), (after, _) = action.subjects[-2:]
+    if digest == before:
+        with suppress(Unstorable):
+            variables = collect_variables(call.function, call.shared, call.owner)
+            apply_changes(variables, record["state"]["changes"])
+            return
+    elif digest == after or before == after or call.deps is action.deps:
+        return
+    refuse(
+        f"the once-only tool {call.tool!r} has already run, and its changes cannot be repeated in this run's context."
+        " Pass the same context object to a run that you repeat"
+    )
 
 
 async def _run(
@@ -162,6 +201,7 @@ async def _run(
     call: Invocation,
     fields: Callable[[], Record],
     verify: Callable[[Record], None] = lambda record: None,
+    happened: Body | None = None,
     **options: Any,
 ) -> Record:
     """Run a step. Its result is wrapped, so that `happened` can report one that is None or False."""
@@ -189,26 +229,66 @@ async def _run(
                 record["usage"] = usage
             return record
 
+        async def recover() -> Record | None:
+            nonlocal has_run
+            assert happened is not None
+            result, changes = await state.run(tracked, happened), state.finish(tracked)
+            if result is None:
+                return None
+            if not changes:
+                advice = "Make the same changes in `happened`, which can receive the context, and retry the task"
+                _report_lost_changes(task, call, "`happened` has supplied its result", advice)
+            has_run = True
+            return {"result": result, **fields(), **({"state": changes} if changes else {})}
+
         try:
-            record: Record = await task.step_async(name, perform, result_type=Any, **options)
+            record: Record = await task.step_async(
+                name, perform, result_type=Any, happened=recover if happened else None, **options
+            )
         except Exception as error:
+            if hasattr(
+                type(error), _STATE
+            ):  # a replayed exception has a property for each attribute that it has lost
+                refuse(
+                    f"the task cannot resume, because the tool {call.tool!r} raised an exception after changes that"
+                    " were too large to store with it. Catch the exception in the tool, and return an error message"
+                )
             if not has_run:
                 state.restore(tracked, vars(error).get(_STATE, {}))
             raise
         if not has_run:
             verify(record)
+            if record.keys() == {"result"}:
+                advice = "Check what the task has already done, and submit it again with a new key"
+                _report_lost_changes(task, call, "version 0.9 stored only its result", advice)
             state.restore(tracked, record.get("state", {}))
             if call.usage and "usage" in record:
                 call.usage.load(record["usage"])
     return record
 
 
+def _report_lost_changes(task: Task, call: Invocation, reason: str, advice: str) -> None:
+    """Fail if a call whose changes are unknown evidently makes some, and warn if it could have."""
+    closure, shared = read_closure(call.function), call.shared if call.subject is not None else {}
+    snapshot = Snapshot({**closure, **shared})
+    paths = [snapshot.paths[key] for key in snapshot.mutable]
+    names = {next((name for name in reversed(path) if isinstance(name, str)), None) for path in paths}
+    if not names - {None, "state"}:
+        return
+    if isinstance(change := find_change(call.function, call.arguments, names), str):
+        refuse(f"the task cannot resume, because the tool {call.tool!r} changes `{change}`, but {reason}. {advice}")
+    if change or names & closure.keys():
+        task._context.replay.warn(f"any changes that the tool {call.tool!r} made to its context are lost: {reason}")
+
+
 async def _adopt_unkeyed(task: Task, name: str, call: Invocation, digest: str) -> bool:
-    """Return whether this call has already run under `name`, before a new release gave its tool a key."""
+    """Return whether this call has already started under `name`, before a new release gave its tool a key."""
     record, adopted = await peek_record(task, name, once=True), attempt_local(task, _adopt_unkeyed, set[str])
-    if record is None or name in adopted:
+    if record is None and not await has_started(task, name):
         return False
-    if record.get("call", call.call_id) != call.call_id and digest not in record["subjects"]:
+    if name in adopted:
+        return False
+    if record and record.get("call", call.call_id) != call.call_id and digest not in record["subjects"]:
         return False
     adopted.add(name)
     return True
@@ -217,10 +297,10 @@ async def _adopt_unkeyed(task: Task, name: str, call: Invocation, digest: str) -
 def _describe_subject(call: Invocation) -> tuple[str, list[object]]:
     """Return a hash of the data that can tell a tool on whose behalf it acts, and the opaque objects among that data.
 
-    The function's name counts, because the tools of two agents can have one name. Lists and sets in the closure
-    are left out, because they usually collect results.
+    The function's name counts, because the tools of two agents can have one name. Lists and sets in its closure
+    and its helpers' are left out, because they usually collect results.
     """
-    closure = read_closure(call.function).items()
+    closure = collect_variables(call.function, {}).items()
     captured = {name: value for name, value in closure if not isinstance(value, list | set | CellType)}
     snapshot = Snapshot((call.subject, captured, getattr(call.function, "__qualname__", None)))
     return snapshot.digest(), [one for one in snapshot.opaque if not callable(one)]

@@ -44,13 +44,14 @@ from langgraph.types import Command
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
 from zenmesh.contrib import _langgraph_checkpoints, _langgraph_stores, _langgraph_tasks
+from zenmesh.contrib._langgraph_checkpoints import digest_data
 from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
 from zenmesh.contrib._objects import read_contents
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._results import decode_result, encode_result
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import Paused, fingerprint_run, name_step, refuse, run_step
-from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
+from zenmesh.contrib._steps import Paused, fingerprint_run, name_step, refuse, refuse_own_history, run_step
+from zenmesh.contrib._tools import Invocation, ToolOptions, find_outcome, run_once, run_tool
 
 __all__ = ["call_model", "durable_tools", "remote_tool"]
 
@@ -84,8 +85,6 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
     stream receives a stored response as one message, but does not receive a stored structured output.
     """
     history = convert_to_messages([messages] if isinstance(messages, str) else messages)
-    prompts = [message.content for message in history if isinstance(message, HumanMessage)]
-    calls = [call["id"] for message in history if isinstance(message, AIMessage) for call in message.tool_calls]
     node = ensure_config()["metadata"]
     replayed = True
 
@@ -101,12 +100,20 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
 
     # The namespace lists the enclosing subgraphs as "node:ID|node:ID". The IDs are random.
     graphs = [part.partition(":")[0] for part in node.get("langgraph_checkpoint_ns", "").split("|")]
-    identity = graphs, node.get("langgraph_path"), prompts, calls
     node_name = node.get("langgraph_node")
+    label = f"model:{node_name}" if node_name else "model"
+
+    def identify(messages: Sequence[BaseMessage]) -> object:
+        prompts = [message.content for message in messages if isinstance(message, HumanMessage)]
+        calls = [call["id"] for message in messages if isinstance(message, AIMessage) for call in message.tool_calls]
+        return graphs, node.get("langgraph_path"), prompts, calls
+
+    prompts = [message.content if isinstance(message, HumanMessage) else None for message in history]
+    await refuse_own_history(label, prompts, lambda end: identify(history[:end]))
     run = (get_runtime().context, _read_settings(ensure_config())) if node_name else None
     instructions = [message.content for message in history if isinstance(message, SystemMessage)]
     fingerprint = fingerprint_run(Snapshot(run).digest(), instructions)
-    stored = await run_step(f"model:{node_name}" if node_name else "model", identity, request, fingerprint)
+    stored = await run_step(label, identify(history), request, fingerprint)
     if result_type is not None:
         return from_json(stored, result_type)
     message = messages_from_dict([stored])[0]
@@ -137,6 +144,13 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
             with interrupts.isolate():
                 result = await execute(request)
         except OwnInterrupt as interrupt:
+            invocation = _describe_call(request, partial(execute, request))
+            if options.once and (options.happened is None or await find_outcome(invocation, options) is not None):
+                refuse(
+                    f"the once-only tool {name!r} calls interrupt(), after which LangGraph runs it again from the"
+                    " start. Call interrupt() before the action and give the tool a `happened` option, or call it in"
+                    " an earlier node"
+                )
             return {"interrupt": encode_result(interrupt.args)}
         except GraphBubbleUp as error:  # from a graph that the tool has called, which a replay must call again
             if options.once:
@@ -167,7 +181,7 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
     async def run_stored(interrupts: Interrupts, events: list[object]) -> Any:
         stage, invocation = len(interrupts.answers), _describe_call(request, partial(run, interrupts, events))
         if options.once:
-            return await run_once((arguments, stage) if stage else arguments, invocation, options, dump, stage)
+            return await run_once(arguments, invocation, options, dump, stage and digest_data(interrupts.answers))
         identity = (call["id"], arguments, stage) if stage else (call["id"], arguments)
         try:
             stored = (await run_tool(f"tool:{name}", identity, invocation))["result"]
@@ -207,11 +221,11 @@ def _describe_call(request: ToolCallRequest, body: Callable[[], Awaitable[Any]])
     call, runtime, tool = request.tool_call, request.runtime, request.tool
     function = getattr(tool, "coroutine", None) or getattr(tool, "func", None) or getattr(tool, "_run", None)
     shared: dict[str, object] = {"context": runtime.context, **_langgraph_stores.read_memory(runtime.store)}
-    subject: object = runtime.context
+    subject: object = runtime.context, _read_settings(runtime.config)  # any tool can call `get_config`
     if function is not None and not inspect.signature(function).parameters.keys() <= tool.args.keys():
         state = read_contents(request.state)
         shared["state"] = {key: state[key] for key in state if key != "messages"} if isinstance(state, dict) else None
-        subject = subject, shared["state"], _read_settings(runtime.config)
+        subject = subject, shared["state"]
     return Invocation(
         tool=call["name"],
         call_id=call["id"],

@@ -51,7 +51,7 @@ from zenmesh.contrib._closures import read_closure
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import Fingerprint, Paused, fingerprint_run, refuse, run_step
+from zenmesh.contrib._steps import Body, Fingerprint, Paused, fingerprint_run, refuse, refuse_own_history, run_step
 from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
 
 __all__ = ["DurableModel", "durable_tool", "remote_tool"]
@@ -108,9 +108,7 @@ class DurableModel(Model):
             fields = {name: getattr(response, name) for name in _RESPONSE_FIELDS}
             return {"output": list(map(_dump, response.output)), "usage": to_json(response.usage), "fields": fields}
 
-        stored = await run_step(
-            "model", self._identify(system_instructions, input), request, _fingerprint(system_instructions)
-        )
+        stored = await self._run_step("model", system_instructions, input, request)
         output = _Stored.model_construct(output=stored["output"]).output
         _count_response(usage := from_json(stored["usage"], Usage))
         return ModelResponse(output=output, usage=usage, **stored["fields"])
@@ -131,8 +129,7 @@ class DurableModel(Model):
                 raise _Unfinished
             return events
 
-        identity = self._identify(system_instructions, input)
-        step = asyncio.create_task(run_step("model_stream", identity, request, _fingerprint(system_instructions)))
+        step = asyncio.create_task(self._run_step("model_stream", system_instructions, input, request))
         step.add_done_callback(lambda _: live.put_nowait(None))
         try:
             while (event := await live.get()) is not None:
@@ -149,8 +146,13 @@ class DurableModel(Model):
             step.cancel()
             await asyncio.gather(step, return_exceptions=True)
 
-    def _identify(self, instructions: str | None, input: Any) -> object:
+    async def _run_step(self, label: str, instructions: str | None, input: Any, request: Body) -> Any:
         items = [{"role": "user", "content": input}] if isinstance(input, str) else input
+        prompts = [item.get("content") if item.get("role") == "user" else None for item in items]
+        await refuse_own_history(label, prompts, lambda end: self._identify(instructions, items[:end]))
+        return await run_step(label, self._identify(instructions, items), request, _fingerprint(instructions))
+
+    def _identify(self, instructions: str | None, items: list[Any]) -> object:
         prompts = [item.get("content") for item in items if item.get("role") == "user"]
         calls = [item["call_id"] for item in items if "call_id" in item]
         return self._name or _current_agent_name() or instructions, prompts, calls

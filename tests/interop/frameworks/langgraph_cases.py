@@ -1,18 +1,22 @@
-"""Replays of what only LangGraph has: the `messages` stream, and a tool's `Command`."""
+"""Replays of what only LangGraph has: the `messages` stream, threads, `interrupt()` and a tool's `Command`."""
 
 from __future__ import annotations
 
 import itertools
+import json
 
 import pytest
 from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.messages import ToolMessage
 from langchain_core.tools import tool
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.config import get_config
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolRuntime
-from langgraph.types import Command
+from langgraph.types import Command, interrupt
 
-from tests.interop.frameworks.drivers import LangGraph, Model, script
+from tests.interop.frameworks.drivers import LangGraph, Model, Tool, script
+from zenmesh.agent import Failed
 from zenmesh.contrib.langgraph import call_model
 from zenmesh.testing import run_with_crashes_async, run_worker_async
 
@@ -63,3 +67,81 @@ async def test_a_stored_command_refers_to_the_messages_of_this_attempt():
 
     assert (await run_worker_async(worker, answers=["yes"])).result == ["human", "ai", "tool", "ai"]
     assert calls == ["transfer"]
+
+
+PAY = [("pay", {"amount": 5})]
+
+
+async def run_with_answers(tool, turns, answers):
+    async def worker(task):
+        graph, config = (
+            LangGraph(Model()).build([tool], "Help.", InMemorySaver()),
+            {"configurable": {"thread_id": "t"}},
+        )
+        state = await graph.ainvoke({"messages": [script(*turns)]}, config)
+        for answer in answers:
+            state = await graph.ainvoke(Command(resume=answer), config)
+        await task.ask_async("Continue?")
+        return json.loads(state["messages"][-1].text)["results"]
+
+    return await run_worker_async(worker, answers=["yes"], allow=Failed)
+
+
+@pytest.mark.parametrize("has_happened", [False, True])
+async def test_a_once_only_tool_that_acts_before_an_interrupt_does_not_act_again(has_happened):
+    paid = []
+
+    async def pay(amount: int) -> str:
+        paid.append(amount)
+        return interrupt("Where should the receipt go?")
+
+    options = {"happened": lambda context, amount: bool(paid)} if has_happened else {}
+    run = await run_with_answers(Tool(pay, {"once": True, **options}), [PAY], ["mail"])
+    assert "Call interrupt() before the action" in str(run.error)
+    assert paid == [5]
+
+
+async def test_a_rejected_once_only_call_can_be_approved_later_but_acts_once():
+    paid = []
+
+    async def pay(amount: int) -> str:
+        if interrupt("Pay?") == "no":
+            return "rejected"
+        paid.append(amount)
+        return "paid"
+
+    tool = Tool(pay, {"once": True, "happened": lambda context, amount: "paid" if paid else None})
+    run = await run_with_answers(tool, [PAY] * 3, ["no", "yes", "of course"])
+    assert (run.result, paid) == (["rejected", "paid", "paid"], [5])
+
+
+async def test_a_once_only_tool_notices_another_customer_in_the_config():
+    async def pay(amount: int) -> str:
+        return get_config()["configurable"]["customer"]
+
+    async def worker(task):
+        graph = LangGraph(Model()).build([Tool(pay, {"once": True})], "Help.")
+        for name in ("ann", "bob"):
+            await graph.ainvoke({"messages": [script(PAY)]}, {"configurable": {"customer": name}})
+
+    assert "`key`" in str((await run_worker_async(worker, allow=Failed)).error)
+
+
+async def test_a_graph_that_waits_does_not_replace_the_turn_of_another_task():
+    driver, memory, other = LangGraph(Model()), InMemorySaver(), script(note="other")
+
+    async def chat(task):
+        await driver.run(other, memory=memory)
+
+    async def worker(task):
+        async def ask() -> str:
+            return await task.ask_async("Continue?")
+
+        await driver.run(script([("ask", {})]), [Tool(ask)], memory=memory)
+
+    async def answer(text):
+        await run_worker_async(chat)
+        return "yes"
+
+    assert "another run has written" in str((await run_worker_async(worker, answers=answer, allow=Failed)).error)
+    assert await driver.read_prompts(memory) == [other]

@@ -1,4 +1,4 @@
-"""Replays of what only the OpenAI Agents SDK has: handoff callbacks, error handlers and typed tool outputs."""
+"""Replays of what only the OpenAI Agents SDK has: sessions, handoff callbacks, error handlers and typed outputs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pydantic import BaseModel
 from tests.interop.frameworks.drivers import Model, OpenAIAgents, script
 from zenmesh.agent import InvalidInput
 from zenmesh.contrib.openai_agents import durable_tool
-from zenmesh.testing import run_worker_async
+from zenmesh.testing import run_with_crashes_async, run_worker_async
 
 pytestmark = pytest.mark.anyio
 
@@ -68,3 +68,47 @@ async def test_the_default_error_handler_does_not_hide_invalid_input():
         await OpenAIAgents(Model()).run(script([("book", {})]), [durable_tool(book)])
 
     assert str((await run_worker_async(worker, allow=InvalidInput)).error) == "no such flight"
+
+
+@pytest.mark.parametrize("is_file", [False, True])
+async def test_a_history_that_is_deleted_during_a_question_stays_deleted(tmp_path, is_file):
+    in_memory = agents.SQLiteSession("customer")
+
+    def open_session():
+        return agents.SQLiteSession("customer", tmp_path / "sessions.db") if is_file else in_memory
+
+    async def worker(task):
+        await OpenAIAgents(Model()).run(script(), memory=open_session())
+        await task.ask_async("Continue?")
+
+    async def answer(text):
+        assert len(await open_session().get_items()) == 2
+        await open_session().clear_session()
+        return "yes"
+
+    await run_worker_async(worker, answers=answer)
+    assert await open_session().get_items() == []
+
+
+async def test_a_write_is_not_repeated_if_another_task_appends_during_a_crash():
+    history, own = [], {"role": "user", "content": "own"}
+
+    class Session(agents.memory.SessionABC):
+        session_id = "customer"
+
+        async def get_items(self, limit=None):
+            return history[-limit:] if limit else history[:]
+
+        async def add_items(self, items):
+            history.extend(items)
+
+        pop_item = clear_session = None
+
+    async def worker(task):
+        history.append({"role": "user", "content": f"message {len(history)} of another task"})
+        await Session().add_items([own])
+
+    def check(run):
+        assert history.count(own) == 1
+
+    await run_with_crashes_async(worker, reset=history.clear, check=check)

@@ -16,6 +16,7 @@ import json
 import os
 import random
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
@@ -248,6 +249,19 @@ async def test_a_change_that_cannot_be_restored_fails_only_a_replay(framework):
     assert LEDGER == [1]
 
 
+async def test_changes_that_are_too_large_for_an_exception_fail_the_replay(framework):
+    async def book(context: Shopping) -> str:
+        context.undo.append("x" * 100_000)
+        raise ConnectionError("no rooms")
+
+    async def worker(task):
+        with suppress(Exception):
+            await framework.run(script([("book", {})]), [Tool(book)], Shopping())
+        await task.ask_async("Continue?")
+
+    assert "too large to store" in str((await run_worker_async(worker, answers=["yes"], allow=Failed)).error)
+
+
 async def test_tools_that_only_read_the_context_run_in_parallel(framework, monkeypatch):
     monkeypatch.setattr(_shared_state, "PATIENCE_S", 0.01)
     barrier = asyncio.Barrier(3)
@@ -319,8 +333,9 @@ async def test_concurrent_runs_with_one_prompt_keep_their_replies_in_any_order(f
     await interrupt_everywhere(framework, worker, check, requests=4, concurrent=2)
 
 
-async def test_runs_that_do_not_overlap_keep_their_replies_in_any_order(framework):
-    orders = iter([("ann", "bob"), ("bob", "ann")])
+@pytest.mark.parametrize("names", [("ann", "bob"), ("at 10:30", "at 11:00")])
+async def test_runs_that_do_not_overlap_keep_their_replies_in_any_order(framework, names):
+    orders = iter([names, names[::-1]])
 
     async def worker(task):
         names = next(orders)
@@ -328,8 +343,19 @@ async def test_runs_that_do_not_overlap_keep_their_replies_in_any_order(framewor
         await task.ask_async("Continue?")
         return replies
 
-    assert (await run_worker_async(worker, answers=["yes"])).result == {"ann": "ann", "bob": "bob"}
+    assert (await run_worker_async(worker, answers=["yes"])).result == {name: name for name in names}
     assert len(framework.model.requests) == 2
+
+
+async def test_a_clock_in_the_instructions_does_not_reorder_a_quick_replay(framework):
+    clock = iter(["10:30", "10:31", "10:31", "10:31"])
+
+    async def worker(task):
+        replies = [(await framework.run(script(), instructions=next(clock)))["for"] for _ in range(2)]
+        await task.ask_async("Continue?")
+        return replies
+
+    assert (await run_worker_async(worker, answers=["yes"])).result == ["10:30", "10:31"]
 
 
 async def test_a_context_and_instructions_may_differ_in_every_attempt(framework):
@@ -440,12 +466,93 @@ async def test_without_a_key_a_second_customer_fails_and_adding_one_does_not_pay
     assert list_actions("paid") == [("ann", 20), ("bob", 20)]
 
 
-async def test_a_once_only_tool_notices_another_customer_in_its_closure(framework):
+@pytest.mark.parametrize("fails", [False, True])
+async def test_adding_a_key_does_not_repeat_an_action_that_raised(framework, fails):
+    releases = itertools.chain([{}], itertools.repeat({"key": lambda context, amount: amount}))
+
+    async def pay(amount: int) -> str:
+        LEDGER.append(amount)
+        raise TimeoutError("the bank's reply was lost")
+
+    async def worker(task):
+        options = {"once": True, **next(releases)}
+        with suppress(Exception):
+            await framework.run(PAY, [Tool(pay, options)])
+        if fails and "key" not in options:
+            raise Failed("not paid")
+        await task.ask_async("Continue?")
+
+    await run_worker_async(worker, answers=["yes"], retries=1)
+    assert LEDGER == [20]
+
+
+async def test_a_key_must_not_contain_an_object_without_a_hash_of_its_data(framework):
+    class Customer:
+        name = "ann"
+
+    async def worker(task):
+        options = {"once": True, "key": lambda context, amount: (Customer(), amount)}
+        await framework.run(PAY, [Tool(pay, options)], Shopping())
+
+    assert "must be data" in str((await run_worker_async(worker, allow=Failed)).error)
+    assert not LEDGER
+
+
+async def charge(context: Shopping, amount: int) -> str:
+    LEDGER.append(amount)
+    context.total += amount
+    return "paid"
+
+
+CHARGE = script([("charge", {"amount": 5})])
+
+
+async def test_a_repeated_run_with_a_new_context_receives_the_changes_of_a_once_only_tool(framework):
+    async def worker(task):
+        first, second, other = Shopping(), Shopping(), Shopping(total=Decimal(100))
+        tools = [Tool(charge, {"once": True, "key": lambda context, amount: amount})]
+        for shopping in (first, first, second, *([other] if task.input else [])):
+            await framework.run(CHARGE, tools, shopping)
+        await task.ask_async("Continue?")
+        return int(first.total), int(second.total)
+
+    assert ((await run_worker_async(worker, answers=["yes"])).result, LEDGER) == ([5, 5], [5])
+    assert "same context object" in str((await run_worker_async(worker, "other", allow=Failed)).error)
+
+
+@pytest.mark.parametrize("repeats_changes", [False, True])
+async def test_happened_must_repeat_the_changes_of_its_tool(framework, repeats_changes):
+    def happened(context, amount):
+        if LEDGER and repeats_changes:
+            context.total += amount
+        return "paid" if LEDGER else None
+
+    async def worker(task):
+        await framework.run(CHARGE, [Tool(charge, {"once": True, "happened": happened})], shopping := Shopping())
+        await task.ask_async("Continue?")
+        return int(shopping.total)
+
+    def check(run):
+        assert LEDGER == [5]
+        assert run.result == 5 or (not repeats_changes and "same changes in `happened`" in str(run.error))
+
+    await run_with_crashes_async(worker, reset=LEDGER.clear, check=check, answers=lambda text: "yes", allow=Failed)
+
+
+@pytest.mark.parametrize("has_helper", [False, True])
+async def test_a_once_only_tool_notices_another_customer_in_its_closure(framework, has_helper):
     def create_tool(customer):
+        def send():
+            return customer
+
         async def pay(amount: int) -> str:
             return customer
 
-        return Tool(pay, {"once": True})
+        async def pay_through_helper(amount: int) -> str:
+            return send()
+
+        pay_through_helper.__name__ = "pay"
+        return Tool(pay_through_helper if has_helper else pay, {"once": True})
 
     async def worker(task):
         return [await framework.run(PAY, [create_tool(name)]) for name in ("ann", "bob")]
