@@ -31,12 +31,10 @@ from langchain_core.messages import (
     messages_from_dict,
 )
 from langchain_core.runnables import Runnable, ensure_config
-from langchain_core.runnables.config import merge_configs, set_config_context
+from langchain_core.runnables.config import merge_configs
 from langchain_core.tools import StructuredTool, ToolException
 from langgraph._internal._constants import CONFIG_KEY_RUNTIME
-from langgraph.constants import TAG_NOSTREAM
 from langgraph.errors import GraphBubbleUp
-from langgraph.graph.message import push_message
 from langgraph.prebuilt.tool_node import ToolCallRequest
 from langgraph.runtime import get_runtime
 from langgraph.types import Command
@@ -46,6 +44,7 @@ from zenmesh.agent.values import from_json, to_json
 from zenmesh.contrib import _langgraph_checkpoints, _langgraph_stores, _langgraph_tasks
 from zenmesh.contrib._langgraph_checkpoints import digest_data
 from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
+from zenmesh.contrib._langgraph_messages import recording_responses, stream_response
 from zenmesh.contrib._objects import read_contents
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._results import decode_result, encode_result
@@ -68,14 +67,6 @@ class _ModelTags(BaseCallbackHandler):
 
     def on_chat_model_start(self, *_args: Any, tags: list[str] | None = None, **_kwargs: Any) -> None:
         self.tags = [tag for tag in tags or () if not tag.startswith("seq:step")]
-
-
-def _stream_stored_message(message: BaseMessage, tags: list[str]) -> None:
-    """Send a stored response to the graph's `messages` stream, which received its tokens in the first attempt."""
-    if TAG_NOSTREAM in tags:
-        return
-    with set_config_context(merge_configs(ensure_config(), {"metadata": {"tags": tags} if tags else {}})) as context:
-        context.run(push_message, message, state_key=None)
 
 
 async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *, result_type: Any = None) -> Any:
@@ -116,10 +107,9 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
     stored = await run_step(label, identify(history), request, fingerprint)
     if result_type is not None:
         return from_json(stored, result_type)
-    message = messages_from_dict([stored])[0]
-    if replayed and node_name and message.id:
-        _stream_stored_message(message, stored.get("tags", []))
-    return message
+    if node_name:
+        stream_response(stored, is_replayed=replayed)
+    return messages_from_dict([stored])[0]
 
 
 async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallRequest], Awaitable[Any]]) -> Any:
@@ -133,10 +123,13 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
         return await execute(request)
     name, arguments, config = call["name"], call["args"], request.runtime.config
     bubbled: list[BaseException] = []
+    streamed: set[int] = set()  # the stages that have run in this attempt
 
     async def run(interrupts: Interrupts, events: list[object]) -> object:
-        with _recording_events(request, events):
+        streamed.add(len(interrupts.answers))
+        with _recording_events(request, events), recording_responses() as responses:
             record = await run_isolated(interrupts)
+        record = {**record, "responses": responses} if responses else record
         return {**record, "events": encode_result(events)} if events else record
 
     async def run_isolated(interrupts: Interrupts) -> Any:
@@ -176,6 +169,9 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
         if stored is not None and "events" in stored and not events:
             for event in decode_result(f"the tool {name!r}", stored["events"]):
                 request.runtime.stream_writer(event)
+        if stored is not None and len(interrupts.answers) not in streamed:
+            for response in stored.get("responses", ()):
+                stream_response(response, is_replayed=True)
         return stored
 
     async def run_stored(interrupts: Interrupts, events: list[object]) -> Any:

@@ -47,6 +47,25 @@ async def test_every_attempt_streams_the_same_text(returns_message):
     assert {run.result for run in await run_with_crashes_async(write)} == {"a first draft"}
 
 
+@pytest.mark.parametrize("subgraphs", [False, True])
+async def test_a_replay_streams_the_responses_of_a_stored_sub_agent(subgraphs):
+    attempts = []
+
+    async def worker(task):
+        driver = LangGraph(Model())
+        graph, prompt = driver.build([driver.delegate([])], "Help."), script([("delegate", {"input": script()})])
+        items = [
+            one async for one in graph.astream({"messages": [prompt]}, stream_mode="messages", subgraphs=subgraphs)
+        ]
+        items = items if subgraphs else [((), one) for one in items]
+        attempts.append([(len(path), data["langgraph_node"], message.text) for path, (message, data) in items])
+        await task.ask_async("Continue?")
+
+    await run_worker_async(worker, answers=["yes"])
+    assert attempts[0] == attempts[1]
+    assert any(depth == 1 and "Assist." in text for depth, _, text in attempts[1]) == subgraphs
+
+
 async def test_a_stored_command_refers_to_the_messages_of_this_attempt():
     calls = []
 
