@@ -232,7 +232,7 @@ def _is_value_class(kind: type) -> bool:
     return is_framework_data or issubclass(kind, (*VALUES, *_ADDRESSES))
 
 
-def _list_constants(kind: type) -> dict[str, object]:
+def _list_constants(kind: Any) -> dict[str, object]:
     """Return the instances that a class of the program or its module defines. A copy would not be equal to them."""
     if kind.__eq__ is not object.__eq__ or not is_own_module(kind.__module__):
         return {}
