@@ -14,6 +14,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -55,6 +56,7 @@ class Named:
     swarms: int
     least: int = 1
     story: Story | None = None  # None: drawn by the seed
+    build: Callable[[int, int, int], Scenario] | None = None  # replaces `story`; takes the seed, swarms and faults_s
     per_s: int = 2
     tasks_per_s: float = 0.5  # in total over all users
     hostile: int = 0  # how many of the last hosts are hostile
@@ -85,33 +87,13 @@ def named(
     faults_s = entry.faults_s if faults_s is None else faults_s
     if not entry.least <= count <= MAX_SWARMS:
         raise UsageError(f"{name} requires between {entry.least} and {MAX_SWARMS} swarms, got {count}")
-    if name == fleet.NAME:
-        drawn = fleet.founding(seed, count, faults_s)
-    elif name == rollout.NAME:
-        drawn = rollout.rollout(seed, count, faults_s)
-    elif name == shared_tasks.NAME:
-        drawn = shared_tasks.shared_tasks(seed, count, faults_s)
-    elif name == shared_tasks.DAMAGE:
-        drawn = shared_tasks.damaged_archives(seed, count, faults_s)
-    elif name == ANSWERS:
-        drawn = msgspec.structs.replace(
-            with_answers(generate(seed, count, faults_s=faults_s, agents=True)), name=name
-        )
-    elif name == PROJECTS:
-        drawn = msgspec.structs.replace(
-            with_questions(generate(seed, count, faults_s=faults_s, agents=True)), name=name
-        )
-    elif name == custom_decisions.NAME:
-        drawn = custom_decisions.decisions(seed, count, faults_s)
-    elif name == messaging.NAME:
-        drawn = messaging.messaging(seed, count, faults_s)
+    if entry.build is not None:
+        drawn = entry.build(seed, count, faults_s)
     elif entry.story is None:
         drawn = generate(seed, count, faults_s=faults_s, govern=govern)
-    elif entry.story is month.month:
-        drawn = _month(name, seed, count, faults_s)
     else:
         drawn = _scripted(name, seed, count, faults_s)
-    return msgspec.structs.replace(drawn, canary=canary)
+    return msgspec.structs.replace(drawn, name=name, canary=canary)
 
 
 def again(scenario: Scenario) -> str:
@@ -147,6 +129,14 @@ def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
         agents_each=entry.agents_each,
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
     )
+
+
+def _answers(seed: int, count: int, faults_s: int) -> Scenario:
+    return with_answers(generate(seed, count, faults_s=faults_s, agents=True))
+
+
+def _projects(seed: int, count: int, faults_s: int) -> Scenario:
+    return with_questions(generate(seed, count, faults_s=faults_s, agents=True))
 
 
 def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
@@ -269,34 +259,42 @@ NAMED: dict[str, Named] = {
         ),
         swarms=6,
         least=3 + month.LATE,
-        story=month.month,
+        build=partial(_month, "month"),
         faults_s=month.MONTH_S,
     ),
     fleet.NAME: Named(
         what="machines with a shared secret create a federation despite crashes, partitions and lost disks",
         swarms=5,
+        build=fleet.founding,
         faults_s=fleet.FAULTS_S,
     ),
     rollout.NAME: Named(
         what="autopilot replaces every voter in a fleet twice, despite random faults and a Byzantine voter",
         swarms=6,
         least=rollout.LEAST_SWARMS,
+        build=rollout.rollout,
         faults_s=rollout.FAULTS_S,
     ),
     shared_tasks.NAME: Named(
         what="customers repeat shared tasks on a fleet, despite random faults and the replacement of its voters",
         swarms=4,
+        build=shared_tasks.shared_tasks,
         faults_s=shared_tasks.FAULTS_S,
     ),
     shared_tasks.DAMAGE: Named(
         what="like `shared`, but every swarm votes, and the voters' archives of finished tasks are damaged",
         swarms=3,
         least=3,
+        build=shared_tasks.damaged_archives,
         faults_s=shared_tasks.FAULTS_S,
     ),
-    ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4),
-    PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4),
-    custom_decisions.NAME: Named(what="queens vote on custom actions, under random faults", swarms=4),
-    messaging.NAME: Named(what="programs publish and subscribe, under random faults", swarms=4),
+    ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4, build=_answers),
+    PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4, build=_projects),
+    custom_decisions.NAME: Named(
+        what="queens vote on custom actions, under random faults", swarms=4, build=custom_decisions.decisions
+    ),
+    messaging.NAME: Named(
+        what="programs publish and subscribe, under random faults", swarms=4, build=messaging.messaging
+    ),
     NAME: Named(what="the random faults that fuzzing generates for the seed", swarms=5),
 }
