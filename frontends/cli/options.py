@@ -50,9 +50,19 @@ CredentialsOption = Annotated[
         help="The credentials file for --url, from `zenmesh access grant`. Default: $ZENMESH_CREDENTIALS.",
     ),
 ]
+ListenOption = Annotated[
+    list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
+]
+MdnsOption = Annotated[
+    bool | None, typer.Option("--mdns/--no-mdns", help="Discover other nodes on the LAN with mDNS.")
+]
 MapPortOption = Annotated[
     bool | None,
     typer.Option("--map-port/--no-map-port", help="Ask the router to forward the port, using NAT-PMP or UPnP."),
+]
+BeforeOption = Annotated[
+    int | None,
+    typer.Option("--before", metavar="N", help="Show older tasks. N is printed at the end of the previous page."),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the result, or any error, as JSON.")]
 WaitOption = Annotated[

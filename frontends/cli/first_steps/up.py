@@ -26,7 +26,7 @@ from frontends.cli.node.federations import member_address
 from frontends.cli.node.fleet import AutopilotOption, ExpectOption, SecretOption, parse_fleet_options
 from frontends.cli.node.relay import keep_relays, typed_relays
 from frontends.cli.node.status_text import other_version
-from frontends.cli.options import HomeOption, JsonOption, MapPortOption
+from frontends.cli.options import HomeOption, JsonOption, ListenOption, MapPortOption, MdnsOption
 from mesh.protocol.commands import Join
 from wire.errors import NotRunning, Rejected, UsageError
 from wire.ids import peer_id_of
@@ -70,12 +70,8 @@ def up(
             "--federation", metavar="NAME", help="The name of the new federation. Default: the project name."
         ),
     ] = None,
-    listen: Annotated[
-        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
-    ] = None,
-    mdns: Annotated[
-        bool | None, typer.Option("--mdns/--no-mdns", help="Discover other nodes on the LAN with mDNS.")
-    ] = None,
+    listen: ListenOption = None,
+    mdns: MdnsOption = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
     relay: Annotated[

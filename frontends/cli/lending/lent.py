@@ -9,7 +9,7 @@ import typer
 
 from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.options import BeforeOption, CredentialsOption, JsonOption, NodeOption
 from frontends.text.costs import cost_text, usd_cell
 from wire.errors import Rejected, UsageError
 from wire.text import shortened
@@ -30,10 +30,7 @@ def list_(
     limit: Annotated[
         int, typer.Option("--limit", metavar="N", min=1, max=1000, help="Show only the N most recent tasks.")
     ] = 50,
-    before: Annotated[
-        int | None,
-        typer.Option("--before", metavar="N", help="Show older tasks. N is printed at the end of the previous page."),
-    ] = None,
+    before: BeforeOption = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,

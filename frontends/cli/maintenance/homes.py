@@ -13,7 +13,7 @@ from frontends.cli.asking import Result, home_of, print_result, typed_ticket, wa
 from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.node.recovery_text import shared_tasks_text, show_restored_tasks
-from frontends.cli.options import HomeOption, JsonOption
+from frontends.cli.options import HomeOption, JsonOption, ListenOption
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
@@ -32,9 +32,7 @@ def init(
             "--profile", help="Use timeouts suited to a LAN (lan), the internet (wan), or slow links (spec)."
         ),
     ] = "lan",
-    listen: Annotated[
-        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
-    ] = None,
+    listen: ListenOption = None,
     backup_of: Annotated[
         str | None,
         typer.Option(

@@ -15,7 +15,15 @@ from frontends.cli.asking import Result, home_of, node_of, print_result, warn
 from frontends.cli.console import facts, on_terminal, say, table
 from frontends.cli.node.health_text import health_text, quorum_facts
 from frontends.cli.node.status_text import Activity, activity_of, attention, summary, waiting_for_user
-from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
+from frontends.cli.options import (
+    CredentialsOption,
+    HomeOption,
+    JsonOption,
+    ListenOption,
+    MapPortOption,
+    MdnsOption,
+    NodeOption,
+)
 from frontends.cli.work.waiting import open_requests_at, request_lines, waiting_at
 from frontends.text.times import duration_text
 from wire.errors import ZenmeshError
@@ -33,15 +41,11 @@ _SILENT = {
 
 
 def run(
-    listen: Annotated[
-        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
-    ] = None,
+    listen: ListenOption = None,
     bootstrap: Annotated[
         list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Connect to this member. Repeatable.")
     ] = None,
-    mdns: Annotated[
-        bool | None, typer.Option("--mdns/--no-mdns", help="Discover other nodes on the LAN with mDNS.")
-    ] = None,
+    mdns: MdnsOption = None,
     metrics: Annotated[
         str | None,
         typer.Option("--metrics", metavar="HOST:PORT", help="Also serve Prometheus metrics on this address."),

@@ -83,6 +83,9 @@ StateFilter = Annotated[
     str | None,
     typer.Option("--state", metavar="STATE", help=f"Include only tasks in this state: {', '.join(STATES)}."),
 ]
+SwarmFilter = Annotated[
+    str | None, typer.Option("--swarm", metavar="SWARM", help="Include only tasks that ran on this swarm.")
+]
 TypeFilter = Annotated[
     str | None, typer.Option("--type", metavar="TYPE", help="Include only tasks of this agent type.")
 ]

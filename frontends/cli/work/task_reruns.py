@@ -56,9 +56,7 @@ def retry(
         str | None, typer.Option("--state", metavar="STATE", help="Retry failed (the default) or cancelled tasks.")
     ] = None,
     type_: shared.TypeFilter = None,
-    swarm: Annotated[
-        str | None, typer.Option("--swarm", metavar="SWARM", help="Include only tasks that ran on this swarm.")
-    ] = None,
+    swarm: shared.SwarmFilter = None,
     key: filters.KeyFilter = None,
     key_prefix: filters.KeyPrefixFilter = None,
     since: filters.SinceFilter = None,

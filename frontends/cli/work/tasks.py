@@ -14,7 +14,7 @@ import typer
 from bootstrap import streams
 from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import can_ask, confirm, on_terminal, say, show_text
-from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from frontends.cli.options import BeforeOption, CredentialsOption, JsonOption, NodeOption, between
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
@@ -58,11 +58,11 @@ class _Delivery:
     They are validated before the task is submitted, so that a mistake is not discovered after hours of work.
     """
 
-    out: Path | None
-    apply: bool
-    branch: str | None
-    raw: bool
-    quiet: bool
+    out: Path | None = None
+    apply: bool = False
+    branch: str | None = None
+    raw: bool = False
+    quiet: bool = False
     as_json: bool
     publisher: pulls.Publisher | None = None
 
@@ -268,9 +268,7 @@ def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> 
 
 def deliver(turn: Task, *, apply: bool, publisher: pulls.Publisher | None, as_json: bool) -> int:
     """Wait for a turn that another command submitted, and then print or apply its result. Return the exit code."""
-    delivery = _Delivery(
-        out=None, apply=apply, branch=None, raw=False, quiet=False, as_json=as_json, publisher=publisher
-    )
+    delivery = _Delivery(apply=apply, as_json=as_json, publisher=publisher)
     with Bar() as bar:
         return _deliver(turn, delivery, bar, None)
 
@@ -281,7 +279,7 @@ def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
     Call this after sending a message to `turn`. A message that arrives too late starts a new turn. In that case, the
     new turn's result is printed too.
     """
-    delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)
+    delivery = _Delivery(as_json=as_json)
     while as_json and (later := turn.wait().get("next_turn")):  # only one object is printed
         turn = node.task(later)
     with Bar() as bar:
@@ -305,9 +303,7 @@ def show(
 def list_(
     state: shared.StateFilter = None,
     type_: shared.TypeFilter = None,
-    swarm: Annotated[
-        str | None, typer.Option("--swarm", metavar="SWARM", help="Include only tasks that ran on this swarm.")
-    ] = None,
+    swarm: shared.SwarmFilter = None,
     parent: Annotated[
         str | None, typer.Option("--parent", metavar="ID", help="Include only this task's subtasks.")
     ] = None,
@@ -317,10 +313,7 @@ def list_(
             "--limit", metavar="N", min=1, help=f"Show only the N most recent tasks. Default on a terminal: {PAGE}."
         ),
     ] = None,
-    before: Annotated[
-        int | None,
-        typer.Option("--before", metavar="N", help="Show older tasks. N is printed at the end of the previous page."),
-    ] = None,
+    before: BeforeOption = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
