@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from zenmesh.coding.handover.masking import Secrets
     from zenmesh.files import Branch, Change
     from zenmesh.files.borrower.branch import Describe
+    from zenmesh.files.trees.store import Chunks
     from zenmesh.results import OpenQuestion, TaskEvent, TaskInfo, TaskTree
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
@@ -467,14 +468,7 @@ class Task:
         """
         from zenmesh.files import changes
 
-        arguments = (
-            *self._roots(),
-            self._session.chunks(),
-            self._warn_once,
-            optional_path(directory),
-            as_list(include),
-        )
-        return changes(*arguments, checked=self._checked)
+        return changes(*self._patch_inputs(), optional_path(directory), as_list(include), checked=self._checked)
 
     @blocking
     def diff(self, directory: StrPath | None = None, *, limit: int | None = None, include: Patterns = ()) -> bytes:
@@ -497,16 +491,9 @@ class Task:
                     )
                 )
             return str(found["diff"] or "").encode()[:limit]
-        arguments = (
-            *self._roots(),
-            self._session.chunks(),
-            self._warn_once,
-            limit,
-            optional_path(directory),
-            as_list(include),
-        )
+        inputs = self._patch_inputs()
         self._warn_of_outcome()
-        return diff(*arguments, checked=self._checked)
+        return diff(*inputs, limit, optional_path(directory), as_list(include), checked=self._checked)
 
     @blocking
     def apply(
@@ -532,13 +519,7 @@ class Task:
         """
         from zenmesh.files import apply
 
-        arguments = (
-            *self._roots(),
-            self._session.chunks(),
-            self._warn_once,
-            optional_path(directory),
-            as_list(include),
-        )
+        arguments = *self._patch_inputs(), optional_path(directory), as_list(include)
         self._warn_of_outcome()
         task, checked = apply_id_of(self.info), self._checked
         return apply(
@@ -554,6 +535,10 @@ class Task:
         from zenmesh.files import undo
 
         return undo(optional_path(directory), self._session.warn, conflicts=conflicts, task=apply_id_of(self.info))
+
+    def _patch_inputs(self) -> tuple[bytes, bytes, Chunks, Callable[[str], None]]:
+        """Return the leading arguments that `changes`, `diff` and `apply` in `zenmesh.files` share."""
+        return *self._roots(), self._session.chunks(), self._warn_once
 
     def _warn_once(self, warning: str) -> None:
         if warning not in self._warned:
