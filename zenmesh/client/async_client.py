@@ -91,12 +91,16 @@ def _in_thread_with_files(method: Callable[Concatenate[Client, P], R]) -> Callab
     return submit
 
 
-def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:
+def _returning(wrap: Callable[[S], R], method: Callable[P, S]) -> Callable[P, R]:
     @functools.wraps(method)
-    def wrapped(*args: P.args, **kwargs: P.kwargs) -> AsyncTask:
-        return AsyncTask(method(*args, **kwargs))
+    def wrapped(*args: P.args, **kwargs: P.kwargs) -> R:
+        return wrap(method(*args, **kwargs))
 
     return wrapped
+
+
+def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:
+    return _returning(lambda task: AsyncTask(task), method)  # called before AsyncTask is defined
 
 
 class AsyncStream(_Wrapper[Stream]):
@@ -196,14 +200,6 @@ class AsyncPlan(_Wrapper[Plan]):
     branches = _call(Plan.branches)
 
 
-def _async_plan(method: Callable[P, Plan]) -> Callable[P, AsyncPlan]:
-    @functools.wraps(method)
-    def wrapped(*args: P.args, **kwargs: P.kwargs) -> AsyncPlan:
-        return AsyncPlan(method(*args, **kwargs))
-
-    return wrapped
-
-
 class AsyncMemory(_Wrapper[Memory]):
     """The asynchronous version of `Memory`.
 
@@ -249,14 +245,6 @@ class AsyncSubscription(_Wrapper[Subscription]):
         return message
 
     close = _call(Subscription.close)
-
-
-def _async_subscription(method: Callable[P, Subscription]) -> Callable[P, AsyncSubscription]:
-    @functools.wraps(method)
-    def wrapped(*args: P.args, **kwargs: P.kwargs) -> AsyncSubscription:
-        return AsyncSubscription(method(*args, **kwargs))
-
-    return wrapped
 
 
 class AsyncClient(_Wrapper[Client]):
@@ -322,8 +310,8 @@ class AsyncClient(_Wrapper[Client]):
     remove_tasks = _call(Client.remove_tasks)
     map = _iterate(Client.map, is_batch=True)
     map_tasks = _iterate(_async_tasks(Client.map_tasks), is_batch=True)
-    run_plan = _call(_async_plan(Client.run_plan))
-    plan = _call(_async_plan(Client.plan))
+    run_plan = _call(_returning(AsyncPlan, Client.run_plan))
+    plan = _call(_returning(AsyncPlan, Client.plan))
     plans = _call(Client.plans)
     reviews = _call(Client.reviews)
     review = _call(Client.review)
@@ -356,5 +344,5 @@ class AsyncClient(_Wrapper[Client]):
     decisions = _call(Client.decisions)
     publish = _call(Client.publish)
     publish_many = _call(Client.publish_many)
-    subscribe = _call(_async_subscription(Client.subscribe))
+    subscribe = _call(_returning(AsyncSubscription, Client.subscribe))
     follow_decisions = _iterate(Client.follow_decisions)
