@@ -654,7 +654,7 @@ class Agents:
             case StopRun() if run and order.kill_reason:
                 run.abort(order.kill_reason)
             case StopRun() if run:
-                run.stop()
+                run.stop(is_failure=order.is_failure)
             case LimitRun() if run:
                 run.limit(order.max_tokens, order.quota, order.allowed)
             case AnswerCall() if run and run.socket:

@@ -597,6 +597,7 @@ class StopRun(msgspec.Struct, frozen=True, kw_only=True):
 
     run: str
     kill_reason: str = ""  # if set, kill the agent immediately and report the run as lost
+    is_failure: bool = False  # see `Run.stop`
 
 
 class CopyRun(msgspec.Struct, frozen=True, kw_only=True):

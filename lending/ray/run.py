@@ -29,10 +29,11 @@ class RemoteRun(Run):
         self._calls: trio.CancelScope | None = None  # the task socket is served from its first use
         self._serving = trio.Lock()
 
-    def stop(self, reason: str = "the run was stopped before it finished") -> None:
+    def stop(self, reason: str = "the run was stopped before it finished", *, is_failure: bool = False) -> None:
         """Tell the worker to stop the run."""
-        super().stop(reason)
-        self._channel.send(StopRun(run=self.order.run, kill_reason=reason if self.aborted else ""))
+        super().stop(reason, is_failure=is_failure)
+        kill_reason = reason if self.aborted else ""
+        self._channel.send(StopRun(run=self.order.run, kill_reason=kill_reason, is_failure=is_failure))
 
     def tell(self, order: TellRun) -> None:
         """Forward an update from the borrower to the worker."""
