@@ -2,7 +2,8 @@
 
 In a task, a graph reads its thread's position in a step, and keeps its checkpoints in memory. When the call of the
 graph ends, another step writes them to the checkpointer. A replay starts from the stored position, and skips that
-write. Checkpoint IDs are random, so if it continues the thread, it writes its own copies as a branch.
+write. Checkpoint IDs are random, so if it continues the thread, it writes its own copies as a branch. Their metadata
+names their writer and numbers them, which tells any attempt how much of the task's progress the checkpointer has.
 
 LangGraph has no hook for this, so `install` wraps methods of `Pregel`. Outside a task, the wrappers do nothing.
 """
@@ -10,6 +11,7 @@ LangGraph has no hook for this, so `install` wraps methods of `Pregel`. Outside 
 from __future__ import annotations
 
 import itertools
+import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, closing
@@ -27,12 +29,17 @@ from langgraph.pregel._checkpoint import put_writes_accepts_task_path
 
 from zenmesh.agent import Task
 from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.waiting import resolve_awaitable, run_blocking
-from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
+from zenmesh.contrib._closures import collect_variables
+from zenmesh.contrib._objects import Decoder, Encoder, Unstorable, read_contents
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import attempt_local, refuse, run_numbered
+from zenmesh.contrib._steps import attempt_local, hash_variables, refuse, run_numbered
 
 Position = tuple[str, str]  # a checkpoint's namespace and ID
+
+VARIABLES = "__zenmesh_variables"  # the entry of `configurable` with the hashes of a run's variables
+_WRITER, _NUMBER = "zenmesh_writer", "zenmesh_number"  # in a checkpoint's metadata
 
 
 @dataclass
@@ -68,10 +75,13 @@ class _Thread:
     writes: dict[Position, dict[tuple[str, int], Any]] = field(default_factory=lambda: defaultdict(dict))
     pinned: set[Position] = field(default_factory=set)  # those of the checkpointer whose writes are all in `writes`
     start: str | None = None  # the last checkpoint that someone else has written
-    written: str | None = None  # the last checkpoint that this task has written, in any attempt
+    writer: str = ""  # marks this task's checkpoints, and is the same in every attempt
+    count: int = 0  # of this attempt's checkpoints, without those of subgraphs
+    steps: tuple[str, ...] = ()  # those that enclosed the last `commit`
     unwritten: list[tuple[str, Any, Any]] = field(default_factory=list)
     is_changed: bool = False  # since the last `commit`
     requests: set[str] = field(default_factory=set)  # a hash of each `interrupt()` value since then
+    unstored: set[str] = field(default_factory=set)  # the nodes that have finished without a step since then
 
     def locate(self, namespace: str, id: str | None = None) -> dict[str, Any]:
         settings = {"thread_id": self.id, "checkpoint_ns": namespace}
@@ -79,6 +89,8 @@ class _Thread:
 
     async def get(self, access: _Access, config: Any) -> Any:
         namespace, id = config["configurable"].get("checkpoint_ns", ""), config["configurable"].get("checkpoint_id")
+        if id and not self.writer:
+            await self._pin(access, "")
         if not id:
             # A namespace with a task's ID is new, unless `_pin` has found it.
             if ":" not in namespace and not (namespace in self.heads and (self.is_changed or namespace)):
@@ -107,8 +119,13 @@ class _Thread:
 
         async def read() -> object:
             latest = await access.call("get_tuple", self.locate(namespace))
-            if latest is None or latest.checkpoint["id"] == self.written:
-                return None if latest else []
+            number = self._read_number(latest)
+            # A replay that skips a step does not have the checkpoints from inside it.
+            is_known = 0 < number <= self.count and ENCLOSING_STEPS.get()[: len(self.steps)] == self.steps
+            positions = None if is_known else await read_positions(latest) if latest else []
+            return self.writer or uuid.uuid4().hex, number, positions
+
+        async def read_positions(latest: Any) -> object:
             found = {namespace: latest}
             if latest.pending_writes and not namespace:  # it was interrupted, perhaps inside a subgraph
                 for one in await access.list({"configurable": {"thread_id": self.id}}):
@@ -116,7 +133,9 @@ class _Thread:
                         found.setdefault(one.config["configurable"]["checkpoint_ns"], one)
             return [[name, one.checkpoint["id"], _encode_writes(one.pending_writes)] for name, one in found.items()]
 
-        if (stored := await access.step("read", (str(self.id), namespace), read)) is None:
+        self.writer, number, stored = await access.step("read", (str(self.id), namespace), read)
+        self.count = max(self.count, number)
+        if stored is None:
             return  # it is where this task has left it
         if not namespace:
             self.heads, self.unwritten, self.start = {}, [], stored[0][1] if stored else None
@@ -133,7 +152,11 @@ class _Thread:
             config["configurable"].get("checkpoint_ns", ""),
             config["configurable"].get("checkpoint_id"),
         )
-        data = self.serde.dumps_typed([checkpoint, get_checkpoint_metadata(config, metadata), parent])
+        metadata = get_checkpoint_metadata(config, metadata)
+        if not namespace:
+            self.count += 1
+            metadata = {**metadata, _WRITER: self.writer, _NUMBER: self.count}
+        data = self.serde.dumps_typed([checkpoint, metadata, parent])
         self.checkpoints[namespace, checkpoint["id"]], self.heads[namespace] = data, checkpoint["id"]
         self.unwritten.append(("put", data, (self.locate(namespace, parent), dict(versions))))
         self.is_changed = True
@@ -180,26 +203,21 @@ class _Thread:
         if not self.is_changed:
             return
         requests, self.requests, self.is_changed = sorted(self.requests), set(), False
-
-        has_written = False
+        unstored, self.unstored, has_written = sorted(self.unstored), set(), False
+        self.steps = ENCLOSING_STEPS.get()
 
         async def check() -> None:
-            latest = await access.call("get_tuple", self.locate(""))
-            if latest is not None and latest.checkpoint["id"] not in (self.start, self.written):
-                refuse(
-                    f"another run has written to the thread {self.id!r} since this one read it, and its messages"
-                    " would be lost. Run one task at a time on a thread, and call task.ask_async between the graph's"
-                    " calls, after an interrupt()"
-                )
+            if self._has_moved(await access.call("get_tuple", self.locate(""))):
+                self._refuse_overwrite()
 
         async def write() -> object:
             nonlocal has_written
             has_written = True
             await self.flush(access)
-            return self.written, requests
+            return requests
 
         await access.step("check", str(self.id), check)  # separately, because a crash may interrupt the write
-        self.written, earlier = await access.step("write", str(self.id), write)
+        earlier = await access.step("write", str(self.id), write)
         if requests:  # a program that generates its thread IDs has a new thread in each attempt
             first = await access.step("interrupts", None, lambda: resolve_awaitable(requests))
             earlier = first if has_written else earlier
@@ -209,8 +227,42 @@ class _Thread:
                 " so the answer may not apply to it. Call models through call_model, and compute whatever else can"
                 " vary in a step"
             )
-        if self.unwritten and await access.call("get_tuple", self.locate("", self.written)) is None:
-            await self.flush(access)  # the checkpointer was in the memory of the earlier attempt
+        if has_written:
+            return
+        await self.catch_up(access)  # the checkpointer may have been in the memory of an earlier attempt
+        if unstored:
+            access.task._context.replay.warn(
+                f"every attempt runs these graph nodes again: {', '.join(map(repr, unstored))}. If one has a side"
+                " effect, put that in a step"
+            )
+
+    async def catch_up(self, access: _Access) -> None:
+        """Write the new checkpoints without a step, unless the checkpointer has an attempt's that got as far."""
+        latest = await access.call("get_tuple", self.locate(""))
+        if self._has_moved(latest):
+            own = await access.list(self.locate(""), filter={_WRITER: self.writer}, limit=1)
+            if max(map(self._read_number, own), default=0) < self.count:
+                self._refuse_overwrite()
+        elif (
+            latest is None
+            or self._read_number(latest) < self.count
+            or ("", latest.checkpoint["id"]) in self.checkpoints
+        ):
+            await self.flush(access)
+
+    def _has_moved(self, latest: Any) -> bool:
+        return bool(latest) and latest.checkpoint["id"] != self.start and not self._read_number(latest)
+
+    def _read_number(self, saved: Any) -> int:
+        """Return the number of a checkpoint that this task has written, or else 0."""
+        return int(saved.metadata[_NUMBER]) if saved and saved.metadata.get(_WRITER) == self.writer else 0
+
+    def _refuse_overwrite(self) -> None:
+        refuse(
+            f"another run has written to the thread {self.id!r} since this one read it, and its messages would"
+            " be lost. Run one task at a time on a thread, and call task.ask_async between the graph's calls, after"
+            " an interrupt()"
+        )
 
     async def flush(self, access: _Access) -> None:
         """Write the new checkpoints."""
@@ -223,7 +275,6 @@ class _Thread:
                 writes = [tuple(write) for write in self.serde.loads_typed(data)]
                 await access.call(method, config, writes, *rest[: 1 + has_path])
             del self.unwritten[0]
-        self.written = self.heads.get("")
 
 
 def digest_data(value: object) -> str:
@@ -322,10 +373,37 @@ async def _commit(own: tuple[_TaskSaver, _Thread] | None, error: BaseException |
         return
     saver, thread = own
     access = saver.awaiting if is_async else saver.blocking
-    if error is None or (isinstance(error, Exception) and not access.task._attempt.is_stopping):
+    if error is None:
         await thread.commit(access)
-    elif isinstance(error, GeneratorExit) and thread.is_changed and not access.task._attempt.is_stopping:
-        await thread.flush(access)  # not in a step, because the garbage collector decides when this happens
+    elif isinstance(error, Exception | GeneratorExit) and thread.is_changed and not access.task._attempt.is_stopping:
+        await thread.catch_up(access)  # not in a step, because another attempt may get further
+
+
+def note_unstored_node(config: Any, name: str) -> None:
+    """Remember a node that has finished without a step. A replay repeats it, although a checkpointer would not."""
+    if isinstance(saver := config["configurable"][CONFIG_KEY_CHECKPOINTER], _TaskSaver):
+        saver.find_thread(config).unstored.add(name)
+
+
+def read_metadata(config: Any) -> dict[str, object]:
+    """Return the entries of a run's metadata that the program has set."""
+    items = config.get("metadata", {}).items()
+    return {
+        name: value for name, value in items if not name.startswith(("_", "checkpoint_", "langgraph_", "ls_", "lc_"))
+    }
+
+
+def _add_variables(graph: Any, input: Any, config: Any) -> Any:
+    """Return `config` with hashes of what can tell this run from others. A node cannot see its graph's tools."""
+    if (task := CURRENT_TASK.get()) is None:
+        return config
+    inherited, state = ensure_config(graph.config, config), read_contents(input)
+    state = state if isinstance(state, dict) else {"input": input}
+    variables = {f"state.{name}": value for name, value in state.items() if name != "messages"}
+    hashes = hash_variables(task, read_metadata(inherited) | variables | collect_variables(None, {}, graph))
+    hashes += inherited["configurable"].get(VARIABLES, "").split()
+    config = config or {}
+    return {**config, "configurable": {**(config.get("configurable") or {}), VARIABLES: " ".join(hashes)}}
 
 
 def install() -> None:
@@ -349,7 +427,7 @@ def install() -> None:
         run_blocking(_refuse_transcript_replay(graph, is_async=False))
         own = _find_own_thread(graph, config)
         try:
-            with closing(stream(graph, input, config, **options)) as items:
+            with closing(stream(graph, input, _add_variables(graph, input, config), **options)) as items:
                 yield from items
         except BaseException as error:
             run_blocking(_commit(own, error, is_async=False))
@@ -361,7 +439,7 @@ def install() -> None:
         await _refuse_transcript_replay(graph, is_async=True)
         own = _find_own_thread(graph, config)
         try:
-            async with aclosing(astream(graph, input, config, **options)) as items:
+            async with aclosing(astream(graph, input, _add_variables(graph, input, config), **options)) as items:
                 async for item in items:
                     yield item
         except BaseException as error:

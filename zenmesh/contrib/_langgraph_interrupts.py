@@ -42,6 +42,7 @@ class Interrupts:
 
     def __init__(self, node: _Node, config: Any, call: object) -> None:
         self.answers: list[object] = []
+        self.responses: list[Any] = []  # the model's, from before the latest interrupt
         self._node, self._config, self._call, self._earlier = node, config, call, list(node.calls)
         self._is_idle, self._has_ended = asyncio.Event(), asyncio.Event()
         self._error: BaseException | None = None

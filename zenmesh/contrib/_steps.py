@@ -9,16 +9,17 @@ instructions and contexts may contain something that differs in every attempt.
 from __future__ import annotations
 
 import asyncio
+import copy
 import itertools
 import re
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, TypeVar
-from weakref import WeakKeyDictionary
 
 from zenmesh.agent import Failed, Task
 from zenmesh.agent.current import CURRENT_TASK
@@ -31,10 +32,13 @@ from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.task import ASYNC_RUNNER
 from zenmesh.agent.waiting import run_blocking
 from zenmesh.agent_contract import page_name
+from zenmesh.contrib._objects import VALUES, is_open
+from zenmesh.contrib._snapshots import Snapshot
 
 Body = Callable[[], Awaitable[Any]]  # performs a call, and returns its result as JSON data
 Record = dict[str, Any]  # a step's stored value: the `result`, and what else a replay needs
-# Hashes of a run's context and instructions, the times of day that the latter omits, and when the call started.
+# Hashes of a run's context and instructions, the times of day that the latter omits, when the call started, and
+# hashes of the run's other variables.
 Fingerprint = list[str]
 
 T = TypeVar("T")
@@ -44,9 +48,13 @@ _GAP = 4  # how many numbers without a record may precede one with a record
 _GRACE_S = 0.25  # how long a record is kept for the run with its fingerprint, once per attempt
 _TIME_OF_DAY = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:\.\d+)?)?")
 _MAX_TIMES = 8  # in one fingerprint
+_MAX_VARIABLES = 24  # likewise; the others share one hash
 _CLOCK_ERROR_S = 120  # how far a time in the instructions may lag behind the clock that it was read from
 
-_attempts: WeakKeyDictionary[Task, dict[object, Any]] = WeakKeyDictionary()
+_LOCALS = "_adapter_locals"  # an attribute of the task, because the values may refer to the task
+
+# The responses from before an interrupt that have not been reused yet, and all those since the code started again.
+_RESPONSES: ContextVar[tuple[list[Any], list[Any]] | None] = ContextVar("zenmesh_responses", default=None)
 
 
 class Paused(Exception):
@@ -75,9 +83,15 @@ class _Numbers:
         """Return whether a number belonged to a run with this context and these instructions."""
         return number in self.stored and self.stored[number][:3] == fingerprint[:3]
 
+    def score(self, number: int, fingerprint: Fingerprint) -> tuple[int, int]:
+        """Return how similar a run is to the one that a number belonged to."""
+        return _compare(fingerprint, self.stored.get(number, []))
+
     async def load(self, task: Task, prefix: str, fingerprint: Fingerprint) -> None:
         """Read the stored fingerprints, unless the next number is known to have this one."""
-        while not self.has(self.following, fingerprint) and self.read < max(self.found, self.following) + _GAP:
+        while self.read < max(self.found, self.following) + _GAP:
+            if self.has(self.following, fingerprint) and self.stored[self.following][4:] == fingerprint[4:]:
+                return
             self.read += 1
             if record := await peek_record(task, f"{prefix}:{self.read}"):
                 self.stored |= {int(number): one for number, one in record.get("runs", {}).items()}
@@ -85,15 +99,12 @@ class _Numbers:
 
     def choose(self, fingerprint: Fingerprint) -> int:
         """Return the next number, unless another one belonged to a more similar run."""
-
-        def rank(number: int) -> tuple[int, int]:
-            return sum(map(str.__eq__, fingerprint[:2], self.stored.get(number, ()))), -number
-
         unused = sorted(self.stored.keys() - self.used)
-        best = max([self.following, *unused], key=rank)
+        best = max([self.following, *unused], key=lambda number: (self.score(number, fingerprint), -number))
         if best in self.stored and not self.has(best, fingerprint):
             # If the instructions tell the time, a quick replay of the first run looks like the last one.
-            exact = (one for one in unused if self.has(one, fingerprint))
+            equal = (one for one in unused if self.score(one, fingerprint) == self.score(best, fingerprint))
+            exact = (one for one in equal if self.has(one, fingerprint))
             return next((one for one in exact if not _is_clock(self.stored[best], self.stored[one])), best)
         return best
 
@@ -110,8 +121,13 @@ class _Numbers:
             if (grace := attempt_local(task, ("grace", asyncio.get_running_loop()), _start_grace_period)).is_set():
                 break
             await grace.wait()
-        is_taken = any(self.has(one, fingerprint) and self.current[one][:3] != fingerprint[:3] for one in self.used)
-        if is_taken and not self.has(number, fingerprint):
+
+        def fit(number: int, run: Fingerprint) -> tuple[bool, int]:
+            return (True, self.score(number, run)[1]) if self.has(number, run) else (False, 0)
+
+        if any(
+            fit(one, fingerprint) > max(fit(one, self.current[one]), fit(number, fingerprint)) for one in self.used
+        ):
             refuse(
                 "runs with the same prompt have started in a different order than before, and one has received"
                 " another's response. Give each run its own prompt, or its agent its own name"
@@ -123,6 +139,11 @@ class _Numbers:
     def list_near(self, number: int) -> dict[str, Fingerprint]:
         nearest = sorted(self.current, key=lambda other: abs(other - number))[:_MAX_LISTED]
         return {str(other): self.current[other] for other in nearest}
+
+
+def _compare(one: Fingerprint, other: Fingerprint) -> tuple[int, int]:
+    """Return how many of the context and the instructions two runs have in common, and how many variables."""
+    return sum(map(str.__eq__, one[:2], other)), len({*one[4:]} & {*other[4:]})
 
 
 def _is_clock(one: Fingerprint, other: Fingerprint) -> bool:
@@ -139,7 +160,7 @@ def _start_grace_period() -> asyncio.Event:
 
 def attempt_local(task: Task, key: object, create: Callable[[], T]) -> T:
     """Return the value that this attempt has for `key`, and create it on first use."""
-    values = _attempts.setdefault(task, {})
+    values = vars(task).setdefault(_LOCALS, {})
     value: T = values[key] if key in values else values.setdefault(key, create())
     return value
 
@@ -152,14 +173,32 @@ def refuse(message: str) -> NoReturn:
     raise error
 
 
-def fingerprint_run(context_digest: str, instructions: object) -> Fingerprint:
+def hash_variables(task: Task, variables: Mapping[str, object]) -> list[str]:
+    """Return a hash of each variable that contains data, without any time of day.
+
+    An object keeps its first hash in an attempt. One that runs share, such as a cache, then cannot tell them apart.
+    """
+    digests, hashes = attempt_local(task, hash_variables, dict[int, tuple[object, str]]), []
+    for name, value in variables.items():
+        if isinstance(value, VALUES):
+            hashes.append(hash_arguments((name, _TIME_OF_DAY.sub("", ascii(value))))[:6])
+        elif is_open(type(value)):
+            if id(value) not in digests:
+                digests[id(value)] = value, Snapshot(value).digest()
+            hashes.append(hash_arguments((name, digests[id(value)][1]))[:6])
+    return hashes
+
+
+def fingerprint_run(context_digest: str, instructions: object, variables: Sequence[str] = ()) -> Fingerprint:
     """Return what distinguishes a run from others with the same prompt."""
     text = ascii(instructions)
     times = [
         int(hour) * 3600 + int(minute) * 60 + int(second or 0) for hour, minute, second in _TIME_OF_DAY.findall(text)
     ]
     digest = hash_arguments((_TIME_OF_DAY.sub("", text),))
-    return [context_digest[:8], digest[:8], " ".join(map(str, times[:_MAX_TIMES])), str(int(time.time()))]
+    if others := variables[_MAX_VARIABLES:]:
+        variables = [*variables[:_MAX_VARIABLES], hash_arguments((others,))[:6]]
+    return [context_digest[:8], digest[:8], " ".join(map(str, times[:_MAX_TIMES])), str(int(time.time())), *variables]
 
 
 def name_step(label: str, identity: object) -> str:
@@ -188,6 +227,31 @@ async def number_step(
         numbers.used.remove(number)  # a retry of the task must find the result of a repeated call under this name
         raise
     names.reserve_generated([f"{prefix}#{number}"])
+
+
+@contextmanager
+def reuse_responses(earlier: Sequence[Any]) -> Iterator[list[Any]]:
+    """Answer model requests with the responses from an `earlier` run of the same code. Yield those of this run."""
+    responses: list[Any] = []
+    token = _RESPONSES.set((list(earlier), responses))
+    try:
+        yield responses
+    finally:
+        with suppress(ValueError):  # the garbage collector closes an abandoned coroutine in another context
+            _RESPONSES.reset(token)
+
+
+async def run_request(label: str, identity: object, body: Body, fingerprint: Fingerprint | None) -> Any:
+    """Run a model request as a step, unless `reuse_responses` has its response."""
+    if fingerprint is None or (lists := _RESPONSES.get()) is None:
+        return await run_step(label, identity, body, fingerprint)
+    (earlier, responses), name = lists, name_step(label, identity)
+    if equal := [one for one in earlier if one["name"] == name]:
+        earlier.remove(response := max(equal, key=lambda one: _compare(fingerprint, one["run"])))
+    else:
+        response = {"name": name, "run": fingerprint, "result": await run_step(label, identity, body, fingerprint)}
+    responses.append(response)
+    return copy.deepcopy(response["result"])
 
 
 async def run_step(label: str, identity: object, body: Body, fingerprint: Fingerprint | None = None) -> Any:
@@ -243,7 +307,7 @@ async def is_upgraded(task: Task, *, is_async: bool) -> bool:
     try:
         own.set_result(await _step(task, "adapters:upgraded", check, is_async=is_async))
     except BaseException:
-        del _attempts[task][is_upgraded]
+        del vars(task)[_LOCALS][is_upgraded]
         own.set_result(None)  # the next caller tries again
         raise
     return bool(own.result())

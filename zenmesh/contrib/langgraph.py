@@ -41,20 +41,29 @@ from langgraph.types import Command
 
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
-from zenmesh.contrib import _langgraph_checkpoints, _langgraph_stores, _langgraph_tasks
-from zenmesh.contrib._langgraph_checkpoints import digest_data
+from zenmesh.contrib import _langgraph_checkpoints, _langgraph_nodes, _langgraph_stores, _langgraph_tasks
+from zenmesh.contrib._langgraph_checkpoints import VARIABLES, digest_data, read_metadata
 from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
 from zenmesh.contrib._langgraph_messages import recording_responses, stream_response
 from zenmesh.contrib._objects import read_contents
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._results import decode_result, encode_result
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import Paused, fingerprint_run, name_step, refuse, refuse_own_history, run_step
+from zenmesh.contrib._steps import (
+    Paused,
+    fingerprint_run,
+    name_step,
+    refuse,
+    refuse_own_history,
+    reuse_responses,
+    run_request,
+)
 from zenmesh.contrib._tools import Invocation, ToolOptions, find_outcome, run_once, run_tool
 
 __all__ = ["call_model", "durable_tools", "remote_tool"]
 
 _langgraph_checkpoints.install()
+_langgraph_nodes.install()
 _langgraph_stores.install()
 _langgraph_tasks.install()
 
@@ -103,8 +112,9 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
     await refuse_own_history(label, prompts, lambda end: identify(history[:end]))
     run = (get_runtime().context, _read_settings(ensure_config())) if node_name else None
     instructions = [message.content for message in history if isinstance(message, SystemMessage)]
-    fingerprint = fingerprint_run(Snapshot(run).digest(), instructions)
-    stored = await run_step(label, identify(history), request, fingerprint)
+    variables = ensure_config()["configurable"].get(VARIABLES, "").split()
+    fingerprint = fingerprint_run(Snapshot(run).digest(), instructions, variables)
+    stored = await run_request(label, identify(history), request, fingerprint)
     if result_type is not None:
         return from_json(stored, result_type)
     if node_name:
@@ -123,6 +133,7 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
         return await execute(request)
     name, arguments, config = call["name"], call["args"], request.runtime.config
     bubbled: list[BaseException] = []
+    _langgraph_nodes.note_tool_call(task, config)
     streamed: set[int] = set()  # the stages that have run in this attempt
 
     async def run(interrupts: Interrupts, events: list[object]) -> object:
@@ -134,7 +145,7 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
 
     async def run_isolated(interrupts: Interrupts) -> Any:
         try:
-            with interrupts.isolate():
+            with interrupts.isolate(), reuse_responses(interrupts.responses) as responses:
                 result = await execute(request)
         except OwnInterrupt as interrupt:
             invocation = _describe_call(request, partial(execute, request))
@@ -144,7 +155,7 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
                     " start. Call interrupt() before the action and give the tool a `happened` option, or call it in"
                     " an earlier node"
                 )
-            return {"interrupt": encode_result(interrupt.args)}
+            return {"interrupt": encode_result(interrupt.args), "responses": responses}
         except GraphBubbleUp as error:  # from a graph that the tool has called, which a replay must call again
             if options.once:
                 refuse(
@@ -190,6 +201,7 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
             stored = await interrupts.remember(run_stage)
             if stored is None or "interrupt" not in stored:
                 return _load_tool_result(stored, request)
+            interrupts.responses = stored.get("responses", [])
             await interrupts.ask(*decode_result(f"the tool {name!r}", stored["interrupt"]))
 
 
@@ -217,7 +229,8 @@ def _describe_call(request: ToolCallRequest, body: Callable[[], Awaitable[Any]])
     call, runtime, tool = request.tool_call, request.runtime, request.tool
     function = getattr(tool, "coroutine", None) or getattr(tool, "func", None) or getattr(tool, "_run", None)
     shared: dict[str, object] = {"context": runtime.context, **_langgraph_stores.read_memory(runtime.store)}
-    subject: object = runtime.context, _read_settings(runtime.config)  # any tool can call `get_config`
+    # Any tool can call `get_config`.
+    subject: object = runtime.context, _read_settings(runtime.config), read_metadata(runtime.config)
     if function is not None and not inspect.signature(function).parameters.keys() <= tool.args.keys():
         state = read_contents(request.state)
         shared["state"] = {key: state[key] for key in state if key != "messages"} if isinstance(state, dict) else None

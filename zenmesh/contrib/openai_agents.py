@@ -47,11 +47,20 @@ from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
 from zenmesh.agent.wrapped_errors import unwrap_cause
 from zenmesh.contrib import _openai_sessions
-from zenmesh.contrib._closures import read_closure
+from zenmesh.contrib._closures import collect_variables, read_closure
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import Body, Fingerprint, Paused, fingerprint_run, refuse, refuse_own_history, run_step
+from zenmesh.contrib._steps import (
+    Body,
+    Fingerprint,
+    Paused,
+    fingerprint_run,
+    hash_variables,
+    refuse,
+    refuse_own_history,
+    run_request,
+)
 from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
 
 __all__ = ["DurableModel", "durable_tool", "remote_tool"]
@@ -103,13 +112,20 @@ class DurableModel(Model):
         await self.wrapped.close()
 
     async def get_response(self, system_instructions: str | None, input: Any, *args: Any, **kwargs: Any) -> Any:
+        is_replayed = True
+
         async def request() -> object:
+            nonlocal is_replayed
+            is_replayed = False
             response = await self.wrapped.get_response(system_instructions, input, *args, **kwargs)
             fields = {name: getattr(response, name) for name in _RESPONSE_FIELDS}
             return {"output": list(map(_dump, response.output)), "usage": to_json(response.usage), "fields": fields}
 
-        stored = await self._run_step("model", system_instructions, input, request)
+        tools = _find_tools(*args, **kwargs)
+        stored = await self._run_step("model", system_instructions, input, tools, request)
         output = _Stored.model_construct(output=stored["output"]).output
+        if is_replayed:
+            _warn_of_unstored_tools(output, tools)
         _count_response(usage := from_json(stored["usage"], Usage))
         return ModelResponse(output=output, usage=usage, **stored["fields"])
 
@@ -129,15 +145,18 @@ class DurableModel(Model):
                 raise _Unfinished
             return events
 
-        step = asyncio.create_task(self._run_step("model_stream", system_instructions, input, request))
+        tools = _find_tools(*args, **kwargs)
+        step = asyncio.create_task(self._run_step("model_stream", system_instructions, input, tools, request))
         step.add_done_callback(lambda _: live.put_nowait(None))
         try:
             while (event := await live.get()) is not None:
                 yield event
             with suppress(_Unfinished):
-                stored = await step
+                stored, is_replayed = await step, not final
                 final = final or _Stored.model_construct(events=stored).events
                 response = next(event.response for event in final if event.type in _FINAL_EVENTS)
+                if is_replayed:
+                    _warn_of_unstored_tools(response.output, tools)
                 unreported = Usage(requests=_requests_for_response_without_usage(response))
                 _count_response(_response_usage_to_usage(response.usage) if response.usage else unreported)
             for event in final:
@@ -146,11 +165,13 @@ class DurableModel(Model):
             step.cancel()
             await asyncio.gather(step, return_exceptions=True)
 
-    async def _run_step(self, label: str, instructions: str | None, input: Any, request: Body) -> Any:
+    async def _run_step(self, label: str, instructions: str | None, input: Any, tools: Any, request: Body) -> Any:
         items = [{"role": "user", "content": input}] if isinstance(input, str) else input
         prompts = [item.get("content") if item.get("role") == "user" else None for item in items]
         await refuse_own_history(label, prompts, lambda end: self._identify(instructions, items[:end]))
-        return await run_step(label, self._identify(instructions, items), request, _fingerprint(instructions))
+        return await run_request(
+            label, self._identify(instructions, items), request, _fingerprint(instructions, tools)
+        )
 
     def _identify(self, instructions: str | None, items: list[Any]) -> object:
         prompts = [item.get("content") for item in items if item.get("role") == "user"]
@@ -328,10 +349,25 @@ async def remote_tool(type: str, *, description: str | None = None, **options: A
     return FunctionTool(remote.name, remote.description, remote.parameters, invoke, strict_json_schema=False)
 
 
-def _fingerprint(instructions: str | None) -> Fingerprint | None:
-    return (
-        None if CURRENT_TASK.get() is None else fingerprint_run(Snapshot(_RUN_CONTEXT.get()).digest(), instructions)
-    )
+def _find_tools(model_settings: object = None, tools: Any = (), *_args: object, **_kwargs: object) -> Any:
+    """Return the tools among the other arguments of a request."""
+    return tools
+
+
+def _warn_of_unstored_tools(output: Any, tools: Any) -> None:
+    """Warn if a stored response calls a function tool that has no step. MCP and remote tools are left out."""
+    task, called = CURRENT_TASK.get(), {item.name for item in output if item.type == "function_call"}
+    for tool in tools:
+        is_plain = isinstance(tool, FunctionTool) and not isinstance(tool.on_invoke_tool, _DurableInvoker)
+        if task is not None and is_plain and tool.name in called and hasattr(tool, "__wrapped__"):
+            task._context.replay.warn(f"every attempt runs the tool {tool.name!r} again: wrap it in durable_tool")
+
+
+def _fingerprint(instructions: str | None, tools: object) -> Fingerprint | None:
+    if (task := CURRENT_TASK.get()) is None:
+        return None
+    variables = hash_variables(task, collect_variables(None, {}, tools))
+    return fingerprint_run(Snapshot(_RUN_CONTEXT.get()).digest(), instructions, variables)
 
 
 def _current_agent_name() -> str | None:

@@ -34,10 +34,19 @@ from pydantic_ai.messages import ModelMessage, SystemPromptPart, ToolCallPart, U
 
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import to_json
+from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._results import decode_result, encode_result
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import Body, fingerprint_run, is_upgraded, run_step
+from zenmesh.contrib._steps import (
+    Body,
+    Fingerprint,
+    fingerprint_run,
+    hash_variables,
+    is_upgraded,
+    run_request,
+    run_step,
+)
 from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
 
 __all__ = ["ZenmeshDurability", "remote_tool"]
@@ -133,14 +142,20 @@ class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
             parts = params.model_request_parameters.instruction_parts or ()
             system = [part for one in params.messages for part in one.parts if isinstance(part, SystemPromptPart)]
             instructions = [part.content for part in (*parts, *system)]
-            fingerprint = fingerprint_run(Snapshot(params.run_context.deps).digest(), instructions)
+            fingerprint = _fingerprint(params.run_context, instructions)
             if self._handler is None or not operation_id.streaming:
-                return await run_step(name, _identify(params), body, fingerprint)
+                return await run_request(name, _identify(params), body, fingerprint)
             call = _describe_callback("event_stream_handler", self._handler, params.run_context, body)
             return (await run_tool(name, _identify(params), call, fingerprint))["result"]
         if isinstance(operation_id, ToolsetCallToolId):
             return await _call_tool(name, params, body)
         return await run_step(name, _identify(params), body)
+
+
+def _fingerprint(context: Any, instructions: object) -> Fingerprint:
+    task, settings = CURRENT_TASK.get(), {**(context.metadata or {}), "user_id": context.user_id}
+    variables = hash_variables(task, settings | collect_variables(None, {}, context.agent)) if task else []
+    return fingerprint_run(Snapshot(context.deps).digest(), instructions, variables)
 
 
 def _describe_callback(name: str, function: object, context: Any, body: Body) -> Invocation:
@@ -167,7 +182,7 @@ async def _call_tool(name: str, params: Any, body: Body) -> object:
         function=getattr(schema, "function", None),
         is_threaded=not getattr(tool, "is_async", isinstance(params, ToolsetCallToolParams)),
         shared={"deps": context.deps},
-        subject=context.deps if getattr(schema, "takes_ctx", True) else None,
+        subject=(context.deps, context.metadata, context.user_id) if getattr(schema, "takes_ctx", True) else None,
         context=context,
         arguments=params.tool_args,
         usage=_Usage(context.usage),
