@@ -137,8 +137,8 @@ class OnceActions:
 def _explain_unknown(key: str, before: str) -> str:
     if before == "unknown":
         return (
-            f"an earlier attempt started {key!r}, and its outcome is unknown: pass a `happened` callback to check"
-            " whether it completed"
+            f"either an earlier attempt started {key!r}, or the task was restored from a copy that may predate it,"
+            " and its outcome is unknown: pass a `happened` callback to check whether it completed"
         )
     return (
         f"an earlier attempt started {key!r}, and may still be running it: that attempt's lender is unreachable, or"
