@@ -109,9 +109,9 @@ class FleetBorrower:
         self._receipts = Receipts(context, self.store, self._execute)
         self.former_leaders = FormerLeaders(context, self.store)
         self.tasks = find_service(Tasks, borrower)
-        self._restored = RestoredTasks(self.store, self.tasks)
+        self.restored = RestoredTasks(self.store, self.tasks)
         self.services = Services(
-            (ledger, self._restored, *borrower, self._receipts, self.former_leaders, mesh, upgrade)
+            (ledger, self.restored, *borrower, self._receipts, self.former_leaders, mesh, upgrade)
         )
         self.tasks.metrics, metrics.held = metrics, []
         self.namespace = b""  # as restored from the log
@@ -198,7 +198,7 @@ class FleetBorrower:
         self.context.started = now  # restoring may have taken a while
         for service in self.services:
             service.begin(now, out)
-        self._restored.fail_open_tasks(now, out)
+        self.restored.fail_open_tasks(now, out)
         self.mesh.follows_writer = any(
             task.memory_prefix is not None and task.attempts for task in self.store.all_active()
         )

@@ -324,3 +324,4 @@ class FleetHost(Service):
             yield Coded(Code.ARCHIVE_TROUBLE, self._read_error)
         if self._term is not None:
             yield from self._term.borrower.store.warnings(now)
+            yield from self._term.borrower.restored.warnings(now)

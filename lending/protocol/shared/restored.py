@@ -7,11 +7,13 @@ its own reruns. `Grants` tells such a task that each unfinished action has an un
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from msgspec import msgpack
 
+from lending.protocol.archive_io import Search
+from lending.protocol.borrower.failures import is_unresolved
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import Tasks
@@ -21,6 +23,7 @@ from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
+from wire.text import counted
 from wire.time import Instant
 from zenmesh.codes import Code, Coded
 
@@ -30,6 +33,7 @@ RESTORED = Coded(
     " with its steps and answers, run `zenmesh task retry`",
 )
 UNCERTAIN = "this task may have run before the fleet was recovered, so its unfinished once-only actions are unknown"
+_MAX_COUNTED = 1000  # failures that one status request reads
 
 
 class RestoredTasks(Service):
@@ -40,6 +44,7 @@ class RestoredTasks(Service):
         self._tasks = tasks
         self._is_restored = False
         self._last_number = 0  # of the tasks that existed at the latest restore
+        self._is_resolved = False  # no restored task awaits a retry, which is final for this term
         tasks.on_add = self._mark
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
@@ -63,6 +68,24 @@ class RestoredTasks(Service):
         for task in sorted(self._store.all_active(), key=lambda task: -task.number):  # subtasks first
             if task.restored:
                 self._tasks.terminate(task, TaskState.FAILED, RESTORED, now, out)
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        if self._is_resolved or not self._last_number:
+            return
+        search = Search(state=TaskState.FAILED, before=self._last_number + 1, top_level=True, last_of_key=True)
+        try:
+            failed = self._store.search(search, _MAX_COUNTED)
+            count = sum(task.code == Code.RESTORED and is_unresolved(self._store, task, now) for task in failed)
+        except StoreError:  # damage has its own warning
+            return
+        self._is_resolved = not count
+        if count:
+            yield Coded(
+                Code.RESTORED,
+                f"the recovery interrupted {'at least ' if len(failed) == _MAX_COUNTED else ''}"
+                f"{counted(count, 'shared task')} that nobody has retried: run `zenmesh task list --shared"
+                " --unresolved`, and then `zenmesh task retry ID`",
+            )
 
     def _mark(self, task: Task) -> None:
         parent = self._store.active(task.parent)
