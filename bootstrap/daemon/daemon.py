@@ -42,7 +42,7 @@ from bootstrap.home.config import Config, override
 from bootstrap.home.fleet_defaults import lift_agent_limit
 from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
-from bootstrap.home.keyfiles import NODE, read_key
+from bootstrap.home.keyfiles import NODE, ROOT, has_key, read_key
 from bootstrap.home.running_settings import record_settings, remove_settings
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
 from bootstrap.home.stored import limits_of
@@ -509,6 +509,7 @@ class Daemon:
             secret=self._secret_file.secret,
             secret_file=config.secret_file,
             home=str(self._home.path.absolute()),
+            has_root_key=has_key(self._home.keys, ROOT),
             home_option=home_option(self._home.path),
             expect=config.expect,
             autopilot=config.autopilot,

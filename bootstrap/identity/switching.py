@@ -27,7 +27,7 @@ from bootstrap.identity.certificates import JOINING, Claims, certificate_of, roo
 from bootstrap.identity.founding import genesis_of
 from bootstrap.identity.identity import intent_fields, load_member
 from bootstrap.identity.recovery_report import write_report
-from bootstrap.identity.shared_tasks import import_shared_tasks
+from bootstrap.identity.shared_tasks import import_shared_tasks, save_shared_tasks
 from consensus.certificates import peek_cert, year_from
 from consensus.chain import Chain
 from consensus.genesis import Genesis, parse_genesis
@@ -213,6 +213,11 @@ def memory_file(home: Home, genesis: Genesis) -> Path:
     return home.path / f"memory-{genesis.name}-{genesis.federation_id.hex()[:8]}.json"
 
 
+def shared_tasks_directory(home: Home, genesis: Genesis) -> Path:
+    """Return the directory that preserves the shared tasks of a federation that this home has left."""
+    return home.path / f"shared-tasks-{genesis.name}-{genesis.federation_id.hex()[:8]}"
+
+
 def finish_switch(home: Home) -> None:
     """Complete a pending federation switch, if any, by removing the old federation's data from the home.
 
@@ -261,7 +266,8 @@ def _prepare(home: Home, genesis: Genesis, directory: Path, pending: Mapping[str
     """Build the new federation's store in `directory`, by copying the records that are not tied to the old
     federation.
 
-    The old federation's shared memory is exported to a JSON file in the home.
+    The old federation's shared memory is exported to a JSON file in the home. Its shared tasks are saved too, unless
+    the new federation is known to have them.
     """
     shutil.rmtree(directory, ignore_errors=True)
     abandon = _ABANDONS in pending
@@ -289,6 +295,8 @@ def _prepare(home: Home, genesis: Genesis, directory: Path, pending: Mapping[str
             )
         added += [*shared_records(replica), *log]
         write_report(home, new, chain, replica, me, tasks)
+    elif _FOLLOWS not in pending:
+        save_shared_tasks(home, recovered_of(found), chain.federation_id, shared_tasks_directory(home, genesis))
     added.append((RecordKind.FLEET_RESTORED, cbor.encode(False)))  # an imported log has its own mark
     store, _ = Store.open(directory)
     try:

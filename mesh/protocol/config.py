@@ -214,6 +214,7 @@ class MeshConfig:
     secret: Secret | None = None  # the fleet secret at startup
     secret_file: str = ""  # shown in hints
     home: str = ""  # the path of this node's home, shown in hints
+    has_root_key: bool = True  # it was in the home when the node started, so suggested commands need no --root-key
     home_option: str = ""  # the option that suggested commands need in order to use this node's home
     expect: int = 0  # number of voting machines in the fleet; with 0, this node never founds it or requests a vote
     autopilot: bool = False  # whether this node helps the fleet to replace lost voters and expire dead workers

@@ -79,6 +79,7 @@ class RecordKind(IntEnum):
     FLEET_SIGNERS = 113
     FLEET_WRITES = 118
     FLEET_LAST_RESTORED = 127
+    IMPORTED_LOG = 128
     FLEET_UPGRADED = 141
 
 

@@ -41,6 +41,7 @@ class TraceKind(StrEnum):
     TAKING_OVER = "taking_over"
     FENCED = "fenced"
     SHARED_LOG = "shared_log"
+    NOT_MOVING = "not_moving"
     CLONED = "cloned"
     JOIN = "join"
     DAMAGE = "damage"

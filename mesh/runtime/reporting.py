@@ -50,6 +50,7 @@ LEVELS: dict[TraceKind, int] = {
     TraceKind.PROPOSAL: logging.INFO,
     TraceKind.SUSPECTED: logging.WARNING,
     TraceKind.FAILED: logging.WARNING,
+    TraceKind.NOT_MOVING: logging.WARNING,
     TraceKind.RECOVERED: logging.INFO,
     TraceKind.REFUTED: logging.WARNING,
     TraceKind.FAILOVER: logging.WARNING,

@@ -105,8 +105,8 @@ def _federation_of(home: Home) -> bytes:
 def _show_recovery(result: Result) -> None:
     say(f"Wrote a recovery secret to {result['file']}. Copy it over the old secret on each machine.")
     say("No restart is needed. Each machine then moves to this federation, unless its own still has a quorum.")
-    say("A machine whose root key is not in its home, as is usual after a restore, does not move automatically.")
-    say("On that machine, run the `zenmesh join` command that `zenmesh status` prints, with --root-key FILE.")
+    say("A machine does not move automatically if it has newer shared tasks, or if its root key is not in its home,")
+    say("as is usual after a restore. On that machine, `zenmesh status` prints the command to run.")
 
 
 def _show_first(result: Result) -> None:

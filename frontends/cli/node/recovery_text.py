@@ -40,8 +40,8 @@ def _show_imported_tasks(tasks: Result | None) -> None:
         return
     say("No intact majority of the voters has confirmed this copy. Later tasks, keys and once-only records are lost.")
     if tasks["missing"]:
-        say("A voter that was not compared discards its copy when it moves here, even if that copy is newer.")
-        say("If such a voter still has its home, run `zenmesh home export` on it before it moves.")
+        say("If a voter that was not compared still has its home, start it before you submit or retry tasks.")
+        say("If its copy is newer, it does not move here automatically, and its `zenmesh status` says what to do.")
     say("Open shared tasks fail with `restored`. Once every old machine has moved or stopped, resume them with")
     say("`zenmesh task retry ID`. They keep their steps and answers, and treat each unfinished once-only")
     say("action as unknown. To list them, run `zenmesh task list --shared --unresolved`.")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import cast
 
 import msgspec
@@ -15,6 +15,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
 from bootstrap.identity.founding import check_join, check_name, genesis_of
 from bootstrap.identity.recovery_report import read_report
+from bootstrap.identity.shared_tasks import describe_shared_tasks
 from bootstrap.identity.switching import (
     MembershipStatus,
     carries_entries,
@@ -26,6 +27,7 @@ from bootstrap.identity.switching import (
     read_membership_status,
     root_for_switch,
     save_pending_switch,
+    shared_tasks_directory,
 )
 from consensus.certificates import peek_cert, year_from
 from consensus.genesis import MAX_ENTRIES_PER_OWNER, Genesis, Params, make_genesis, parse_genesis
@@ -33,6 +35,7 @@ from consensus.tickets import Ticket
 from frontends.cli.asking import client_of, warn
 from frontends.cli.console import say
 from frontends.cli.node.pairing import agrees_to_switch, pair_at
+from frontends.cli.node.recovery_text import shared_tasks_text
 from mesh.protocol.commands import Join
 from mesh.protocol.members.applicant import Applicant
 from mesh.runtime import clock
@@ -150,6 +153,11 @@ def announce_switch(home: Home, leaving: MembershipStatus, *, creates: bool = Fa
             " even if they are newer, and neither are decisions and policies"
         )
         warn("members of the new federation can read your swarm's own memory entries")
+    if not (creates and leaving.abandons) and (tasks := describe_shared_tasks(home)):
+        warn(
+            f"this node has {shared_tasks_text(asdict(tasks))} The new federation does not receive them from this"
+            " node. Any task that it has not already imported is lost, and submitting its key runs its actions again"
+        )
     if leaving.is_member and leaving.others:
         warn(f"the remaining members of {name} will see this swarm as offline")
     if leaving.has_backups:
@@ -268,6 +276,8 @@ def _carry_out(
     if (file := memory_file(home, leaving.genesis)).exists():
         unsent = "" if leaving.abandons else "Your shared memory is not sent to the new federation. "
         tell(f"{unsent}All entries of {leaving.genesis.name} were saved in {file}.")
+    if (directory := shared_tasks_directory(home, leaving.genesis)).exists():
+        tell(f"This node's copy of the shared tasks was saved in {directory}. Its tasks.json lists their keys.")
 
 
 def _finish(home: Home, leaving: Genesis) -> None:

@@ -47,7 +47,7 @@ def summarize_tasks(log: LogStorage, archive: SharedTaskArchive, federation: byt
     ended, finished = {task.id for task in tasks.values() if task.ended}, None
     with suppress(StoreError):
         position = archive.position(federation)
-        for write in _writes_after(log, position):
+        for write in _writes_after(log, 0 if archive.damage else position):
             ended.update(task.id for task in write.tasks)
             times += [*(task.ended_ms for task in write.tasks), *(effect.at_ms for effect in write.effects)]
         if position and position >= log.base and not archive.damage:
@@ -57,6 +57,22 @@ def summarize_tasks(log: LogStorage, archive: SharedTaskArchive, federation: byt
         elif not log.base:
             finished = len(ended)
     return SharedSummary(open=len(tasks.keys() - ended), finished=finished, newest_ms=max(times) or None)
+
+
+def newest_tasks(log: LogStorage, archive: SharedTaskArchive | None, limit: int) -> list[Task]:
+    """Return the newest tasks that can be read from a log and its archive, newest first."""
+    tasks = dict[str, Task]()
+    for kind, body in replay_journal(_entries(log)):
+        if kind == RecordKind.TASK:
+            task = cbor.decode_as(body, Task, len(body))
+            tasks[task.id] = task
+    heads = [task.head for write in _writes_after(log, 0) for task in write.tasks]
+    with suppress(StoreError):
+        heads += [] if archive is None else archive.heads(Search(), limit)
+    for head in heads:
+        task = msgpack.decode(head, type=Task)
+        tasks[task.id] = task
+    return sorted(tasks.values(), key=lambda task: -task.number)[:limit]
 
 
 def align_log(log: LogStorage, archive: SharedTaskArchive, position: int) -> LogStorage:

@@ -17,6 +17,7 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.earlier_members import EarlierMember
+from mesh.protocol.members.fleet.meetings import FleetMeetings
 from mesh.protocol.members.fleet.votes import FleetVotes
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.members.tickets import Tickets
@@ -47,9 +48,21 @@ _RECORDS = frozenset(
         RecordKind.FOUNDER,
         RecordKind.MOST_VOTERS,
         RecordKind.SHARED_LOG,
+        RecordKind.IMPORTED_LOG,
     )
 )
-_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Tickets, FleetVotes, SharedLog
+_SERVICES = (
+    ReplicaDriver,
+    Voting,
+    Detector,
+    Relays,
+    FormerMembers,
+    Absences,
+    Tickets,
+    FleetVotes,
+    FleetMeetings,
+    SharedLog,
+)
 _FILES = frozenset((CHAIN_FILE, CHECKPOINT_FILE, BOOK_FILE, FORGOTTEN_FILE, *(one.name for one in _SERVICES)))
 
 

@@ -111,7 +111,7 @@ def make_services(
         signing,  # before all services that sign
         contact,
         VoteRecovery(context, own_log, driver, voting),  # HEARD goes before HELLO
-        FleetMeetings(context, fleet),  # so does FLEET_ANSWER
+        FleetMeetings(context, fleet, log),  # so does FLEET_ANSWER
         handshake,
         clones,
         announcing,
@@ -127,7 +127,7 @@ def make_services(
         FleetMismatches(context, fleet),
         Autopilot(context, fleet, voting, log),
         Standby(context, fleet, sync, log),
-        Following(context, fleet),
+        Following(context, fleet, log),
         RelayDrops(relays, signing, writer),
         queens,
         authority,

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from consensus.governance.state import AUTOPILOT
 from mesh.protocol.core.context import Context
 from mesh.protocol.governance.voting import Mark
-from mesh.protocol.members.fleet.messages import ADDRESSES_OF_ONE, MAX_CONTACTS, Contact, FleetAnswer
+from mesh.protocol.members.fleet.messages import ADDRESSES_OF_ONE, MAX_CONTACTS, Contact, FleetAnswer, ImportedLog
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
 from wire.time import Instant
@@ -31,6 +31,8 @@ class Holder:
         self._context = context
         self.secret = context.config.secret
         self.given: dict[PeerId, Given] = {}
+        self.imported: ImportedLog | None = None  # by this federation
+        self.imported_by_successor: ImportedLog | None = None  # by the federation of the last `SuccessorMet`
 
     @property
     def votes(self) -> bool:
@@ -63,6 +65,7 @@ class Holder:
             members=context.live_population(),
             votes=self.votes,
             addresses=context.addresses[:16],
+            imported=self.imported,
         )
 
     def voter_contacts(self) -> tuple[Contact, ...]:

@@ -2,7 +2,7 @@
 
 Members use the exchange to ask to become voters, and to compare their settings
 (`mesh.protocol.members.fleet.mismatches`). Expired workers use it to ask for readmission. The exchange also detects
-two federations that were founded with the same secret.
+two federations that were founded with the same secret, and spreads what a recovered federation has imported.
 
 When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. The order matters if the
 peer belongs to another federation: the peer closes the link on receiving HELLO, so it must respond to FLEET_ANSWER
@@ -13,7 +13,7 @@ refused the previous link, and to a member of this node's earlier federation.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -23,10 +23,11 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import SuccessorMet
 from mesh.protocol.core.reachability import quorate, reach
 from mesh.protocol.core.service import Inbound, OnNotice, Service
-from mesh.protocol.effects import Dial
+from mesh.protocol.effects import Dial, RecordKind
 from mesh.protocol.events import PeerFound, PeerUp
+from mesh.protocol.members.fleet.following import has_newer_tasks
 from mesh.protocol.members.fleet.holder import Holder
-from mesh.protocol.members.fleet.messages import ADVERTISED, FleetAnswer
+from mesh.protocol.members.fleet.messages import ADVERTISED, FleetAnswer, ImportedLog
 from mesh.protocol.members.fleet.notices import (
     MemberAnswered,
     SecretChanged,
@@ -36,6 +37,8 @@ from mesh.protocol.members.fleet.notices import (
 )
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.shared_log.service import SharedLog
+from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
@@ -59,9 +62,12 @@ class _Met(NamedTuple):
 class FleetMeetings(Service):
     """Exchanges FLEET_ANSWER messages with other members, including members of other federations."""
 
-    def __init__(self, context: Context, holder: Holder) -> None:
+    name = "fleet-meetings"
+
+    def __init__(self, context: Context, holder: Holder, log: SharedLog) -> None:
         self._context = context
         self._holder = holder
+        self._log = log
         self._dialled: dict[PeerId, Instant] = {}
         self._met: dict[PeerId, _Met] = {}
         self._had_expired = False
@@ -71,6 +77,15 @@ class FleetMeetings(Service):
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {PeerFound: self._found, PeerUp: self._peer_up, SecretChanged: self._secret_changed}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.IMPORTED_LOG:
+            self._holder.imported = cbor.decode_as(body, ImportedLog)
+        return kind is RecordKind.IMPORTED_LOG
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        imported = self._holder.imported
+        return [] if imported is None else [(RecordKind.IMPORTED_LOG, cbor.encode_struct(imported))]
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._met.pop(link.peer, None)
@@ -108,15 +123,33 @@ class FleetMeetings(Service):
             said = met.said
             twice = f"a second federation, which includes {said.name}, was founded with the same secret"
             words = ["zenmesh", "join", met.address, "--abandon", "--secret-file", context.config.secret_file]
-            command = (
-                f"run this on each machine in this federation: `{shlex.join(words)}{context.config.home_option}`"
-            )
-            if self._is_successor(met):
+            root_key = "" if context.config.has_root_key else " --root-key FILE"
+            options = f"{root_key}{context.config.home_option}"
+            join = f"`{shlex.join(words)}{options}`"
+            command = f"run this on each machine in this federation: {join}"
+            imported = self._imported_by(said.federation)
+            is_recovered = self._is_successor(met) or (imported and imported.federation == context.federation)
+            if self._is_successor(met) and self._has_repeated_recovery(met):
+                yield Coded(
+                    Code.OTHER_FEDERATION,
+                    f"the recovery was repeated from a newer copy of the shared tasks, as {said.federation_name}. To"
+                    f" move there without the tasks and shared writes that only this federation has, run {join}",
+                )
+            elif is_recovered and has_newer_tasks(context, self._log, imported):
+                yield Coded(
+                    Code.OTHER_FEDERATION,
+                    f"this node has shared tasks that the recovered federation {said.federation_name} may not have"
+                    " imported, so it does not move there automatically. Their keys would run again there. To keep"
+                    " them, stop submitting tasks, and repeat the recovery on this machine with `zenmesh federation"
+                    f" create --abandon --name NAME{options}`. That loses the tasks and shared writes that only"
+                    f" {said.federation_name} has. To move without them, run {join}",
+                )
+            elif self._is_successor(met):
                 yield Coded(
                     Code.OTHER_FEDERATION,
                     f"this node's recovery secret is for the federation {said.federation_name}. The node moves there"
                     " by itself only if its own federation has no quorum, its root key is in its home, and it has no"
-                    f" backups. To move it manually, run `{shlex.join(words)}{context.config.home_option}`",
+                    f" backups. To move it manually, run {join}",
                 )
             elif self._is_chosen(context.federation) or met.peer in context.may_follow:
                 yield Coded(
@@ -138,8 +171,26 @@ class FleetMeetings(Service):
                 )
 
     def _is_successor(self, met: _Met) -> bool:
-        """During a second recovery, the secret still identifies the federation that this node has just abandoned."""
-        return self._is_chosen(met.said.federation) and met.peer not in self._context.may_follow
+        """During a second recovery, the secret still identifies the federation that this node has just abandoned.
+
+        A peer that was left behind is therefore a successor only if it has repeated the recovery from a newer copy.
+        """
+        is_left_behind = met.peer in self._context.may_follow and not self._has_repeated_recovery(met)
+        return self._is_chosen(met.said.federation) and not is_left_behind
+
+    def _has_repeated_recovery(self, met: _Met) -> bool:
+        ours, theirs = self._holder.imported, met.said.imported
+        return (
+            ours is not None
+            and theirs is not None
+            and ours.federation == theirs.federation
+            and not ours.includes(theirs.federation, theirs.last_term, theirs.last)
+        )
+
+    def _imported_by(self, federation: bytes) -> ImportedLog | None:
+        """Return what another federation has imported. Its older or newest members may not know."""
+        answers = (met.said for met in self._met.values() if met.said.federation == federation)
+        return next((said.imported for said in answers if said.imported is not None), None)
 
     def _is_chosen(self, federation: bytes) -> bool:
         return self._holder.secret is not None and self._holder.secret.recovers_to(federation)
@@ -191,6 +242,9 @@ class FleetMeetings(Service):
         if not self._holder.is_proven(link, said.proof):
             return
         if said.federation == self._context.federation:
+            if link.swarm is not None and said.imported is not None and self._holder.imported is None:
+                self._holder.imported = said.imported
+                out.persist(RecordKind.IMPORTED_LOG, cbor.encode_struct(said.imported))
             if said.contacts:
                 for contact in () if quorate(self._context, now) else said.contacts:
                     out.notify(PeerFound(source="bootstrap", peer=PeerId(contact.peer), addresses=contact.addresses))
@@ -207,6 +261,7 @@ class FleetMeetings(Service):
         address = f"{_address_of(link, said)}/p2p/{link.peer}"
         met = self._met[link.peer] = _Met(link.peer, said, address, now, self._context.live_population())
         if self._is_successor(met):
+            self._holder.imported_by_successor = self._imported_by(said.federation)
             out.notify(SuccessorMet(said.federation, address))
 
     def _help_to_return(self, peer: PeerId, out: Outbox) -> None:

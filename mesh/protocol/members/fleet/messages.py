@@ -42,6 +42,20 @@ class Pledge(Struct, frozen=True, array_like=True):
     serial: Natural
 
 
+class ImportedLog(Struct, frozen=True, array_like=True):
+    """Identifies the copy of the shared log that a recovered federation started with."""
+
+    federation: Bytes32  # the abandoned one
+    last_term: Natural = 0
+    last: Natural = 0
+    is_complete: bool = False  # it has everything that `federation` committed, or ever will
+
+    def includes(self, federation: bytes, last_term: int, last: int) -> bool:
+        """Whether the import has all committed entries of a log that ends at the given entry."""
+        is_as_new = self.is_complete or (self.last_term, self.last) >= (last_term, last)
+        return federation == self.federation and is_as_new
+
+
 class FleetRequest(Struct, frozen=True, array_like=True):
     """The election state that a node sends while it has no federation.
 
@@ -78,3 +92,4 @@ class FleetAnswer(Struct, frozen=True, array_like=True):
     your_name: Name | None = None
     reason: Annotated[str, Meta(max_length=512)] = ""  # why no ticket can be issued now
     standby: bool = False  # the sender has caught up with the receiver, and offers to replace a voter
+    imported: ImportedLog | None = None  # None unless the sender knows that its federation was recovered

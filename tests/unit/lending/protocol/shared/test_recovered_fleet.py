@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from copy import copy
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -16,11 +18,13 @@ from lending.protocol.agent_io import RunCall
 from lending.protocol.borrower.reruns import TaskRetry
 from lending.protocol.commands import TaskAnswer, TaskList, TaskRemove, TaskStop, TaskSubmit
 from lending.protocol.config import NodeConfig
+from lending.protocol.shared.stored_log import summarize_tasks
 from lending.storage.shared_archive import MemorySharedArchive
 from mesh.protocol.commands import GetStatus, SalvageSharedTasks
 from mesh.protocol.core.notices import SuccessorMet
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.members.fleet.notices import SecretChanged
+from mesh.protocol.members.fleet.meetings import FleetMeetings
+from mesh.protocol.members.fleet.notices import Follow, SecretChanged
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.service import SharedLog
 from tests.support import images
@@ -298,6 +302,68 @@ def test_a_voter_that_was_not_restored_supplies_the_tasks_that_the_archives_lack
     restore(fleet, archives)
     new, report = recover(fleet, min(archives))
     assert (report.complete, new.submit(key="later")["id"]) == (False, later["id"])
+
+
+def meet(old: SharedFleet, name: str, new: SharedFleet, member: str) -> bool:
+    """Give a node the recovery secret and the answer of a member of `new`. Return whether it decides to move."""
+    orders = list[msgspec.Struct]()
+    old.sim.world.instruct = lambda host, order: orders.append(order)
+    secret, node = SECRET.for_recovery(new.sim.federation), old.sim.node(name)
+    tell(old.sim, name, SecretChanged(secret))
+    me, peer = old.sim[name].peer, new.sim[member].peer
+    said = new.sim.node(member).services.find(FleetMeetings)._holder.answer_to(me)
+    link = SimpleNamespace(peer=peer, queen=False, inbound=False, address="/ip4/192.0.2.1/tcp/4150")
+    said = msgspec.structs.replace(said, proof=secret.proof(peer, me))
+    node.context.timers.set(
+        "meeting", old.sim.world.now, partial(node.services.find(FleetMeetings)._on_answer, link, said)
+    )
+    warnings(old, name)
+    old.sim.world.run(15 * SECOND)
+    return any(isinstance(order, Follow) for order in orders)
+
+
+@pytest.mark.parametrize("is_newer", [True, False])
+def test_a_voter_that_missed_the_recovery_moves_only_if_its_tasks_were_imported(is_newer: bool) -> None:
+    fleet = shared_fleet()
+    finish(fleet, "early")
+    late, founder = fleet.other, fleet.one
+    fleet.sim.world.crash(fleet.sim[founder if is_newer else late])
+    fleet.one = fleet.other = fleet.leader
+    finish(fleet, "late")
+    lose(fleet, fleet.leader, late if is_newer else founder)
+    fleet.sim.world.start(fleet.sim[founder])
+    new, _ = recover(fleet, founder)
+    new.sim.join(member := fleet.leader, new.sim.ticket(founder))  # it learns of the import from the founder
+    new.sim.world.run(10 * SECOND)
+    fleet.sim.world.start(fleet.sim[late])
+    assert meet(fleet, late, new, member) != is_newer
+    assert ("To keep them" in warnings(fleet, late)) == is_newer
+    if is_newer:
+        again, report = recover(fleet, late, invites=11)
+        assert (report.finished, meet(new, founder, again, late)) == (2, False)
+        assert "the recovery was repeated from a newer copy" in warnings(new, founder)
+
+
+def test_status_counts_the_restored_tasks_until_they_are_retried() -> None:
+    fleet = shared_fleet()
+    waiting = waiting_task(fleet)
+    new = alone(fleet)
+    new.sim.world.run(15 * SECOND)
+    assert "interrupted 1 shared task that nobody has retried" in warnings(new, new.leader)
+    retry(new, waiting)
+    assert "interrupted" not in warnings(new, new.leader)
+
+
+def test_the_summary_counts_the_finished_tasks_of_a_damaged_archive_from_an_untrimmed_log() -> None:
+    fleet = shared_fleet()
+    for key in "order-a", "order-b", "order-c":
+        finish(fleet, key)
+    fleet.sim.world.run(15 * SECOND)
+    log, archive = fleet.sim.node(fleet.one).services.find(SharedLog).storage, fleet.sim[fleet.one].shared_archive
+    hide(fleet, fleet.one, "order-a")
+    archive.check()
+    assert (log.base, bool(archive.damage)) == (0, True)
+    assert summarize_tasks(log, archive, fleet.sim.federation).finished == 3
 
 
 def test_a_retry_keeps_the_steps_and_answers() -> None:
