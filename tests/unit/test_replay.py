@@ -6,7 +6,6 @@ import asyncio
 import contextvars
 import itertools
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -16,6 +15,7 @@ from types import ModuleType
 import anyio
 import pytest
 
+from tests.support.processes import patiently
 from zenmesh import StreamRestart, TaskCancelled, TaskFailed
 from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation, history_store
 from zenmesh.agent.suspension import ENCLOSING_STEPS
@@ -208,7 +208,7 @@ def test_a_synchronous_function_waits_for_the_outcomes_of_its_threads(monkeypatc
 
     def worker(task: Task) -> None:
         def late() -> None:
-            time.sleep(0.02)
+            assert any("slow" in task._context.replay._asked for _ in patiently(60))
             asked.append("cheap")
             task.step("cheap", int)
 

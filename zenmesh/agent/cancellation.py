@@ -12,10 +12,10 @@ from collections.abc import Callable
 
 from zenmesh.agent import history
 from zenmesh.agent.context import TaskContext
-from zenmesh.agent.current import setting
 from zenmesh.agent.errors import Failed, UnknownOutcome
 from zenmesh.agent.replay import IN_HANDLER, requires_history
 from zenmesh.agent.steps import Step, run_step
+from zenmesh.agent.variables import setting
 from zenmesh.agent.waiting import Runner
 from zenmesh.agent_contract import HAS_HANDLERS
 

@@ -3,30 +3,19 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
+
+from zenmesh.agent.variables import setting
 
 if TYPE_CHECKING:
     from zenmesh.agent.task import Task
 
-T = TypeVar("T")
-
 CURRENT_TASK: ContextVar[Task | None] = ContextVar("zenmesh_task", default=None)
 # `zenmesh.testing` sets this to a function that returns the schema of a fake agent, as there is no node to ask.
 FAKE_SCHEMAS: ContextVar[Callable[[str], dict[str, Any]] | None] = ContextVar("zenmesh_schemas", default=None)
-
-
-@contextmanager
-def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
-    """Set a context variable for the duration of the block."""
-    token = variable.set(value)
-    try:
-        yield
-    finally:
-        with suppress(ValueError):  # the garbage collector is closing an abandoned coroutine, in another context
-            variable.reset(token)
 
 
 def on_behalf_of(task: Task | None) -> AbstractContextManager[None]:

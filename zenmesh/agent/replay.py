@@ -19,12 +19,12 @@ from typing import Any, NamedTuple, NoReturn
 from zenmesh.agent import history
 from zenmesh.agent.attempt import Attempt
 from zenmesh.agent.causes import FailureCauses
-from zenmesh.agent.current import setting
 from zenmesh.agent.errors import Failed, Interrupted, is_storable, unwrap_group
 from zenmesh.agent.history import Entry, History, Key
 from zenmesh.agent.history_store import HistoryStore
 from zenmesh.agent.step_requests import Answer, StepRequests
 from zenmesh.agent.turns import Turn, Turns
+from zenmesh.agent.variables import setting
 from zenmesh.agent.waiting import Runner, Signal, blocks_loop, count_cancellations, is_cancellation
 
 _STRICT_PATIENCE = 6

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from zenmesh.agent.current import setting
 from zenmesh.agent.errors import Failed, unstored
+from zenmesh.agent.variables import setting
 from zenmesh.agent_contract import exceeded_limit
 
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import Literal
 
 from zenmesh.agent.attempt import Attempt
-from zenmesh.agent.current import setting
 from zenmesh.agent.errors import Interrupted
+from zenmesh.agent.variables import setting
 from zenmesh.agent.waiting import Runner, settle
 
 Kind = Literal["questions", "subtasks"]

@@ -6,26 +6,29 @@ The pages of a history are written by a worker (`zenmesh.agent.history_store`), 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from dataclasses import dataclass
 
 import msgspec
-from msgspec import Struct
 
 
-class _Error(Struct):
+@dataclass(frozen=True)
+class _Error:
     classes: list[tuple[str, str]]  # the module and name of its class, and of each base class
     text: str = ""
 
 
-class _Entry(Struct):
+@dataclass(frozen=True)
+class _Entry:
     kind: str
-    key: list[tuple[str, int]] = []
+    key: tuple[tuple[str, int], ...] = ()
     error: _Error | None = None
 
 
-class _Page(Struct):
+@dataclass(frozen=True)
+class _Page:
     task: str
     entries: list[_Entry]
-    replaces: list[int] = []
+    replaces: tuple[int, ...] = ()
 
 
 def find_errors(task_id: str, names: Collection[str], pages: Iterable[tuple[int, bytes]]) -> dict[str, str]:
