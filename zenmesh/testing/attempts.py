@@ -31,6 +31,7 @@ from zenmesh.agent.hooks import Hooks
 from zenmesh.agent.step_requests import MAX_SMALL, size_of
 from zenmesh.agent.step_results import split_value
 from zenmesh.agent.task import SAVED_FILE
+from zenmesh.agent.variables import setting
 from zenmesh.agent.waiting import Changes, Runner, running_trio
 from zenmesh.agent_contract import CALL_RESULT_TOO_LARGE, HAS_HANDLERS, HISTORY, Tally, is_reserved, page_name
 from zenmesh.client.session import encode
@@ -583,12 +584,8 @@ def _check_result(text: bytes) -> None:
 @contextmanager
 def _as_current(submission: Submission, task: Task) -> Iterator[None]:
     """Make `task` the current task, as the real runner does."""
-    current, schemas = CURRENT_TASK.set(task), FAKE_SCHEMAS.set(partial(describe_fake, submission.agents))
-    try:
+    with setting(CURRENT_TASK, task), setting(FAKE_SCHEMAS, partial(describe_fake, submission.agents)):
         yield
-    finally:
-        CURRENT_TASK.reset(current)
-        FAKE_SCHEMAS.reset(schemas)
 
 
 def _call(submission: Submission, task: Task) -> object:
