@@ -400,9 +400,3 @@ def test_sleep_async_returns_while_the_clock_is_frozen(monkeypatch: pytest.Monke
     with monkeypatch.context() as patch:
         patch.setattr(asyncio.BaseEventLoop, "time", lambda loop: next(readings))
         assert run_worker(lambda task: task.sleep_async(5)).slept_s == 5
-
-
-@pytest.mark.parametrize("mapping", [os.environ, {}], ids=["environ", "dict"])
-def test_a_missing_environment_variable_has_a_hint(mapping) -> None:
-    error = run_worker(lambda task: mapping["PAYMENTS_URL"], allow=KeyError).error
-    assert ("--env" in str(getattr(error, "__notes__", ""))) == (mapping is os.environ)

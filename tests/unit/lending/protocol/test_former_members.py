@@ -51,6 +51,7 @@ KEEP_THEIR_ROWS = {
     "earlier-members": "a namesake must get nothing of theirs",
     "fleet": "it has no row for a member",
     "fleet-lending": "it has no row for a member",
+    "fleet-meetings": "it stores only what the federation has imported",
     "incarnation": "it has no row for a member",
     "keys": "its hashes keep a newcomer from what an agent saved under the former member's keys",
     "plans": "they are this node's, and follow its tasks",
