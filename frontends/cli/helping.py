@@ -7,7 +7,7 @@ from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
 
-from frontends.cli.option_groups import OPTION_GROUPS
+from frontends.cli.option_groups import CODING, OPTION_GROUPS
 from frontends.cli.values import validated_late
 
 Row = tuple[str, str]  # a name and its description
@@ -101,9 +101,9 @@ class Command(TyperCommand):
             _write_section(formatter, title, rows)
 
     def sections(self, ctx: Any) -> dict[str, list[Row]]:
-        """Return the help sections in order: arguments, named option groups, and the remaining options.
+        """Return the help sections in order: arguments, option groups, other options, and groups for coding agents.
 
-        Options that most commands share, such as --home, are listed last.
+        Options that most commands share, such as --home, are listed last in their section.
         """
         params = self.get_params(ctx)
         arguments = [(_spelled(one), _sentence(one)) for one in params if one.param_type_name == "argument"]
@@ -112,7 +112,8 @@ class Command(TyperCommand):
         left = {one.opts[0]: _row(one, ctx) for one in options}
         groups = OPTION_GROUPS.get(ctx.command_path.partition(" ")[2], {})
         grouped = {title: [left.pop(name) for name in names.split()] for title, names in groups.items()}
-        return {"Arguments": arguments, **grouped, "Other options" if groups else "Options": [*left.values()]}
+        found = {"Arguments": arguments, **grouped, "Other options" if groups else "Options": [*left.values()]}
+        return dict(sorted(found.items(), key=lambda section: section[0].startswith(CODING)))
 
 
 def by_section(names: Iterable[str]) -> dict[str, tuple[str, ...]]:

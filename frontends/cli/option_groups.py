@@ -1,12 +1,13 @@
 """The named groups in which `--help` lists a command's options, starting with the most common.
 
 Ungrouped options are listed after the groups, so a command with only a few options does not need an entry in this
-module.
+module. Groups that are only for coding agents come last, so that other users can stop reading there.
 """
 
 from __future__ import annotations
 
-_FILES = "--history --exclude --include --attach"
+CODING = "Coding agents, "  # starts the title of each group for coding agents
+
 _CHECK = "--setup --check --check-rounds"
 _LIMITS = "--max-usd --max-tokens --budget --deadline --retries"
 
@@ -23,42 +24,45 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Importing a local conversation": "--from --dry-run",
         "Lender": "--type --to",
         "Other projects": "--project --read-only",
-        "Files to send": f"--repo {_FILES} --no-settings",
+        "Files to send": "--repo --history --exclude --include --attach --no-settings",
         "Setup and check": "--setup --check",
         "Limits": "--max-usd --conversation-usd --max-tokens",
         "Agent access to your node": "--ask --request-changes --memory-prefix",
         "Scripting": "--print --apply",
     },
     "task submit": {
-        "Common options": "--type --text --repo --continue --wait --apply --branch",
-        "Pull request": "--pr --pr-base --pr-allow --pr-draft",
-        "Files to send": f"--dir {_FILES} --no-settings --dry-run",
-        "Setup and check": f"{_CHECK} --best-of",
-        "Agent": "--to --model --effort --plan --lease",
-        "Other projects": "--project --read-only",
-        "Limits": f"{_LIMITS} --conversation-usd",
-        "Other input and output": "--input --input-file --out --files --raw --quiet",
-        "Scheduling": "--after --before-acceptance --priority --key --no-rerun --shared",
-        "Agent access to your node": "--ask --request-changes --memory-prefix --topic-prefix --subtask-depth",
+        "Common options": "--type --input --text --wait --key --to",
+        "Limits": _LIMITS,
+        "Scheduling": "--after --priority --no-rerun --shared --lease",
+        "Other input and output": "--input-file --raw --quiet",
+        "Files": "--dir --exclude --include --dry-run --out --files --no-settings",
+        "Agent access to your node": "--memory-prefix --topic-prefix --subtask-depth",
+        f"{CODING}repository": "--repo --history --apply --branch",
+        f"{CODING}conversation": "--continue --model --effort --plan --attach --conversation-usd",
+        f"{CODING}setup and check": f"{_CHECK} --best-of",
+        f"{CODING}pull request": "--pr --pr-base --pr-allow --pr-draft",
+        f"{CODING}other projects": "--project --read-only --ask --request-changes --before-acceptance",
     },
     "task map": {
-        "Common options": "--type --text --key",
-        "Files": f"--repo --dir {_FILES} --files --no-settings",
-        "Setup and check": _CHECK,
-        "Agent": "--to --model --effort",
+        "Common options": "--type --text --key --to",
         "Limits per task": _LIMITS,
-        "Scheduling": "--after --before-acceptance --priority --no-rerun --shared",
-        "Agent access to your node": "--ask --memory-prefix --topic-prefix --subtask-depth",
+        "Scheduling": "--after --priority --no-rerun --shared",
+        "Files": "--dir --exclude --include --files --no-settings",
+        "Agent access to your node": "--memory-prefix --topic-prefix --subtask-depth",
+        f"{CODING}repository and model": "--repo --history --attach --model --effort",
+        f"{CODING}setup and check": _CHECK,
+        f"{CODING}other projects": "--ask --before-acceptance",
     },
     "lend": {
-        "Common options": "--preset --install --to --add --remove --key-file --usd-per-day --count --about --stop",
-        "Your project": "--works-on --project --base --follow --notify --review-days --knows",
-        "Model": "--model --effort --try --key-env --model-url --model-api --model-header --context-window",
-        "Spending and availability": "--available --tokens-per-day --price --premium-tiers --vendor-tools --cost",
-        "Packages": "--add-host --add-tool --allow-host --tool --index --index-token",
-        "Sandbox": "--read --env --open --allow-image --images-mib",
-        "Limits per agent": "--max-duration --memory-mib --disk-mib --max-processes --keep-mib --warm-s",
-        "Custom programs": "--mode --concurrency --runs-code --standby",
-        "Offer": "--move-to --tag",
+        "Common options": "--to --add --remove --count --about --stop",
+        "Program": "--mode --concurrency --standby --runs-code",
+        "Offer": "--available --cost --move-to --tag",
+        "Sandbox": "--read --env --open --allow-host --add-host --tool --add-tool",
+        "Limits per agent": "--max-duration --memory-mib --disk-mib --max-processes",
+        "Model access": "--key-file --key-env --model-url --model-api --model-header --model",
+        "Model spending": "--usd-per-day --tokens-per-day --price --premium-tiers --vendor-tools",
+        f"{CODING}setup": "--preset --install --try --effort --context-window --warm-s --keep-mib",
+        f"{CODING}your project": "--works-on --project --base --follow --notify --review-days --knows",
+        f"{CODING}packages and images": "--index --index-token --allow-image --images-mib",
     },
 }

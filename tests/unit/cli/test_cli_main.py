@@ -97,9 +97,18 @@ def test_help_gives_defaults_and_narrow_ranges_in_sentences(path: str, row: str)
     assert row in " ".join(command(path, "--help").out.split())
 
 
-def test_the_everyday_options_come_first() -> None:
-    told = command("lend", "--help").out
-    assert told.index("Common options:\n  --preset") < told.index("Sandbox:\n") < told.index("Other options:\n")
+@pytest.mark.parametrize(
+    ("path", "for_any_agent", "for_coding_agents"),
+    [
+        ("lend", "--to --concurrency --key-file --home", "--preset --works-on --index"),
+        ("task submit", "--input --key --shared --json", "--repo --apply --pr --check --continue"),
+    ],
+)
+def test_options_for_coding_agents_come_last(path: str, for_any_agent: str, for_coding_agents: str) -> None:
+    general, _, coding = command(*path.split(), "--help").out.partition("\nCoding agents, ")
+    assert set(for_any_agent.split()) <= set(re.findall(r"^  (--[\w-]+)", general, re.MULTILINE))
+    assert set(for_coding_agents.split()) <= set(re.findall(r"^  (--[\w-]+)", coding, re.MULTILINE))
+    assert all(title.startswith("Coding agents, ") for title in re.findall(r"^\S.*", coding, re.MULTILINE)[1:])
 
 
 @pytest.mark.parametrize("line", ["help --all", "--help --all", "--all -h"])
