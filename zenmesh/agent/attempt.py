@@ -40,6 +40,7 @@ class Attempt:
         self._shields = 0
         self._spare_turns = 0  # of the event loop, before an async function is cancelled
         self._signals: set[Signal] = set()
+        self._stopped = Changes()  # unlike `changes`, it wakes its waiters only when the attempt stops
 
     @property
     def is_stopping(self) -> bool:
@@ -71,6 +72,10 @@ class Attempt:
             self._signals.discard(signal)
         self.check_running()
         return was_set
+
+    async def pause(self, runner: Runner, seconds: float) -> None:
+        """Wait for `seconds`, or until the attempt is interrupted."""
+        await runner.wait(self._stopped, lambda: self.is_interrupted, seconds)
 
     def dismiss(self, *, is_cancelled: bool = False, is_failure: bool = False) -> None:
         """Interrupt the function because the node has told it to stop."""
@@ -150,3 +155,5 @@ class Attempt:
             callback()
         for signal in list(self._signals):
             signal.set()
+        with self._stopped:
+            pass

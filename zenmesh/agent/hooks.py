@@ -21,7 +21,7 @@ class Hooks:
 
     async def sleep(self, attempt: Attempt, seconds: float, runner: Runner) -> None:
         """Sleep without freeing the slot. Raises `Interrupted` as soon as the task must stop."""
-        await runner.wait(attempt.changes, lambda: attempt.is_interrupted, seconds)
+        await attempt.pause(runner, seconds)
         attempt.check()
 
     def running_step(self, name: str, runner: Runner, *, once: bool) -> AbstractAsyncContextManager[None]:

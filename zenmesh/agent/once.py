@@ -10,7 +10,7 @@ from typing import Any
 from zenmesh.agent.attempt import Attempt
 from zenmesh.agent.errors import Interrupted, UnknownOutcome
 from zenmesh.agent.hooks import Hooks
-from zenmesh.agent.waiting import Runner
+from zenmesh.agent.waiting import Runner, Signal
 
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
 
@@ -27,9 +27,10 @@ class OnceActions:
         self._attempt = attempt
         self._hooks = hooks
         # `attempt.changes` guards the fields below.
-        self.in_progress: set[str] = set()
+        self.in_progress: dict[str, Signal] = {}  # by key; the signal announces the node's answer
         self.unknown: set[str] = set()  # the keys for which `UnknownOutcome` has been raised
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
+        attempt.on_stop.append(self._wake_all)
 
     async def run(
         self,
@@ -50,7 +51,8 @@ class OnceActions:
         try:
             while True:
                 self._request(key, limit)
-                await runner.wait(attempt.changes, lambda: self._answers[key] or attempt.is_stopping)
+                while not (self._answers[key] or attempt.is_stopping):
+                    await self.in_progress[key].wait(runner)
                 before = self._take_answer(key)
                 if before == "done":
                     return False
@@ -67,7 +69,7 @@ class OnceActions:
                 if before != "running":
                     self.unknown.add(key)
                     raise UnknownOutcome(_explain_unknown(key, before))
-                await runner.wait(attempt.changes, lambda: attempt.is_interrupted, _POLL_S)
+                await attempt.pause(runner, _POLL_S)
         finally:
             self._unclaim(key)
 
@@ -89,21 +91,26 @@ class OnceActions:
                 attempt.granted.add(key)
             if key in self.in_progress and not attempt.is_stopping:
                 self._answers[key] = answer
+                self.in_progress[key].set()
                 return
             if key not in self.in_progress:
                 self._answers.pop(key, None)
             if key in attempt.granted:
                 self.report("release", key)
 
+    def _wake_all(self) -> None:
+        for signal in self.in_progress.values():
+            signal.set()
+
     def _claim(self, key: str) -> bool:
         """Mark a call with this key as in progress. Return False if such a call is already in progress."""
         is_free = key not in self.in_progress
-        self.in_progress.add(key)
+        self.in_progress.setdefault(key, Signal())
         return is_free
 
     def _unclaim(self, key: str) -> None:
         with self._attempt.changes:
-            self.in_progress.remove(key)
+            del self.in_progress[key]
             if self._answers.get(key):
                 del self._answers[key]
             if key in self._attempt.granted:

@@ -6,6 +6,7 @@ The function is interrupted as if the task had been cancelled, and runs again fr
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -43,6 +44,7 @@ class Suspension:
         # `attempt.changes` guards the fields below.
         self._working: set[str] = set()
         self._waiting: dict[_Waiting, None] = {}
+        self._blocked: Counter[str] = Counter()  # by step: how many waits it encloses
         self._quiet_since = 0.0
 
     @contextmanager
@@ -64,12 +66,17 @@ class Suspension:
         waiting = _Waiting(kind, name, ENCLOSING_STEPS.get())
         with self._attempt.changes:
             self._waiting[waiting] = None
+            self._blocked.update(waiting.within)
             self._quiet_since = time.monotonic()
         try:
             yield
         finally:
             with self._attempt.changes:
                 del self._waiting[waiting]
+                for step in waiting.within:
+                    self._blocked[step] -= 1
+                    if not self._blocked[step]:
+                        del self._blocked[step]
 
     def accept_result(self, value: object) -> object:
         """Return the result of the task's or a step's function. Raise `Interrupted` if it caught a suspension."""
@@ -97,5 +104,4 @@ class Suspension:
     def _is_idle(self) -> bool:
         if time.monotonic() - self._quiet_since < self.after_s:
             return False
-        blocked = {name for waiting in self._waiting for name in waiting.within}
-        return blocked.issuperset(self._working) and self._is_ready()
+        return self._blocked.keys() >= self._working and self._is_ready()  # this compares the sizes first

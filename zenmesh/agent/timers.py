@@ -46,7 +46,7 @@ async def wait_durably(context: TaskContext, seconds: float, runner: Runner, *, 
                 await context.suspension.suspend_if_idle(runner)
                 left_s = due - time.monotonic()
                 pause_s = max(min(abs(left_s), context.hooks.idle_s), _SHORTEST_POLL_S)  # shortest around its end
-                await runner.wait(attempt.changes, lambda: attempt.is_interrupted, pause_s)
+                await attempt.pause(runner, pause_s)
     except BaseException as error:
         if not (isinstance(error, Exception) or attempt.is_stopping):
             context.requests.start("cancel_timer", name)

@@ -114,12 +114,13 @@ async def _wait_for_event(event: Any, seconds: float | None) -> None:
 class Changes:
     """A lock for state that is shared between threads.
 
-    Releasing the lock wakes all threads and async tasks that are waiting for the state to change.
+    Releasing the lock wakes all threads and async tasks that are waiting for the state to change. A wait of
+    which a task can have many must therefore use a `Signal` or `Attempt.pause` instead of the task's lock.
     """
 
     def __init__(self) -> None:
         self._condition = threading.Condition()
-        self._wakers: list[Callable[[], None]] = []
+        self._wakers: dict[Callable[[], None], None] = {}
 
     def __enter__(self) -> None:
         self._condition.acquire()
@@ -127,7 +128,7 @@ class Changes:
     def __exit__(self, *error: object) -> None:
         self._condition.notify_all()
         while self._wakers:
-            self._wakers.pop()()
+            self._wakers.popitem()[0]()
         self._condition.release()
 
     def wait(self, is_ready: Callable[[], object], timeout: float | None = None) -> None:
@@ -152,12 +153,12 @@ class Changes:
             with self._condition:
                 if is_ready():
                     return
-                self._wakers.append(wake)
+                self._wakers[wake] = None
             try:
                 await _wait_for_event(event, None if deadline is None else max(0, deadline - clock()))
             finally:
-                with self._condition, suppress(ValueError):
-                    self._wakers.remove(wake)
+                with self._condition:
+                    self._wakers.pop(wake, None)
             if deadline is not None and clock() >= deadline:
                 return
 

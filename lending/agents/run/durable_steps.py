@@ -98,6 +98,7 @@ class DurableSteps:
         self._report = report
         self._calls = itertools.count(1)
         self._waiting: dict[int, _Waiting] = {}
+        self._waiting_size = 0
 
     def request(self, op: str, id_: object, fields: dict[str, object], text: bytes, say: Say) -> None:
         """Forward one of the messages in `OPS`, or refuse it if it is invalid. `text` is the message's `value`."""
@@ -117,6 +118,7 @@ class DurableSteps:
         self.is_used = True
         self.has_history |= result is not None and request.name.startswith(HISTORY)
         self._waiting[call := next(self._calls)] = waiting
+        self._waiting_size += waiting.size
         self._report(
             StepAsked(
                 run=self._order.run,
@@ -133,6 +135,7 @@ class DurableSteps:
         """Pass the borrower's answer on to the agent."""
         if (waiting := self._waiting.pop(answer.call, None)) is None:
             return
+        self._waiting_size -= waiting.size
         if answer.error:
             self._reply(waiting, error=answer.error)
         elif answer.result is None:
@@ -151,8 +154,7 @@ class DurableSteps:
             raise ValueError(f"the value exceeds the limit of {limit >> 20} MiB")
         if not _is_usable(value):
             raise ValueError("the value is nested too deeply, or contains a number that is out of range")
-        size = len(value) + sum(waiting.size for waiting in self._waiting.values())
-        if len(self._waiting) >= MAX_OPEN or size > MAX_OPEN_BYTES:
+        if len(self._waiting) >= MAX_OPEN or len(value) + self._waiting_size > MAX_OPEN_BYTES:
             raise ValueError(
                 f"a task can have at most {MAX_OPEN} unanswered step requests, with {MAX_OPEN_BYTES >> 20} MiB of"
                 " results"

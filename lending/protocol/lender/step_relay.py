@@ -80,6 +80,7 @@ class StepRelay:
         self._open: dict[str, dict[int, _Open]] = {}  # by run name and request number
         self._left_over: dict[tuple[str, int], int] = {}  # the sizes of the requests whose runs have ended
         self._windows: dict[PeerId, _Window] = {}
+        self._calls: dict[str, dict[str, int]] = {}  # by run and step name: the open request about a subtask
 
     def has(self, name: str) -> bool:
         """Return True if the run has an unanswered request."""
@@ -87,7 +88,7 @@ class StepRelay:
 
     def is_calling(self, name: str) -> bool:
         """Return True if the run has an unanswered request about a subtask."""
-        return any(entry.request.subtask is not None for entry in self._open.get(name, {}).values())
+        return name in self._calls
 
     def ask(self, run: Run | None, asked: StepAsked, now: Instant, out: Outbox) -> None:
         """Forward an agent's request to the borrower. `run` is None if the run is stopping or has ended."""
@@ -101,7 +102,7 @@ class StepRelay:
             return
         if asked.subtask is not None:
             self._drop_earlier(asked, now, out)
-        self._open.setdefault(asked.run, {})[number] = entry
+        self._add(asked.run, entry)
         if run is None:
             self._keep(asked.run, entry, now)
         else:
@@ -116,7 +117,7 @@ class StepRelay:
         after it has persisted what came before.
         """
         entry = _Open(StepRequest(name.rpartition("@")[0], self._number(), key, once=True), _OWN_CALL)
-        self._open.setdefault(name, {})[entry.request.number] = entry
+        self._add(name, entry)
         self._keep(name, entry, now)
         self._send(name, entry, now, out)
 
@@ -176,10 +177,15 @@ class StepRelay:
     def _number(self) -> int:
         return 1 + self._context.rng.randbelow(1 << 62)  # random, so that it is not reused after a restart
 
+    def _add(self, name: str, entry: _Open) -> None:
+        self._open.setdefault(name, {})[entry.request.number] = entry
+        if entry.request.subtask is not None:
+            self._calls.setdefault(name, {})[entry.request.name] = entry.request.number
+
     def _continue(self, name: str, entry: _Open, is_left_over: bool, now: Instant, out: Outbox) -> None:
         """Send the next request of a transfer."""
         entry = entry._replace(request=replace(entry.request, number=self._number()))
-        self._open.setdefault(name, {})[entry.request.number] = entry
+        self._add(name, entry)
         if is_left_over:
             self._keep(name, entry, now)
         if entry.run is not None:
@@ -187,11 +193,11 @@ class StepRelay:
         self._send(name, entry, now, out)
 
     def _drop_earlier(self, asked: StepAsked, now: Instant, out: Outbox) -> None:
-        """Stop resending earlier requests about the same subtask. A late "start" would undo a "cancel"."""
-        for number, entry in list(self._open.get(asked.run, {}).items()):
-            if entry.request.subtask is not None and entry.request.name == asked.name:
-                self._settle(asked.run, number, now)
-                out.add(Instruct(order=AnswerStep(run=asked.run, call=entry.call, error=_REPLACED)))
+        """Stop resending an earlier request about the same subtask. A late "start" would undo a "cancel"."""
+        if (number := self._calls.get(asked.run, {}).get(asked.name)) is not None:
+            call = self._open[asked.run][number].call
+            self._settle(asked.run, number, now)
+            out.add(Instruct(order=AnswerStep(run=asked.run, call=call, error=_REPLACED)))
 
     def _keep(self, name: str, entry: _Open, now: Instant) -> None:
         self._left_over[name, entry.request.number] = entry.size
@@ -245,6 +251,9 @@ class StepRelay:
                 self._context.timers.set(("step window", peer), now + 1, partial(self._send_queued, peer))
         self._context.timers.cancel(("step", number))
         self._left_over.pop((name, number), None)
-        del self._open[name][number]
+        if (request := self._open[name].pop(number).request).subtask is not None:
+            del self._calls[name][request.name]
+            if not self._calls[name]:
+                del self._calls[name]
         if not self._open[name]:
             del self._open[name]

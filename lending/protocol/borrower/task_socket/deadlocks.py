@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import Counter
 
 from lending.protocol.borrower.offers import ReceivedOffers
+from lending.protocol.borrower.queue import Group
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskState
@@ -53,8 +54,8 @@ class Deadlocks:
         if self._waiting:
             self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)
         blocked = {parent.id: parent for parent in self._waiting.values()}
-        while free := [id_ for id_ in blocked if not all(self._is_stuck(task, blocked) for task in awaited[id_])]:
-            blocked = {id_: parent for id_, parent in blocked.items() if id_ not in free}
+        while len(stuck := self._still_stuck(blocked, awaited)) < len(blocked):
+            blocked = stuck
         youngest = max(blocked.values(), key=lambda parent: parent.number, default=None)
         for task in () if youngest is None else awaited[youngest.id]:
             why = (
@@ -63,18 +64,30 @@ class Deadlocks:
             )
             self._tasks.terminate(task, TaskState.FAILED, Coded(Code.DEADLOCK, why), now, out)
 
-    def _is_stuck(self, task: Task, blocked: dict[str, Task]) -> bool:
-        group = self._tasks.queue.group_of(task)
-        if group is None:
-            return task.id in blocked
+    def _still_stuck(self, blocked: dict[str, Task], awaited: dict[str, list[Task]]) -> dict[str, Task]:
+        """Return the blocked tasks that wait only for blocked tasks, or for the agents that those are holding."""
+        starved: dict[int, bool] = {}  # by the identity of a group in the queue
+
+        def is_stuck(task: Task) -> bool:
+            if (group := self._tasks.queue.group_of(task)) is None:
+                return task.id in blocked
+            if id(group) not in starved:
+                starved[id(group)] = self._is_starved(group, blocked)
+            return starved[id(group)]
+
+        return {id_: parent for id_, parent in blocked.items() if all(map(is_stuck, awaited[id_]))}
+
+    def _is_starved(self, group: Group, blocked: dict[str, Task]) -> bool:
         held = Counter((parent.lender, parent.type) for parent in blocked.values())
         runs = {parent.run for parent in blocked.values()}
         pools = [(peer, offer) for peer, offer in self._offers.matching(group.want) if offer.total]
         for peer, offer in pools:
             leases = self._tasks.borrowing.leases_of(peer)
             at_limit = (
-                self._offers.denies(peer, task.type) and leases and all(borrowed.run in runs for borrowed in leases)
+                self._offers.denies(peer, group.want.type)
+                and leases
+                and all(borrowed.run in runs for borrowed in leases)
             )
-            if held[peer, task.type] < offer.total and not at_limit:
+            if held[peer, group.want.type] < offer.total and not at_limit:
                 return False
         return bool(pools)
