@@ -136,6 +136,7 @@ class Pool:
     follow: bool = False  # fetch `base` from its remote, and start agents from the fetched commit
     concurrency: int = 1  # the number of slots in each of the `count` processes
     sets_concurrency: bool = False  # the configuration overrides the concurrency that a Python function declares
+    hosted: bool = False  # other swarms send requests, which become this node's own tasks, instead of leasing agents
     # The node sets the fields below.
     code_version: str = ""  # changes when new code of a long-running program is deployed; for a release, its ID
     release: str = ""  # the directory of the release that a Python function runs
@@ -529,6 +530,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     has_history: bool = False
     restarts_stream: bool = False  # the borrower lets the agent start its stream again within the run
     trace: RunTrace | None = None
+    user: str = ""  # as in `TaskOrder`
 
     @property
     def owner(self) -> str:
@@ -680,6 +682,7 @@ class StepQuestion(msgspec.Struct, frozen=True, array_like=True):
     schema: Annotated[bytes, Meta(max_length=MAX_ANSWER_SCHEMA)] = b"{}"  # the JSON Schema of the answer
     timeout_ms: Annotated[int, Meta(ge=0, le=366 * 24 * 3600 * 1000)] = 0  # from when it was first asked; 0: none
     arguments: StepArguments = ""  # for `StepResult.arguments`
+    to_caller: bool = False  # it is for whoever sent the request, and not for the operator of the borrower
 
 
 class AnswerStep(msgspec.Struct, frozen=True, kw_only=True):

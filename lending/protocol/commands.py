@@ -11,7 +11,7 @@ from msgspec import Meta, Raw, Struct, field, structs
 from consensus.governance.actions import Priority
 from lending.protocol.agent_io import MAX_AFTER, Command, Hosts, Image, Patterns, Rounds, Service, Tools, Variables
 from lending.protocol.agent_options import AgentOptions
-from lending.protocol.messages import MAX_ATTACHMENTS, MAX_CONTEXT, MAX_VALUE, Choice, Presence
+from lending.protocol.messages import MAX_ATTACHMENTS, MAX_CONTEXT, MAX_VALUE, Choice, Presence, User
 from lending.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
 from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from wire.errors import UsageError
@@ -159,6 +159,8 @@ class TaskOptions(AgentOptions, ServiceOperation):
     """The W3C `traceparent` header of the caller's span. An invalid value is ignored."""
     tracestate: TraceHeader | None = None
     """The W3C `tracestate` header that accompanies `traceparent`. An invalid value is ignored."""
+    user: User | None = None
+    """The person for whom you submit the task. The agent and its subtasks see this as `task.user`."""
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):

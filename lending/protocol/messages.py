@@ -108,6 +108,7 @@ Delay = Annotated[int, Meta(ge=0, le=366 * 24 * 3600)]  # seconds
 RunToken = Annotated[bytes, Meta(max_length=32)]  # the secret whose hash is in the permit
 Attachments = Annotated[tuple[Bytes32, ...], Meta(max_length=MAX_ATTACHMENTS)]  # each a directory with one file
 Choice = Annotated[str, Meta(max_length=128, pattern=r"^(?:[A-Za-z0-9][!-~]*)?\Z")]  # a model or an effort
+User = Annotated[str, Meta(max_length=256, pattern=r"^[^\x00-\x1f\x7f-\x9f]*\Z")]  # may be empty
 Presence = Annotated[int, Meta(ge=0, le=300)]  # seconds for which a client stays attached, and can answer
 Comment = Annotated[str, Meta(max_length=16_000)]  # from a project's owner
 BranchName = Annotated[str, Meta(max_length=255)]
@@ -459,6 +460,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     trace: RunTrace | None = None
     cleanup: bool = False  # `task` was cancelled, and the agent must only run its cancellation handlers
     has_history: bool = False  # an earlier attempt has stored the first page of a history
+    user: User = ""  # the person for whom the borrower has submitted the task
 
     EARLIER_FIELDS = 18
 
@@ -529,6 +531,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.PROJECTS: self.read_only,
             Feature.SAVED_STATE: self.state is not None and not self.resumes,
             Feature.REPLAY: self.cleanup or self.has_history,
+            Feature.USERS: bool(self.user),
         }
         features = [feature for feature, needed in used.items() if needed]
         if self.choices is not None:

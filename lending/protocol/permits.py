@@ -178,7 +178,8 @@ def _digest(order: TaskOrder) -> bytes:
     after = None if order.after is None else {"after": list(map(msgspec.structs.astuple, order.after.earlier))}
     personal = None if order.personal is None else {"personal": order.personal}
     cleanup = {"cleanup": True} if order.cleanup else None
-    later = (one for one in (order.max_micro_usd, choices, after, personal, cleanup) if one is not None)
+    user = {"user": order.user} if order.user else None
+    later = (one for one in (order.max_micro_usd, choices, after, personal, cleanup, user) if one is not None)
     return sha256(cbor.encode([*work, *later]))
 
 

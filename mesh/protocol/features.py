@@ -117,6 +117,7 @@ class Feature(StrEnum):
         "0.10",
         "replaying exceptions and their order, strict agents, named sleeps and `task.on_cancel`",
     )
+    USERS = "users", "0.10", "`--user`"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -50,6 +50,7 @@ VALUES = {
     "ask": ("api",),
     "read_only": True,
     "request_changes": ("alice/api",),
+    "user": "u1",
 }
 LEFT = {
     "max_tokens": 900,
@@ -65,7 +66,9 @@ def blank(at_ms=0, **fields):
 
 
 def example(setting):
-    return EXAMPLES[setting.name] if setting.stored == "options" else VALUES[setting.stored]
+    if setting.stored == "options":
+        return EXAMPLES[setting.name]
+    return VALUES[setting.name if setting.stored == "terms" else setting.stored]
 
 
 def parent():

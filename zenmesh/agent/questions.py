@@ -26,12 +26,20 @@ _PLAIN = {bool: "boolean", int: "integer", float: "number", str: "string"}  # th
 
 
 async def ask(
-    context: TaskContext, text: str, answer_type: Any, name: str | None, limit: float | None, runner: Runner
+    context: TaskContext,
+    text: str,
+    answer_type: Any,
+    name: str | None,
+    limit: float | None,
+    to: str | None,
+    runner: Runner,
 ) -> Any:
     """Implement both `Task.ask` and `Task.ask_async`."""
     _check(text, name, limit)
-    name = name or f"{' '.join(text.split())[:60]} ({_hash([text, *ENCLOSING_STEPS.get()])})"
-    question = _Question(context, name, text, answer_type, limit, runner)
+    if to not in (None, "caller"):
+        raise ValueError(f'`to` must be "caller" or None, not {to!r}')
+    name = name or f"{' '.join(text.split())[:60]} ({_hash([*_identity(text, to), *ENCLOSING_STEPS.get()])})"
+    question = _Question(context, name, text, answer_type, limit, to, runner)
     work = Work(look_up=question.look_up, perform=question.ask, check=question.check)
     advice = "this task has already asked this question: to ask it again, pass a different `name`"
     with context.names.claim(name, advice), context.suspension.working(name), span("ask", {}):
@@ -47,7 +55,14 @@ class _Question:
     """One question. If an answer is invalid, it is asked again as another step."""
 
     def __init__(
-        self, context: TaskContext, name: str, text: str, answer_type: Any, limit: float | None, runner: Runner
+        self,
+        context: TaskContext,
+        name: str,
+        text: str,
+        answer_type: Any,
+        limit: float | None,
+        to: str | None,
+        runner: Runner,
     ) -> None:
         self.value: Any = None  # the valid answer
         self._context = context
@@ -56,7 +71,8 @@ class _Question:
         self._type = answer_type
         is_plain = isinstance(answer_type, type) and answer_type in _PLAIN
         schema = {"type": _PLAIN[answer_type]} if is_plain else json_schema(answer_type, mark_decimals=True)
-        self._fields = {"text": text, "schema": schema, "timeout_s": limit}
+        self._fields = {"text": text, "schema": schema, "timeout_s": limit, "to": to}
+        self._arguments = _hash(_identity(text, to))
         self._later_steps = (f"{name} #{number}" for number in itertools.count(2))
         self._step = name
 
@@ -79,7 +95,7 @@ class _Question:
 
     def _accept(self, stored: Answer) -> bool:
         """Return False if an answer is invalid, and prepare to ask again."""
-        if (stored.get("kind"), stored.get("arguments")) != ("ask", _hash([self._text])):
+        if (stored.get("kind"), stored.get("arguments")) != ("ask", self._arguments):
             raise unstored(
                 Failed(
                     f"the stored answer {self._step!r} belongs to a different question. A question's text must be the"
@@ -98,7 +114,7 @@ class _Question:
 
     async def _await_answer(self) -> Answer:
         context, runner = self._context, self._runner
-        fields = {"question": dict(self._fields), "arguments": _hash([self._text])}
+        fields = {"question": dict(self._fields), "arguments": self._arguments}
         request = partial(context.requests.request, "get_step", self._step, runner, **fields)
         if not (stored := await request())["found"]:
             with context.suspension.waiting("questions", self._step):
@@ -119,6 +135,11 @@ def _check(text: object, name: object, limit: float | None) -> None:
         raise ValueError(f"a question's name must have 1 to {MAX_NAME} characters")
     if limit is not None and not 0 < limit <= MAX_TIMEOUT_S:
         raise ValueError(f"timeout must be greater than 0 and at most {MAX_TIMEOUT_S} seconds")
+
+
+def _identity(text: str, to: str | None) -> list[str]:
+    """Return what identifies a question. A caller's answer must never count as the owner's."""
+    return [text] if to is None else [text, f"\x1eto {to}"]
 
 
 def _hash(parts: list[str]) -> str:

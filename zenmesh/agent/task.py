@@ -10,7 +10,7 @@ import threading
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, cast, overload
+from typing import Any, Literal, TypeVar, cast, overload
 
 from zenmesh.agent.attempt import Attempt, TaskConnection
 from zenmesh.agent.blocking import off_loop
@@ -56,6 +56,8 @@ class Task:
         """The input, decoded from JSON. Text input is a `str`."""
         self.caller: str = message.get("caller", "")
         """The name of the swarm that submitted the task, or its ID if several swarms have used that name."""
+        self.user: str | None = message.get("user")
+        """The person for whom `caller` submitted the task, or `None`. Only the caller vouches for it."""
         self.dir = Path(message["dir"])
         """The directory with the files that the borrower sent."""
         self.out = Path(message["out"])
@@ -431,7 +433,15 @@ class Task:
         with span(f"call {call.type}", {"zenmesh.task.type": call.type}, "CLIENT"):
             return await run_call(self._context, call, runner)
 
-    def ask(self, text: str, *, answer_type: Any = str, name: str | None = None, timeout: float | None = None) -> Any:
+    def ask(
+        self,
+        text: str,
+        *,
+        answer_type: Any = str,
+        name: str | None = None,
+        timeout: float | None = None,
+        to: Literal["caller"] | None = None,
+    ) -> Any:
         """Ask the borrower's user or program a question, and return the answer.
 
         The answer is stored like the result of a step, so no later attempt asks again. If it does not arrive within
@@ -445,13 +455,15 @@ class Task:
                 refuses an answer that does not match it.
             name: Identifies the question within the task. It is needed only to ask the same text more than once.
             timeout: How many seconds to wait, from when the question was first asked. By default there is no limit.
+            to: With `"caller"`, the caller of a hosted agent or an A2A client sees and answers the question. They
+                see no other question.
 
         Raises:
             AnswerTimeout: There was no answer within `timeout`. Later attempts raise it too.
             Failed: A limit was exceeded, a node is too old, or the answer `name` was given to a different text.
             ValueError: An argument is invalid, or this attempt has already asked the question.
         """
-        return run_blocking(ask(self._context, text, answer_type, name, timeout, blocking_runner("ask")))
+        return run_blocking(ask(self._context, text, answer_type, name, timeout, to, blocking_runner("ask")))
 
     async def ask_async(
         self,
@@ -460,9 +472,10 @@ class Task:
         answer_type: Any = str,
         name: str | None = None,
         timeout: float | None = None,  # noqa: ASYNC109  the borrower enforces it, also while the task is suspended
+        to: Literal["caller"] | None = None,
     ) -> Any:
         """Like `ask`, but without blocking the event loop. A suspension cancels the function's current `await`."""
-        return await ask(self._context, text, answer_type, name, timeout, ASYNC_RUNNER)
+        return await ask(self._context, text, answer_type, name, timeout, to, ASYNC_RUNNER)
 
     @property
     def suspended(self) -> bool:

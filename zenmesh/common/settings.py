@@ -39,6 +39,7 @@ class TaskOptions(TypedDict, total=False):
     - `after`: the IDs of tasks to wait for. This task starts from their results.
     - `before_acceptance`: with `after`, do not wait for a project owner's review.
     - `name`: the name by which later tasks and messages refer to this task.
+    - `user`: the person for whom you submit the task. The agent sees this as `task.user`.
     - `retries`: how many times to retry if the agent reports an error.
     - `best_of`: run this many attempts, and use the smallest change that passes the check.
 
@@ -114,6 +115,7 @@ class TaskOptions(TypedDict, total=False):
     ask: str | Sequence[str]
     request_changes: str | Sequence[str]
     project_tools: bool
+    user: str | None
 
 
 class Derived(Enum):
@@ -153,7 +155,9 @@ class Setting(NamedTuple):
     offered: str = ""  # frontends besides Python: submit, map, chat, editor, page, mcp, hive, plan, user
     spelled: Mapping[str, str] = {}  # alternative names, keyed by frontend, "api" or "command"
     bounds: tuple[float, float] | None = None
-    stored: str = ""  # the node's task attribute for it, "options" for `AgentOptions`, or empty if it is not copied
+    stored: str = (
+        ""  # the node's task attribute for it, or "options" or "terms" for a part; empty if it is not copied
+    )
     of_directory: bool = False  # valid only for the directory that it was specified for
 
     def spelling(self, front_end: str) -> str:
@@ -232,6 +236,10 @@ _ROWS = (
     Setting(
         "priority", str, "--priority P", "Set the priority among your tasks: low, normal, high or critical.",
         _all(SAME, turn=_EACH_TURN, chat=_EACH_TURN, subtask=WITHIN), "submit map page hive", stored="priority",
+    ),
+    Setting(
+        "user", str, "--user NAME", "Tell the agent for whom you submit the task.",
+        _all(SAME, check_run=_LOCAL), "submit map", stored="terms",
     ),
     Setting(
         "budget", float, "--budget N", "Use only agents that cost at most N per hour.",

@@ -227,6 +227,8 @@ class TaskEvent(TypedDict):
     """With `schema`: the names of the fields that may be left empty."""
     expires_ms: NotRequired[int | None]
     """With `schema`: when the question times out; null if it has no timeout."""
+    to: NotRequired[Literal["caller"] | None]
+    """With `schema`: `caller` if the agent has addressed the question to its caller; otherwise null."""
 
 
 class OpenQuestion(TypedDict):
@@ -254,6 +256,8 @@ class OpenQuestion(TypedDict):
     """When the question was first asked."""
     expires_ms: int | None
     """When the question times out; null if it has no timeout."""
+    to: NotRequired[Literal["caller"] | None]
+    """`caller` if the agent has addressed the question to its caller; otherwise null."""
 
 
 class QuestionList(TypedDict):
@@ -475,6 +479,8 @@ class TaskInfo(TypedDict):
     """When the task's next named sleep ends; null if it has none."""
     shared: NotRequired[bool]
     """Whether the task belongs to the fleet, instead of to this node."""
+    user: NotRequired[str | None]
+    """The person for whom the task was submitted, as its submitter claims; null if none was given."""
 
 
 class TreeEntry(TypedDict):

@@ -155,6 +155,7 @@ class Submission:
     max_steps: int
     agents: Mapping[str, Callable[[Any], object]]
     caller: str = "test"
+    user: str | None = None
     answers: Answers = ()
     retries: int = 0
     order: int | None = None  # seeds the order in which concurrent steps finish
@@ -337,7 +338,9 @@ class _SimulatedNode:
         flags["has_history"] = (False, page_name(0)) in execution.steps
         execution.waits.begin_attempt()
         self._answers: deque[dict[str, Any]] = deque()
-        self.task = _ObservedTask(self, {**message, "input": decoded, **flags}, resumed=resumed)
+        self.task = _ObservedTask(
+            self, {**message, "input": decoded, "user": submission.user, **flags}, resumed=resumed
+        )
 
     def send(self, op: str, **members: object) -> None:
         """Process one message of the JSON-lines contract. A killed attempt's messages are dropped."""

@@ -61,6 +61,7 @@ def run_worker(
     allow: Allowed = (),
     max_steps: int = MAX_STEPS,
     caller: str = "test",
+    user: str | None = None,
     agents: Mapping[str, Callable[[Any], object]] | None = None,
     answers: Answers = (),
     retries: int = 0,
@@ -81,6 +82,7 @@ def run_worker(
         allow: The exception types to return in `WorkerRun.error` instead of raising them.
         max_steps: The most calls of `save`, `sleep` and `step` in one attempt. This stops an endless worker.
         caller: The value of `task.caller`.
+        user: The value of `task.user`.
         agents: A plain function for each agent type that the worker passes to `task.call`. It receives the input as
             JSON data, or as the type that its parameter is annotated with, and returns the result. If it raises an
             exception, the call raises `TaskFailed`.
@@ -91,7 +93,7 @@ def run_worker(
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    return Execution(replace(submission, retries=retries)).execute()
+    return Execution(replace(submission, user=user, retries=retries)).execute()
 
 
 def run_with_crashes(
@@ -107,6 +109,7 @@ def run_with_crashes(
     allow: Allowed = (),
     max_steps: int = MAX_STEPS,
     caller: str = "test",
+    user: str | None = None,
     agents: Mapping[str, Callable[[Any], object]] | None = None,
     answers: Answers = (),
     retries: int = 0,
@@ -138,7 +141,7 @@ def run_with_crashes(
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
     test = _CrashTest(reset, check)
     seeds = (None, *range(orders))
-    references = [test.run_reference(replace(submission, retries=retries, order=seed)) for seed in seeds]
+    references = [test.run_reference(replace(submission, user=user, retries=retries, order=seed)) for seed in seeds]
     has_one_outcome = all(_outcome(one.run) == _outcome(references[0].run) for one in references)
     for reference in references:
         test.run_crashes(reference, submission.allow, reference.run if has_one_outcome else None)

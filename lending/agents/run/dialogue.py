@@ -225,6 +225,8 @@ class Dialogue:
         more |= {"steps": True, "large_steps": True}
         flags = {"cleanup": order.cleanup, "has_history": order.has_history, "restarts_stream": order.restarts_stream}
         more |= {name: True for name, is_set in flags.items() if is_set}
+        if order.user:
+            more["user"] = order.user
         if order.trace is not None:
             more["trace"] = order.trace.for_agent(is_first_start=not run.was_given and order.checkpoint is None)
         run.was_given = True

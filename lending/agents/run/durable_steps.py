@@ -64,6 +64,7 @@ class _Question(msgspec.Struct):
     text: Annotated[str, Meta(min_length=1, max_length=10_000)]
     schema: dict[str, Any] = {}
     timeout_s: Annotated[float, Meta(gt=0, le=366 * 24 * 3600)] | None = None
+    to: Literal["caller"] | None = None
 
 
 class _Request(msgspec.Struct):
@@ -186,4 +187,5 @@ def _question(request: _Request) -> StepQuestion | None:
         return None
     if len(schema := msgspec.json.encode(question.schema)) > MAX_ANSWER_SCHEMA:
         raise ValueError(f"the schema of the answer exceeds the limit of {MAX_ANSWER_SCHEMA >> 10} KiB")
-    return StepQuestion(question.text, schema, math.ceil((question.timeout_s or 0) * 1000), request.arguments)
+    timeout_ms = math.ceil((question.timeout_s or 0) * 1000)
+    return StepQuestion(question.text, schema, timeout_ms, request.arguments, question.to == "caller")

@@ -196,6 +196,7 @@ class Answers:
             "cleanup_state": _cleanup_state(rerun or task),
             "wakes_ms": min(sleeps, default=None),
             "shared": self._store.is_shared,
+            "user": task.terms.user or None,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:

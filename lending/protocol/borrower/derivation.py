@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from msgspec import structs
+
 from lending.protocol.borrower.answers import Refused
 from lending.protocol.borrower.task import Task
 from lending.protocol.check_io import CHECKER
@@ -40,6 +42,8 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
     if kind is Derived.SUBTASK:
         _check_subtask(task, parent)
         task.parent = parent.id
+        if parent.terms.caller:
+            task.terms = structs.replace(task.terms, caller=parent.terms.caller)
         task.origin = task.repository = ""  # otherwise `last` in the user's directory could select this subtask
     _inherit(kind, task, parent, among)
     if kind in (*TURNS, Derived.CHECK):
@@ -98,12 +102,17 @@ def get_setting(task: Task, setting: Setting) -> Any:
     """Return the stored value of a setting."""
     if setting.stored == "options":
         return getattr(task.options, setting.name)
+    if setting.stored == "terms":
+        return getattr(task.terms, setting.name)
     return getattr(task, setting.stored)
 
 
 def set_setting(task: Task, setting: Setting, value: Any) -> None:
     if setting.stored == "options":
         task.options = replace(task.options, **{setting.name: value})
+    elif setting.stored == "terms":
+        if value != getattr(task.terms, setting.name):  # otherwise each task would have its own `NO_TERMS`
+            task.terms = structs.replace(task.terms, **{setting.name: value})
     else:
         setattr(task, setting.stored, value)
 
@@ -163,6 +172,7 @@ def _check_subtask(task: Task, parent: Task) -> None:
         "its memory_prefix must start with its parent's memory_prefix": prefix is None or parent.may_use_key(prefix),
         "its topic_prefix must start with its parent's topic_prefix": topics is None or parent.may_publish(topics),
         "a subtask can only use the files that were sent to its parent": task.files in (None, parent.files),
+        "it cannot run for a different user": task.terms.user in ("", parent.terms.user),
         "it cannot ask other projects": not (task.askable or task.options.project_tools),
         "it cannot have attachments": not task.attachments,
         "it cannot have personal files": not task.personal,

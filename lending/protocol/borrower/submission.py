@@ -22,6 +22,7 @@ from lending.protocol.borrower.step_inputs import changed_inputs, step_key
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import CHECKPOINT_WITHIN, Tasks
+from lending.protocol.borrower.terms import NO_TERMS, Terms
 from lending.protocol.borrower.views.conversation import no_history
 from lending.protocol.borrower.views.review import Proposed, judged_turn
 from lending.protocol.check_io import CHECKER
@@ -44,6 +45,7 @@ from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import swarm_named
 from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import MILLISECOND, SECOND, Instant
@@ -378,6 +380,7 @@ class Submission(Service):
             ask=options.ask,
             request_changes=options.request_changes,
             trace_context=normalize_headers(options.traceparent or "", options.tracestate or ""),
+            terms=_terms(options),
         )
         draft.options = options
         if len(draft.packed_options) > MAX_PACKED:
@@ -488,6 +491,9 @@ class Submission(Service):
         """Raise Refused unless these new tasks can run and fit within the node's limits."""
         first = tasks[0]
         self._check_names(options, first)
+        if first.terms != NO_TERMS and (older := self._store.older_successor()):
+            why = f"this task's options require {needed_for(Feature.USERS)} on every node that could take it over"
+            raise Refused(FailureKind.USAGE, Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}"))
         if first.continues:
             self._find_conversation(first, now)
         _check_conversation_limit(first)
@@ -586,6 +592,11 @@ def subtask_keys(parent: Task) -> str:
 def subtask_key(parent: Task, key: str) -> str:
     """Return the key of the subtask that `parent` submits with `key`."""
     return subtask_keys(parent) + sha256(key.encode())[:16].hex()
+
+
+def _terms(options: TaskOptions) -> Terms:
+    terms = Terms(user=options.user or "")
+    return NO_TERMS if terms == NO_TERMS else terms
 
 
 def _tries_project(task: Task) -> bool:
@@ -719,6 +730,8 @@ def _other_work(known: Task, asked: Task) -> str:
         differs = "a different type or input"
     elif known.files_known and known.files != asked.files:
         differs = "different files"
+    elif known.terms.user != asked.terms.user:
+        differs = "a different user"
     else:
         return ""
     why = f"returning the existing task {known.id[:8]}, which has the same key but {differs}"

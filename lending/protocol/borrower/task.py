@@ -11,6 +11,7 @@ from lending.protocol.agent_io import After, Chat, Check, Project
 from lending.protocol.agent_options import AgentOptions
 from lending.protocol.archive_io import STEP_PREFIX
 from lending.protocol.borrower.attempt import Attempt
+from lending.protocol.borrower.terms import NO_TERMS, Terms
 from lending.protocol.borrower.views.best_of import BestOf
 from lending.protocol.borrower.views.budget import Budget, ConversationLimit, Reservation
 from lending.protocol.borrower.views.conversation import Turn
@@ -259,6 +260,7 @@ class Task(Struct, array_like=True, kw_only=True):
     trace_context: tuple[str, str] | None = None  # the W3C `traceparent` and `tracestate` of its submitter
     cleans_up: str = ""  # the cancelled task whose `on_cancel` handlers it runs
     failed_subtask: str = ""  # the subtask that caused its error, if its agent has reported one
+    terms: Terms = NO_TERMS  # add later settings there
 
     @property
     def budget(self) -> Budget:
@@ -585,6 +587,7 @@ class Task(Struct, array_like=True, kw_only=True):
             revisions=self._revisions,
             follows=self.change.bases[-MAX_FOLLOWS:] if is_follow_up else (),
             cleanup=bool(self.cleans_up),
+            user=self.terms.user,
         )
 
 

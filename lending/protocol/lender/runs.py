@@ -358,6 +358,7 @@ class Runs(Service):
             chat=_chat_for(run),
             read_only=order.read_only,
             trace=order.trace,
+            user=order.user,
             cleanup=order.cleanup,
             has_history=order.has_history,
             restarts_stream=self._direct.knows(run.borrower, Feature.STREAM_RESTARTS),

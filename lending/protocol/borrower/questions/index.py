@@ -25,6 +25,7 @@ class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
     expires_ms: Natural = 0  # 0: it has no timeout
     closed: str = ""  # why it is no longer open. A closed record omits what was asked
     reply: bytes = b""  # a hash of the request that answered it
+    to_caller: bool = False  # as in `StepQuestion`
 
     @property
     def is_timer(self) -> bool:

@@ -23,6 +23,7 @@ def question_row(question: AskedQuestion) -> results.TaskEvent:
     row["schema"] = msgspec.json.decode(question.schema)
     row["optional"] = Form(question.schema).optional
     row["expires_ms"] = question.expires_ms or None
+    row["to"] = "caller" if question.to_caller else None
     return row
 
 
@@ -40,4 +41,5 @@ def listed_question(question: AskedQuestion, task: Task) -> results.OpenQuestion
         "schema": row["schema"],
         "asked_ms": question.asked_ms,
         "expires_ms": row["expires_ms"],
+        "to": row["to"],
     }

@@ -152,7 +152,8 @@ class DurableQuestions(Service):
     def _ask(self, task: Task, name: str, asked: StepQuestion | None, now: Instant, out: Outbox) -> None:
         """Open the question for a step that has no result, unless it is open. None withdraws it. Raises StepLimit."""
         if (known := self._open.named(task.id, name)) is not None:
-            if asked and (known.text, known.schema, known.arguments) == (asked.text, asked.schema, asked.arguments):
+            before = known.text, known.schema, known.arguments, known.to_caller
+            if asked and before == (asked.text, asked.schema, asked.arguments, asked.to_caller):
                 return
             self._close(known, _WITHDRAWN, "withdrawn", now, out)
         if asked is None:
@@ -170,6 +171,7 @@ class DurableQuestions(Service):
             schema=asked.schema,
             asked_ms=wall_ms,
             expires_ms=asked.timeout_ms and wall_ms + asked.timeout_ms,
+            to_caller=asked.to_caller,
         )
         self._save(question, now, out)
         self._plan_expiry(question, now)
