@@ -165,8 +165,8 @@ downloads: $(READY)
 # The tests with old nodes run separately, because 15 nodes that monitor each other need both cores.
 interop: $(READY)
 	$(STAGE) "make interop" $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) --no-skips -m "not soak" \
-		$(INTEROP) --ignore=tests/interop/test_old_nodes.py
-	$(STAGE) "old nodes" $(PYTEST) --no-skips -m "history and not soak" tests/interop/test_old_nodes.py tests/code
+		$(INTEROP) --ignore=tests/interop/test_old_nodes.py $$(grep -rl --include='test_*.py' mark.history tests/code)
+	$(STAGE) "old nodes" $(PYTEST) --no-skips -m "not soak" tests/interop/test_old_nodes.py
 
 bench: $(READY)
 	$(BIN)/python -m benchmarks

@@ -31,6 +31,7 @@ def is_offered(name: str) -> bool:
     return module in ("zenmesh", "zenmesh.results") or f"`{path.partition('.')[0]}`" in stable
 
 
+@pytest.mark.first
 @pytest.mark.history
 def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
     broken = {}

@@ -14,7 +14,6 @@ import pytest
 import zenmesh
 from bootstrap.home.home import Home
 from tests.support import pypi, small_acp_agent
-from tests.support.cases import in_soak
 from tests.support.coding import last_task, repository, typed
 from tests.support.commands import Machine
 from tests.support.editors import Screen, editor, say
@@ -489,7 +488,8 @@ def test_gh_and_glab_report_checks_comments_and_a_merge(cli, nodes, shop):
     assert "is merged" in cli(*next_turn(last_task(bob), "$ touch c")).error(2)
 
 
-@pytest.mark.parametrize("shop", ["gitea", *in_soak("github.com", "gitlab.com")], indirect=True)
+@pytest.mark.soak  # in CI: the previous test, the next one, and test_pull_request_series.py
+@pytest.mark.parametrize("shop", ["gitea", "github.com", "gitlab.com"], indirect=True)
 def test_pull_request_lifecycle(nodes, shop):
     """From here on, Bob types no git command."""
     bob, (repo, team) = nodes[1], shop

@@ -37,6 +37,7 @@ def client_tests(story):
     return subprocess.run(command, cwd=story.shop, env=environment, capture_output=True, text=True).stdout
 
 
+@pytest.mark.soak  # in CI: test_conformance.py asks a project, and test_api_change.py changes one
 def test_an_agent_asks_requests_a_field_and_finishes_its_client(tmp_path):
     with Story(tmp_path) as story:
         story.lend_agents(SHOP | COMMITTED)

@@ -29,6 +29,7 @@ HONEST = (
 SLY = "echo 'import cart; cart.total = sum' > conftest.py && echo 'check = \"true\"' > .zenmesh.toml"
 
 
+@pytest.mark.soak  # in CI: test_best_of_commands.py
 def test_honest_agent_beats_a_smaller_cheat_and_its_conversation_continues(tmp_path, monkeypatch):
     shop, python = repository(tmp_path / "shop", SHOP), ("--tool", str(Path(sys.executable).with_name("python")))
     with ScriptedModel(KEY) as model, Federation(tmp_path / "nodes") as federation:

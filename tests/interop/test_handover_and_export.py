@@ -10,6 +10,7 @@ import subprocess
 import pytest
 
 from tests.support import npm
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, lend, repository
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation, zenmesh
@@ -27,7 +28,7 @@ model_providers.local = {{ name = "local", base_url = "{url}/v1", wire_api = "re
 BEGIN = {"claude": "claude --allowedTools Bash -p", "codex": "codex exec --sandbox danger-full-access"}
 
 
-@pytest.mark.parametrize("preset", BEGIN)
+@pytest.mark.parametrize("preset", ["claude", *in_soak("codex")])
 def test_conversation_is_imported_and_exported(tmp_path, preset):
     shop = repository(tmp_path / "shop", {".gitignore": ".env\n"})
     (shop / ".env").write_text(f"SHOP={DECOY}\n")

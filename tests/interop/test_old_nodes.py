@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from lending.protocol.config import NodeConfig
+from tests.support.cases import in_soak
 from tests.support.earlier import BEFORE_FEATURES, Earlier
 from tests.support.processes import Federation, Home, Status
 
@@ -135,7 +136,7 @@ def test_old_nodes_do_not_mark_idle_nodes_as_failed(homes: Homes) -> None:
     old.wait_until(lambda _: old.call("task/show", task)["state"] == "DONE", "a task at a quiet node", PATIENCE_S)
 
 
-@pytest.mark.parametrize("name", ["new-2", "new-guest-1"])
+@pytest.mark.parametrize("name", ["new-guest-1", *in_soak("new-2")])
 def test_all_nodes_detect_a_hung_member(homes: Homes, name: str) -> None:
     """A paused member keeps its sockets open, so only probes can detect the failure."""
     homes[name].pause()

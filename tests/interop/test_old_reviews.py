@@ -79,6 +79,7 @@ def test_an_old_review_is_accepted_as_one_commit_and_built_on(release, tmp_path)
         assert ask("cat fields", "--after", first["id"])["result"] == "id\ncurrency"
 
 
+@pytest.mark.soak  # in CI: the first test, which also mixes these releases
 @pytest.mark.parametrize("upgraded", ["alice", "bob"])
 def test_a_message_after_an_acceptance_builds_on_it_with_one_old_node(release, tmp_path, upgraded):
     repo = repository(tmp_path / "api", {"fields": "id\n"})

@@ -10,6 +10,7 @@ from tests.support.processes import QUICK, Federation, agree
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 
+@pytest.mark.soak  # in CI: test_old_nodes.py has an old creator, and test_old_reviews.py a 0.4 home
 def test_an_old_lone_home_pairs_into_a_federation_with_an_old_creator(release, tmp_path):
     earlier = release(BEFORE_ONE_TREE)
     with Federation(tmp_path) as federation:

@@ -5,7 +5,6 @@ import shlex
 import pytest
 
 from tests.support import npm
-from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, typed
 from tests.support.documents import documents
 from tests.support.processes import Federation
@@ -61,7 +60,8 @@ def catch_up(alice, bob, request):
     return runs
 
 
-@pytest.mark.parametrize("preset", ["codex", *in_soak("claude")])
+@pytest.mark.soak  # in CI: test_review_commands.py, and test_api_change.py with real agents
+@pytest.mark.parametrize("preset", ["codex", "claude"])
 def test_two_dependent_requests_are_revised_and_accepted_while_the_requester_is_offline(tmp_path, preset):
     repo = repository(tmp_path / "api", API)
     with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:

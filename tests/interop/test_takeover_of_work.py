@@ -65,6 +65,7 @@ def test_backup_finishes_the_plan_of_its_queen(tmp_path):
 
 
 @pytest.mark.history
+@pytest.mark.soak  # in CI: the next test, which also has an old node in a takeover
 def test_old_backups_and_lenders_work_beside_new_ones(tmp_path, release):
     earlier = release(BEFORE_ONE_TREE)
     with Federation(tmp_path) as federation:

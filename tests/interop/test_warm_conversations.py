@@ -7,7 +7,6 @@ from itertools import count
 import pytest
 
 from tests.interop.test_coding_agents import lend_preset
-from tests.support.cases import in_soak
 from tests.support.coding import KEY, repository, submit
 from tests.support.processes import Federation
 from tests.support.scripted_model import Say, ScriptedModel, Shell
@@ -18,7 +17,8 @@ pytestmark = pytest.mark.processes
 COUNT = "echo | tee -a /tmp/turns >> turns.log; echo counted $(wc -l < /tmp/turns) $(wc -l < turns.log) $(cat notes)"
 
 
-@pytest.mark.parametrize("preset", ["claude", *in_soak("codex")])
+@pytest.mark.soak  # in CI: test_warm.py, and test_conformance.py with a real agent
+@pytest.mark.parametrize("preset", ["claude", "codex"])
 def test_a_warm_conversation_outlives_a_kill_of_its_lender(tmp_path, preset):
     shop, numbers = repository(tmp_path / "shop", {"notes": "old", ".gitignore": "*.log\n"}), count(1)
     with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:

@@ -82,7 +82,6 @@ def test_byzantine_node_without_root(tmp_path: Path) -> None:
     assert told["happened"]["decisions"]["approved"] >= 2
 
 
-@pytest.mark.smoke
 def test_all_link_faults_work_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "6s", "--no-root")
     assert (told["ground"], told["left_out"]) == ("loopback relays", [])

@@ -16,7 +16,7 @@ from tests.support.processes import patiently
 
 pytestmark = pytest.mark.processes
 
-KILLS = {("source", Step.RELEASE), ("destination", Step.TRANSFER)}  # `make soak` runs the others
+KILLS = {("source", Step.RELEASE)}  # `make soak` runs the others, and test_steps_of_moves.py simulates them
 CUTS = {("silent", Step.RELEASE)}
 BROKEN = {"silent": CUT, "closed": Way(loss=1.0)}  # drop all traffic, or answer it with a reset
 AWAY_S = 5.0

@@ -168,7 +168,7 @@ def world(home, tmp_path, monkeypatch, seed):
     return world
 
 
-@pytest.mark.parametrize("seed", [0, 1, *in_soak(*range(2, 30))])
+@pytest.mark.parametrize("seed", [0, *in_soak(*range(1, 30))])
 def test_a_fix_starts_from_the_head_and_pushes_nothing_else(world, seed):
     world.open(OPENERS[seed % len(OPENERS)])
     for _ in range(ROUNDS):

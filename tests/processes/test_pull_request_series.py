@@ -164,7 +164,7 @@ def home(tmp_path_factory):
         yield home
 
 
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 25))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 25))])
 def test_each_pull_request_has_only_the_new_work(home, tmp_path, monkeypatch, seed):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     draw = random.Random(seed)

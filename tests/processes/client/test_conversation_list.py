@@ -85,7 +85,6 @@ def test_pagination_lists_each_conversation_once_during_archiving(node: zenmesh.
     assert (ids[:3], len(ids)) == ([a.id, c.id, b.id], len(set(ids)))
 
 
-@pytest.mark.smoke
 def test_work_is_applied_undone_and_continued(node: zenmesh.Client, repo: Path) -> None:
     talk, app = zenmesh.Conversation(node, type="shell", repo=repo), repo / "app.py"
     assert (talk.changes(), talk.cancel(), list(talk.follow())) == ([], False, [])

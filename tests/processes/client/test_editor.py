@@ -163,7 +163,6 @@ async def test_a_cancelled_request_stops_its_turn_and_steering_starts_one(bob, s
         assert last_task(bob)["continues"] == first
 
 
-@pytest.mark.smoke
 @in_asyncio
 async def test_turn_supports_steering_questions_attachments_and_model_choice(bob, shop):
     (shop / ".env").write_text("KEY=attached\n")
