@@ -76,6 +76,7 @@ __all__ = [
     "Unavailable",
     "UsageError",
     "WaitTimeout",
+    "Waiting",
     "ZenmeshError",
     "connect",
     "start_node",
@@ -96,7 +97,7 @@ _DEFINED_IN = {
     "Event": "client.task",
     "Memory": "client.memory",
     "Message": "client.messages",
-    **dict.fromkeys(("Stream", "StreamGap", "StreamRestart"), "client.stream"),
+    **dict.fromkeys(("Stream", "StreamGap", "StreamRestart", "Waiting"), "client.stream"),
     "Subscription": "client.messages",
     "Task": "client.task",
     "TaskOptions": "client.submission",
@@ -117,7 +118,7 @@ if TYPE_CHECKING:
     from zenmesh.client.client import Client, connect
     from zenmesh.client.memory import Memory
     from zenmesh.client.messages import Message, Subscription
-    from zenmesh.client.stream import Stream, StreamGap, StreamRestart
+    from zenmesh.client.stream import Stream, StreamGap, StreamRestart, Waiting
     from zenmesh.client.submission import TaskOptions
     from zenmesh.client.task import Event, Task
     from zenmesh.client.transport import Transport

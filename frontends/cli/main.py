@@ -92,6 +92,7 @@ COMMANDS = _Commands(
         "task show": "work.tasks.show",
         "task wait": "work.tasks.wait",
         "task logs": "work.tasks.logs",
+        "task stream": "work.task_stream.stream",
         "task say": "work.task_talk.say",
         "task answer": "work.task_talk.answer",
         "task questions": "work.task_talk.questions",

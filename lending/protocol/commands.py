@@ -447,6 +447,10 @@ class TaskStream(ServiceOperation):
     """The `cursor` of the last item that was received, or an empty string to start from the beginning."""
     wait_s: Wait = 0
     """How long to wait for an item or for the end of the task, in seconds."""
+    waiting: bool = False
+    """After the last value, return a `waiting` item for each open question of the task and its subtasks."""
+    seen: Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=50_001)] = ()
+    """The `seen` field of the previous response, so that no question is returned twice."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)

@@ -42,6 +42,8 @@ class StepRequest(Struct, frozen=True, array_like=True):
     result: StepResult | None = None
     subtask: SubtaskRequest | None = None  # a subtask computes the result
     question: StepQuestion | None = None  # in a lookup: if the step has no result, the borrower asks its user
+    # The ID and the size of the run's stream. The borrower ignores the request until that much has arrived.
+    written: tuple[Natural, Natural] | None = None
 
 
 class StepAnswer(Struct, frozen=True, array_like=True):

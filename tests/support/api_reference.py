@@ -243,6 +243,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "task rm": (results.Removed,),
     "task list": (results.TaskList,),
     "task logs": (results.TaskLog,),
+    "task stream": (results.StreamItem,),
     "conversation list": (Conversations,),
     "conversation show": (results.ConversationTurns,),
     "conversation export": (results.ExportedConversation,),

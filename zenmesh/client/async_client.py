@@ -9,9 +9,8 @@ from __future__ import annotations
 import functools
 import math
 import threading
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import closing
-from itertools import islice
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from zenmesh.client.async_call import AsyncCall
@@ -111,15 +110,31 @@ class AsyncStream(_Wrapper[Stream]):
         """The position after the last item that was returned. Pass it to `stream` as `after` to resume there."""
         return self._sync.cursor
 
-    def __aiter__(self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.aclose()
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        return self if self._sync._cancel is None else self._until_closed()
+
+    async def aclose(self) -> None:
+        """Like `Stream.close`. It completes even if the caller is being cancelled."""
+        await AsyncCall(self._sync.close, is_cleanup=True).run()
+
+    async def _until_closed(self) -> AsyncIterator[Any]:
+        async with self:
+            while (item := await anext(self, self)) is not self:
+                yield item
 
     async def __anext__(self) -> Any:
         if self._sync._items:  # a call for each item would keep a busy reader from catching up
             return next(self._sync)
-        if not (step := await AsyncCall(lambda: list(islice(self._sync, 1))).run()):
+        self._sync._is_at_question = False  # also if this wait is cancelled before it begins
+        if (item := await AsyncCall(lambda: next(self._sync, self)).run()) is self:
             raise StopAsyncIteration
-        return step[0]
+        return item
 
 
 class AsyncTask(_Wrapper[Task]):
@@ -141,9 +156,16 @@ class AsyncTask(_Wrapper[Task]):
     def __repr__(self) -> str:
         return repr(self._sync)
 
-    def stream(self, timeout: float | None = None, *, after: str | None = None) -> AsyncStream:
+    def stream(
+        self,
+        timeout: float | None = None,
+        *,
+        after: str | None = None,
+        waiting: bool = False,
+        cancel_on_close: bool = False,
+    ) -> AsyncStream:
         """Like `Task.stream`. Use the result with `async for`."""
-        return AsyncStream(self._sync.stream(timeout, after=after))
+        return AsyncStream(self._sync.stream(timeout, after=after, waiting=waiting, cancel_on_close=cancel_on_close))
 
     refresh = _call(Task.refresh)
     wait = _call(Task.wait)

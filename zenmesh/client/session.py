@@ -34,7 +34,11 @@ _MAX_DIGITS = 4300  # Python's limit for parsing an integer
 _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the final second is polled at this interval
 _KEPT_BY_SWITCH = ("task/", "conversation/", "plan/", "review/")  # their data survives a switch of federations
 _TASK_IDS = ("task", "tasks", "parent")
-_NEWER_FIELDS = {"shared": "shared tasks", "rerun": "--no-rerun (rerun=False in Python)"}
+_NEWER_FIELDS = {
+    "shared": "shared tasks",
+    "rerun": "--no-rerun (rerun=False in Python)",
+    "waiting": "--waiting (waiting=True in Python)",
+}
 
 T = TypeVar("T")
 Fields = Mapping[str, object]

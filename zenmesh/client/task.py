@@ -126,17 +126,36 @@ class Task:
         for event in self._events({}, after, self._deadline(timeout), on_change):
             yield Event(event["seq"], event["kind"], event["text"])
 
-    def stream(self, timeout: float | None = None, *, after: str | None = None) -> Stream:
+    def stream(
+        self,
+        timeout: float | None = None,
+        *,
+        after: str | None = None,
+        waiting: bool = False,
+        cancel_on_close: bool = False,
+    ) -> Stream:
         """Iterate over the values that the agent writes with `task.write`, from the start until the task finishes.
 
         A `StreamRestart` means that the agent has started again, and a `StreamGap` stands for missing values. To
         resume, pass the iterator's `cursor` as `after`, even in another process or after the task has finished.
 
+        With `waiting`, the iterator also yields a `Waiting` marker for each open question, after the values that were
+        written before it. With `cancel_on_close`, closing the iterator or leaving its `for` loop cancels the task,
+        except directly after such a marker.
+
         After the last value, the iterator raises `TaskFailed` or `TaskCancelled` unless the task succeeded. It raises
         `WaitTimeout` after `timeout` seconds.
         """
         deadline = self._deadline(timeout)
-        return Stream(self._session, self.id, after or "", deadline, lambda: self._result(deadline, Any))
+        return Stream(
+            self._session,
+            self.id,
+            after or "",
+            deadline,
+            lambda: self._result(deadline, Any),
+            waiting=waiting,
+            cancel=self.cancel if cancel_on_close else None,
+        )
 
     def typed_events(
         self,

@@ -73,10 +73,10 @@ class TaskEvents(TypedDict):
 class StreamItem(TypedDict):
     """A value in a task's stream, or a marker."""
 
-    kind: Literal["value", "restart", "gap"]
+    kind: Literal["value", "restart", "gap", "waiting"]
     """`restart` means that the following values replace the earlier ones. `gap` means that values are missing."""
     value: Any
-    """The text fragment or JSON value that the agent wrote; null in a marker."""
+    """The text or JSON value that the agent wrote. In `waiting`, the open question; null in other markers."""
     cursor: str
     """The position after this item, to pass as `after`."""
 
@@ -92,6 +92,8 @@ class StreamPage(TypedDict):
     """Whether the task has ended and no more items follow."""
     state: str
     """The task's state. The stream is complete only if it ends in the state `DONE`."""
+    seen: NotRequired[list[str]]
+    """With `waiting`: the value to pass as `seen` in the next request."""
 
 
 class CancelledBatch(TypedDict):

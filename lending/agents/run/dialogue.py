@@ -538,7 +538,7 @@ class Dialogue:
     def _on_step(self, said: _Line) -> None:
         if self._run is not None and said.task == self._run.order.task:
             fields = {name: getattr(said, name) for name in durable_steps.FIELDS} | {"kind": said.kind or None}
-            if fields.get("question"):  # the user must see what the agent wrote before it asked
+            if fields.get("question") or said.op == "call":  # a question must follow what the agent wrote before it
                 self._run.live.send_now()
             self._run.steps.request(said.op, said.id, fields, bytes(said.value), self.say)
 

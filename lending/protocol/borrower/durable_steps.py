@@ -26,7 +26,7 @@ from lending.protocol.borrower.step_parts import StepParts
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Effect, Task
 from lending.protocol.large_steps import PARTS_MISSING, is_part, too_old_message
-from lending.protocol.messages import TaskCancel
+from lending.protocol.messages import OutputAck, TaskCancel
 from lending.protocol.senders import Sender, guarded
 from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
 from mesh.protocol.core.context import Context
@@ -143,6 +143,12 @@ class Steps(Service):
             if not is_current:
                 self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=request.run), now, out)
             return StepAnswer(request.run, request.number, refused=True)
+        if request.written is not None:  # a question must not overtake the values before it, even after a crash
+            id_, size = request.written
+            if (arrived := self._store.live(task).stream.size_of(id_)) < size:
+                self._direct.send(peer, MessageType.OUTPUT_ACK, OutputAck(request.run, id_, arrived), now, out)
+                return None  # the lender resends the request
+            self._store.save_stream(task)
         if request.subtask is not None and request.name.startswith(TIMER):
             self.on_question(task, request.name, None, now, out)
             return StepAnswer(request.run, request.number, count=self._tally(task).repeatable)

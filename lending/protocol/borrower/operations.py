@@ -15,7 +15,7 @@ from lending.protocol.borrower.failures import is_unresolved
 from lending.protocol.borrower.live import event_rows, plain_lines
 from lending.protocol.borrower.notices import Attached
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.stream_reading import read_stream
+from lending.protocol.borrower.stream_reading import StreamPages
 from lending.protocol.borrower.task import Line, Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.borrower.tree import ShowTree, show_tree
@@ -77,7 +77,7 @@ class TaskOperations(Service):
             TaskList: self.list_page,
             TaskLogs: self._logs,
             TaskEvents: self._events,
-            TaskStream: partial(read_stream, self._store, self._tasks, self._answers),
+            TaskStream: StreamPages(self._store, self._tasks, self._answers).read,
             ShowTree: partial(show_tree, self._store, self._tasks.questions, self._answers),
             TaskGetOutput: self._output,
             TaskStop: self._cancel,

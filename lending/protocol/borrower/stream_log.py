@@ -24,7 +24,7 @@ _OWN_IDS = 1 << 48  # above the IDs that lenders choose
 class Item(NamedTuple):
     """A value or a marker, and the cursor after it."""
 
-    kind: Literal["value", "restart", "gap"]
+    kind: Literal["value", "restart", "gap", "waiting"]
     cursor: str
     json: bytes = b"null"
 
@@ -139,6 +139,10 @@ class StreamLog:
     def end(self) -> str:
         """The cursor after the last item."""
         return f"{self._segments[-1].id:x}-{len(self._segments[-1].data)}" if self._segments else ""
+
+    def size_of(self, id_: int) -> int:
+        """Return how many bytes of a lender's stream have arrived."""
+        return 0 if (index := self._find(id_)) is None else len(self._segments[index].data)
 
     def read(self, after: str) -> Iterator[Item]:
         """Yield the items after a cursor. Raises ValueError if the cursor is in the middle of a value."""

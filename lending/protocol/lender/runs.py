@@ -124,6 +124,7 @@ class Runs(Service):
         self._unfinished = Unfinished(parts.roster)
         self._output = LiveOutput(context, direct)
         self._questions = Questions(context, direct)
+        self._questions.steps.flush_stream = self._output.written.flush
         self._grants = self._questions.grants
         self.stopping = Stopping(context, parts, self._questions)
         parts.roster.shared.is_calling = self._questions.is_calling
@@ -713,8 +714,6 @@ class Runs(Service):
             self._finish(run, RunEnded(run=run.name, error=why), now, out)
 
     def _step_asked(self, notice: StepAsked, now: Instant, out: Outbox) -> None:
-        if notice.question is not None:
-            self._output.written.flush(notice.run, now, out)
         self._questions.steps.ask(self._roster.runs.get(notice.run), notice, now, out)
 
     def _effect_done(self, notice: EffectDone, now: Instant, out: Outbox) -> None:

@@ -7,6 +7,7 @@ the action's outcome as unknown.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
@@ -74,6 +75,8 @@ class StepRelay:
     """Tracks the unanswered step requests of all runs. The agent runtime limits their number and size."""
 
     def __init__(self, context: Context, direct: Direct, grants: HeldGrants) -> None:
+        # See `SentStreams.flush`.
+        self.flush_stream: Callable[[str, Instant, Outbox], tuple[int, int] | None] = lambda name, now, out: None
         self._context = context
         self._direct = direct
         self._grants = grants
@@ -209,6 +212,8 @@ class StepRelay:
         if error := self._check_borrower(peer, entry):
             self.on_answer(peer, StepAnswer(request.run, request.number, error=error), now, out)
         elif self._admit(name, entry):
+            if request.question is not None or (request.subtask is not None and request.subtask.action == "start"):
+                request = replace(request, written=self.flush_stream(name, now, out))
             body = request if entry.transfer is None else entry.transfer.message(request.number)
             kind = MessageType.STEP_PART if isinstance(body, StepPart) else MessageType.STEP
             if self._direct.send(peer, kind, body, now, out):

@@ -76,10 +76,12 @@ class SentStreams:
                 del self._ended[next(iter(self._ended))]
             self._send_rest(stream, now, out)
 
-    def flush(self, name: str, now: Instant, out: Outbox) -> None:
-        """Send the rest of a run's stream immediately, so that it arrives before the run's next message."""
-        if (stream := self._open.get(name)) is not None:
-            self._send_rest(stream, now, out)
+    def flush(self, name: str, now: Instant, out: Outbox) -> tuple[int, int] | None:
+        """Send the rest of a run's stream ahead of the run's next message. Return the stream's ID and size."""
+        if (stream := self._open.get(name)) is None:
+            return None
+        self._send_rest(stream, now, out)
+        return stream.id, len(stream.data)
 
     def _send_rest(self, stream: _Stream, now: Instant, out: Outbox) -> None:
         if stream.follows is not None or stream.acknowledged + (stream.in_flight or 0) < len(stream.data):

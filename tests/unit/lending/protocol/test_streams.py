@@ -10,7 +10,7 @@ import pytest
 from lending.agents.run.stream import RunStream
 from lending.protocol.agent_io import RunEnded, RunOutput, StepAsked, StepQuestion
 from lending.protocol.borrower.stream_log import StreamLog
-from lending.protocol.commands import TaskEvents, TaskLogs, TaskStop, TaskStream
+from lending.protocol.commands import TaskAnswer, TaskEvents, TaskLogs, TaskStop, TaskStream
 from lending.protocol.messages import TaskOutput, TaskResult
 from lending.protocol.streams import Written
 from mesh.protocol.discovery import handshake
@@ -85,6 +85,48 @@ def test_a_question_is_shown_after_the_text_that_was_written_before_it():
     events = ask(one.sim, "alpha", TaskEvents(task=one.task["id"], typed=True))["events"]
     shown = [(event["kind"], event["text"]) for event in events if event["kind"] != "partial"]
     assert shown == [("text", "The total is $150."), ("question", "Pay?")]
+
+
+def waiting_page(one, after="", seen=()):
+    page = ask(one.sim, "alpha", TaskStream(task=one.task["id"], after=after, waiting=True, seen=tuple(seen)))
+    return page, [item["value"]["text"] if item["kind"] == "waiting" else item["value"] for item in page["items"]]
+
+
+def asks(one, text, call=1):
+    question = StepQuestion(text=text, schema=b"{}")
+    return StepAsked(run=one.agents.runs[-1].order.run, call=call, name=text, question=question)
+
+
+def test_each_reader_receives_each_open_question_once():
+    one = Streaming()
+    one.write("a")
+    tell(one.sim, "beta", asks(one, "Pay?"))
+    first, items = waiting_page(one)
+    cursor = first["items"][-1]["cursor"]
+    assert (items, one.read(), one.cursor) == (["a", "Pay?"], ["a"], cursor)
+    assert waiting_page(one, cursor)[1] == ["Pay?"]
+    assert waiting_page(one, cursor, first["seen"])[1] == []
+    tell(one.sim, "beta", asks(one, "Ship?", 2))
+    assert waiting_page(one, cursor, first["seen"])[1] == ["Ship?"]
+    ask(one.sim, "alpha", TaskAnswer(task=one.task["id"], id=first["items"][-1]["value"]["id"], text="yes"))
+    assert waiting_page(one)[1] == ["a", "Ship?"]
+
+
+def test_a_question_does_not_overtake_a_backlog_or_the_values_that_a_crash_loses():
+    one = Streaming()
+    values = [str(number) * 200_000 for number in range(4)]
+    output = RunOutput(run=one.agents.runs[-1].order.run, lines=(), written=Written(1, lines(*values)))
+    for body in (output, asks(one, "Pay?")):
+        one.sim.world.deliver(one.sim["beta"], Notice(body=body))
+    one.sim.world.run_until(lambda: show(one.sim, one.task)["question"])
+    one.sim.world.crash(one.sim["beta"])
+    one.sim.world.crash(one.sim["alpha"])
+    one.sim.world.start(one.sim["alpha"])
+    page, items = waiting_page(one)
+    while page["items"]:
+        page, more = waiting_page(one, page["items"][-1]["cursor"], page["seen"])
+        items += more
+    assert items == [*values, "Pay?"]
 
 
 def test_a_cursor_survives_a_crash_that_loses_acknowledged_values():
