@@ -58,6 +58,7 @@ class Code(StrEnum):
     UNKNOWN_OUTCOME = auto()
     LEASE_ENDED = auto()
     NO_LENDER = auto()
+    SCHEMA_MISMATCH = auto()
     CONVERSATION_LOST = auto()
     CONVERSATION_AWAY = auto()
     DEPENDENCY_FAILED = auto()

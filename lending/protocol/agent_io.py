@@ -779,6 +779,13 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     concurrency: int = 0  # the concurrency that the agent declares; 0 if it cannot share its process
 
 
+class SchemaDeployed(msgspec.Struct, frozen=True, kw_only=True):
+    """Reports the schema that a pool's new code declared in its startup test. Its agents may all still be busy."""
+
+    type: str
+    schema: bytes
+
+
 class AgentGone(msgspec.Struct, frozen=True, kw_only=True):
     """Reports that an agent is unavailable until the next `AgentReady`. Its run, if any, has already ended."""
 

@@ -36,6 +36,13 @@ Root = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{64}\Z")]
 Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
 Key = Annotated[str, Meta(min_length=1, max_length=128)]
+SchemaHash = Annotated[
+    str,
+    rule(
+        "schema must be a hash of 32 hexadecimal digits, as shown by `zenmesh agents TYPE`",
+        pattern=r"^[0-9a-f]{32}\Z",
+    ),
+]
 TraceHeader = Annotated[str, Meta(max_length=MAX_VALUE)]  # a long header is shortened or ignored, not rejected
 Data = Annotated[bytes, Meta(max_length=MAX_VALUE)]  # base64 in JSON, while a plain `bytes` field is JSON text
 Ids = Annotated[tuple[Id, ...], Meta(max_length=MAX_BATCH)]
@@ -161,6 +168,8 @@ class TaskOptions(AgentOptions, ServiceOperation):
     """The W3C `tracestate` header that accompanies `traceparent`. An invalid value is ignored."""
     user: User | None = None
     """The person for whom you submit the task. The agent and its subtasks see this as `task.user`."""
+    schema: SchemaHash | None = None
+    """The `hash` from `agents/schema`. The task runs only on agents that have this schema, or a compatible one."""
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):

@@ -48,7 +48,7 @@ from lending.protocol.agent_io import (
 from lending.protocol.agent_options import AgentOptions, MemoryPrefix
 from lending.protocol.error_types import MAX_ERROR_TYPE
 from lending.protocol.packed_options import Packed, features_for, unpack
-from lending.protocol.schemas import HASH_BYTES
+from lending.protocol.schemas import HASH_BYTES, MAX_EARLIER, SchemaHash
 from lending.protocol.spending import NO_USAGE, Allowance, MicroUsd, Tokens, Usage
 from lending.protocol.streams import StreamData, Written
 from lending.protocol.task_events import MAX_EVENT
@@ -148,8 +148,15 @@ class Offer(Struct, frozen=True, array_like=True):
     # The hash of its schema (see `lending.protocol.schemas`). Empty: it has none. None: no agent has started yet.
     schema: Annotated[bytes, Meta(max_length=HASH_BYTES)] | None = b""
     assigned: Natural = 0  # how many of its slots, busy or idle, are in processes that are serving other borrowers
+    # The concatenated hashes of its earlier schemas that the current one is compatible with.
+    compatible: Annotated[bytes, Meta(max_length=MAX_EARLIER * HASH_BYTES)] = b""
 
     EARLIER_FIELDS = 8
+
+    def honors(self, schema: bytes) -> bool:
+        """Return True if the pool can run a task that was submitted for the schema with this hash."""
+        starts = range(0, len(self.compatible), HASH_BYTES)
+        return schema == self.schema or any(self.compatible.startswith(schema, start) for start in starts)
 
 
 class AgentOffers(Struct, frozen=True, array_like=True):
@@ -461,6 +468,8 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     cleanup: bool = False  # `task` was cancelled, and the agent must only run its cancellation handlers
     has_history: bool = False  # an earlier attempt has stored the first page of a history
     user: User = ""  # the person for whom the borrower has submitted the task
+    schema: SchemaHash = b""  # run it only in a pool that honors this schema
+    began: SchemaHash = b""  # the schema of an earlier attempt. Unless the pool honors it, check the input first
 
     EARLIER_FIELDS = 18
 

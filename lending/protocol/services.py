@@ -54,6 +54,7 @@ from lending.protocol.directory.known_pools import KnownPools
 from lending.protocol.directory.own_agents import OwnAgents
 from lending.protocol.directory.projects import Projects
 from lending.protocol.directory.schemas import GetSchema, Schemas
+from lending.protocol.directory.unfinished_inputs import UnfinishedInputs
 from lending.protocol.files import Files
 from lending.protocol.lender.coding.reporting import RequestReporting
 from lending.protocol.lender.coding.revisions import Revisions
@@ -124,6 +125,7 @@ def work_services(
         Standby(context, direct, parts),
         OwnAgents(context, parts),
         OwnSchemas(context, direct, parts),
+        UnfinishedInputs(context, find_service(TaskStore, borrower), parts.roster.schemas),
     )
     revisions = Revisions(context, parts, lending, runs)
     reporting = RequestReporting(context, direct, parts, runs, revisions)

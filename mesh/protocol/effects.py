@@ -64,6 +64,7 @@ class RecordKind(IntEnum):
     BLOCKED = 55
     RESTORED = 56
     TRUSTED = 57
+    SCHEMA = 58
     BASES = 60
     TICKET = 70
     FOUNDER = 61

@@ -118,6 +118,7 @@ class Feature(StrEnum):
         "replaying exceptions and their order, strict agents, named sleeps and `task.on_cancel`",
     )
     USERS = "users", "0.10", "`--user`"
+    SCHEMA_CHECKS = "schema-checks", "0.10", "`--schema`, and checking a moved task against its agent's schema"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -51,6 +51,7 @@ VALUES = {
     "read_only": True,
     "request_changes": ("alice/api",),
     "user": "u1",
+    "schema": "ab" * 16,
 }
 LEFT = {
     "max_tokens": 900,

@@ -39,6 +39,7 @@ class Call(NamedTuple):
     deadline_s: float | None
     max_usd: float | None
     max_tokens: int | None
+    schema: str | None = None
 
     @property
     def options(self) -> dict[str, object]:
@@ -50,6 +51,7 @@ class Call(NamedTuple):
             "deadline_s": None if self.deadline_s is None else math.ceil(self.deadline_s),
             "max_usd": self.max_usd,
             "max_tokens": self.max_tokens,
+            "schema": self.schema,
         }
         return {name: value for name, value in options.items() if value is not None}
 

@@ -385,6 +385,7 @@ class Task:
         deadline_s: float | None = None,
         max_usd: float | None = None,
         max_tokens: int | None = None,
+        schema: str | None = None,
     ) -> Any:
         """Run another agent as a subtask, and return its result. This task needs a `subtask_depth` of at least 1.
 
@@ -401,13 +402,14 @@ class Task:
             deadline_s: Fail the subtask if it has not finished after this many seconds.
             max_usd: The subtask's spending limit, in US dollars.
             max_tokens: The subtask's token limit.
+            schema: The `hash` from `Client.schema`. Only an agent with this schema, or a compatible one, is used.
 
         Raises:
             zenmesh.TaskFailed: The subtask failed, or its result does not match `result_type`.
             zenmesh.TaskCancelled: Someone else cancelled the subtask.
             Failed: The borrower rejected the subtask, for example because no swarm lends such an agent.
         """
-        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens)
+        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema)
         return await self._call(call, ASYNC_RUNNER)
 
     def call_sync(
@@ -422,9 +424,10 @@ class Task:
         deadline_s: float | None = None,
         max_usd: float | None = None,
         max_tokens: int | None = None,
+        schema: str | None = None,
     ) -> Any:
         """Like `call`, but blocks. Use this in a synchronous function."""
-        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens)
+        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema)
         return run_blocking(self._call(call, blocking_runner("call")))
 
     async def _call(self, call: Call, runner: Runner) -> Any:

@@ -40,6 +40,7 @@ class TaskOptions(TypedDict, total=False):
     - `before_acceptance`: with `after`, do not wait for a project owner's review.
     - `name`: the name by which later tasks and messages refer to this task.
     - `user`: the person for whom you submit the task. The agent sees this as `task.user`.
+    - `schema`: the `hash` from `Client.schema`. Use only agents that have this schema, or a compatible one.
     - `retries`: how many times to retry if the agent reports an error.
     - `best_of`: run this many attempts, and use the smallest change that passes the check.
 
@@ -116,6 +117,7 @@ class TaskOptions(TypedDict, total=False):
     request_changes: str | Sequence[str]
     project_tools: bool
     user: str | None
+    schema: str | None
 
 
 class Derived(Enum):
@@ -240,6 +242,10 @@ _ROWS = (
     Setting(
         "user", str, "--user NAME", "Tell the agent for whom you submit the task.",
         _all(SAME, check_run=_LOCAL), "submit map", stored="terms",
+    ),
+    Setting(
+        "schema", str, "--schema HASH", "Use only agents that have this schema, or a compatible one.",
+        _all(_ONE_TASK, retry=SAME, attempt=SAME), "submit map", stored="terms",
     ),
     Setting(
         "budget", float, "--budget N", "Use only agents that cost at most N per hour.",

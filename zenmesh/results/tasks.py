@@ -481,6 +481,8 @@ class TaskInfo(TypedDict):
     """Whether the task belongs to the fleet, instead of to this node."""
     user: NotRequired[str | None]
     """The person for whom the task was submitted, as its submitter claims; null if none was given."""
+    schema: NotRequired[str | None]
+    """The hash of the schema that the task requires of its agent; null if it requires none."""
 
 
 class TreeEntry(TypedDict):

@@ -197,6 +197,7 @@ class Answers:
             "wakes_ms": min(sleeps, default=None),
             "shared": self._store.is_shared,
             "user": task.terms.user or None,
+            "schema": task.terms.schema or None,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:

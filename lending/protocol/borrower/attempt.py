@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec import Struct
 
 from lending.protocol.messages import TaskResult
@@ -33,10 +35,16 @@ class Attempt(Struct, array_like=True, kw_only=True):
     unfit: bool = False  # its pool lacks what the project needs
     cause_code: str = ""
     release: str = ""  # the ID of the worker's release, if the lender has reported one
+    schema: bytes = b""  # the hash in the lender's offer when the run was sent
 
     @property
     def was_suspended(self) -> bool:
         return self.cause_code == Code.SUSPENDED
+
+    @property
+    def was_mismatch(self) -> bool:
+        """Whether the lender refused to start it because of its agent's schema."""
+        return self.cause_code == Code.SCHEMA_MISMATCH
 
     def answer(self, result: TaskResult) -> None:
         """Record that the lender has returned a result for this attempt, and whether the agent failed.
@@ -46,6 +54,11 @@ class Attempt(Struct, array_like=True, kw_only=True):
         self.answered = True
         self.failed = not (result.is_good or result.trouble)
         self.unfit = result.unfit and not result.is_good
+
+
+def last_schema(attempts: Sequence[Attempt]) -> bytes:
+    """Return the hash of the schema that a task last ran under. It is empty if there is none."""
+    return next((one.schema for one in reversed(attempts) if one.schema and not one.was_mismatch), b"")
 
 
 def task_of(run: str) -> str:

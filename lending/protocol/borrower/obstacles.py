@@ -52,11 +52,14 @@ class Obstacles:
         return f"; one agent is running your task {own[0].id[:8]}. {own[0].at} can add another agent with `{more}`"
 
     def lender_is_away(self, want: Requirements) -> bool:
-        """Return True if a conversation's next turn is waiting for a lender that is currently unavailable.
+        """Return True if a task is waiting for a lender that is currently unavailable.
 
         This is the case if the conversation is pinned to an unreachable lender. It is also the case if lenders offer
-        the requested agent type, but none of them runs the coding agent that the conversation needs.
+        the requested agent type, but none of them runs the coding agent that the conversation needs, or has
+        the schema that the task requires.
         """
+        if self._offers.why_no_schema(want):
+            return True
         if want.pinned_lender:
             return not self._direct.reaches(PeerId(want.pinned_lender))
         if not want.coding_agent or self._offers.matching(want):
@@ -111,6 +114,8 @@ class Obstacles:
             return ONLY_OWN
         movable = requirements_of(replace(task, keeper="")) if task.turn.has_history else group.want
         if self._offers.are_complete(now) and (why := self._offers.why_paused_indefinitely(movable)):
+            return why
+        if group.absent >= LENDER_GONE and (why := self._offers.why_no_schema(group.want)):  # no rollback has come
             return why
         waited_enough = group.absent >= LENDER_GONE and task.deadline_ms is None
         if task.keeper:

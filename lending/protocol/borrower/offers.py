@@ -69,6 +69,9 @@ class Requirements(NamedTuple):
     builds_at: tuple[bytes, ...] = ()  # the swarms whose projects have changes of earlier tasks
     image: str = ""  # the lender must allow it
     despite_block: tuple[bytes, ...] = ()  # the blocked swarms that are allowed
+    schema: bytes = b""  # the hash of the schema that the pool must honor
+    mismatches: tuple[bytes, ...] = ()  # schemas that the input does not fit; avoided while a pool honors `began`
+    began: bytes = b""
 
 
 @dataclass(slots=True)
@@ -212,7 +215,44 @@ class ReceivedOffers:
             and want.coding_agent in ("", self.coding_agent(peer, want.type) or PROGRAM)
             and not self._unmet(want, peer)
             and want.works_on in (None, self.works_on(peer, want.type))
+            and self._fits_schema(want, peer)
         )
+
+    def _fits_schema(self, want: Requirements, peer: PeerId) -> bool:
+        if want.schema:
+            return (offer := self.of(peer, want.type)) is not None and offer.honors(want.schema)
+        return not (
+            want.mismatches
+            and self.schema_of(peer, want.type) in want.mismatches
+            and self.has_schema(want, want.began)
+        )
+
+    def schema_of(self, peer: PeerId, type_: str) -> bytes:
+        """Return the hash of a pool's schema. It is empty if the pool has none, or if it is not known."""
+        offer = self.of(peer, type_)
+        return (offer and offer.schema) or b""
+
+    def has_schema(self, want: Requirements, schema: bytes) -> bool:
+        """Return True if an allowed lender honors a schema or is still starting. It may be offline or draining."""
+        last = {peer: offers.get(want.type) for peer, offers in (self._away | self._offers).items()}
+        return any(
+            (offer.schema is None or offer.honors(schema))
+            and self._context.swarm_of(peer)
+            and self._is_named(want, peer)
+            for peer, offer in last.items()
+            if offer is not None
+        )
+
+    def why_no_schema(self, want: Requirements) -> str:
+        """If the type is offered, but no lender can be expected to honor the required schema, explain that."""
+        if not want.schema or self.has_schema(want, want.schema):
+            return ""
+        others = self.matching(want._replace(schema=b"", budget_milli=None))[:NAMED_AT_MOST]
+        if not others or any(self.last(peer) is None for peer in self._away_with(want)):
+            return ""
+        offered = (f"{self._names([peer])} has {(offer.schema or b'').hex() or 'none'}" for peer, offer in others)
+        why = f"no agent of type {want.type} has the schema {want.schema.hex()}, or a compatible one"
+        return Coded(Code.SCHEMA_MISMATCH, f"{why} ({', '.join(offered)}): see `zenmesh agents {want.type}`")
 
     def _needs(self, want: Requirements, peer: PeerId) -> tuple[Feature, ...]:
         """Return the protocol features that the lender `peer` must support to run a task with these requirements."""
@@ -455,8 +495,12 @@ class ReceivedOffers:
             return f"this conversation is stored at {self._names([PeerId(want.pinned_lender)])}, which is unreachable"
         if (lent := self._offers.get(PeerId(want.pinned_lender))) is not None and want.type not in lent:
             return withdrawn_text(self._names([PeerId(want.pinned_lender)]), want.type)
+        if mismatch := self.why_no_schema(want):
+            return mismatch
         if away := self._away_with(want):
             return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
+        if (want.schema or want.mismatches) and self._is_starting(want):
+            return f"an agent of type {want.type} is still starting, and the others have a different schema"
         if want.coding_agent and self.matching(want._replace(coding_agent="")):
             if want.coding_agent == PROGRAM:
                 return f"the conversation was started with a program, but the {want.type} agents are coding agents"
@@ -471,6 +515,9 @@ class ReceivedOffers:
         if unmet := self.why_unmet(want):
             return unmet
         return self._too_old(want) or f"{self._nobody(want, 'no reachable swarm')} agents of type {want.type}{there}"
+
+    def _is_starting(self, want: Requirements) -> bool:
+        return any(offer.schema is None for _, offer in self.matching(want._replace(schema=b"", mismatches=())))
 
     def _types(self, want: Requirements) -> list[str]:
         return sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
@@ -518,7 +565,9 @@ class ReceivedOffers:
             return None
         if forbidden := self._why_forbidden(want) or self._why_blocked(want):
             return Failure(kind=FailureKind.REJECTED, message=forbidden)
-        if self._away_with(want):
+        if mismatch := self.why_no_schema(want):
+            return Failure(kind=FailureKind.REJECTED, message=mismatch)
+        if self._away_with(want) or (want.schema and self._is_starting(want)):
             return None
         named = [member.peer for member in self._context.chain.members() if self._is_named(want, member.peer)]
         why = self._why_no_member(want, named) or self.why_unmet(want) or self._too_old(want)

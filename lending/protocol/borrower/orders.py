@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from lending.protocol.borrower.attempt import last_schema
 from lending.protocol.borrower.budgets import TaskBudgets
 from lending.protocol.borrower.lease import BorrowedLease
 from lending.protocol.borrower.offers import ReceivedOffers
@@ -62,6 +63,9 @@ class TaskOrders:
         order = task.order(self._context.wall_ms(now), ahead=bool(borrowed.run))
         if group is not None and Feature.REPLAY in group.want.needs:
             order = replace(order, has_history=True)
+        # The input is checked only if there is a better lender to wait for.
+        if (began := last_schema(task.attempts)) and group is not None and self._offers.has_schema(group.want, began):
+            order = replace(order, began=began)
         if task.change.is_later_request:
             order = self._for_later_request(task, order, borrowed.lender)
         if order.follows and not self._direct.knows(borrowed.lender, Feature.REQUESTS):

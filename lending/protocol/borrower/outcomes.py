@@ -113,7 +113,9 @@ class Outcomes:
         else:
             task.lost += AGENT_LOST
             delay = self._backoff(task, result.retry_after_s)
-        self._tasks.requeue(task, result.error, delay, now, out)
+        is_mismatch = result.error_code == Code.SCHEMA_MISMATCH
+        cause = Coded(Code.SCHEMA_MISMATCH, result.error) if is_mismatch else result.error
+        self._tasks.requeue(task, cause, delay, now, out)
 
     def _suspend(self, task: Task, awaited: Awaited, now: Instant, out: Outbox) -> None:
         subtasks = map(self._store.active, awaited.subtasks)

@@ -10,6 +10,7 @@ from bisect import bisect_left, insort
 from dataclasses import dataclass, field
 from operator import attrgetter
 
+from lending.protocol.borrower.attempt import last_schema
 from lending.protocol.borrower.offers import Requirements
 from lending.protocol.borrower.task import Task
 
@@ -81,6 +82,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
     If `picky` is true, the requirements exclude every lender at which the task has already failed.
     """
     order = task.order(task.submitted_ms)
+    mismatches = () if order.schema else tuple(sorted({one.schema for one in task.attempts if one.was_mismatch}))
     return Requirements(
         name="",
         type=task.type,
@@ -93,6 +95,9 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         needs=tuple(order.needs()),
         choices=task.choices,
         image=order.image,
+        schema=order.schema,
+        mismatches=mismatches,
+        began=last_schema(task.attempts) if mismatches else b"",
         prefers=task.prefers if picky and not task.attempts else "",
         priority=task.priority,
         conversation=task.conversation if task.keeper else "",

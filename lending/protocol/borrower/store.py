@@ -115,7 +115,7 @@ def _share_values(task: Task) -> None:
     for name in ("id", "key", "type", "run", "lender", "at", "agent", "usage"):
         setattr(task, name, _first_equal(getattr(task, name)))
     for attempt in task.attempts:
-        for name in ("run", "lender", "swarm", "agent", "usage", "cause", "cause_code"):
+        for name in ("run", "lender", "swarm", "agent", "usage", "cause", "cause_code", "schema"):
             setattr(attempt, name, _first_equal(getattr(attempt, name)))
 
 

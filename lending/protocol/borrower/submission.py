@@ -595,7 +595,7 @@ def subtask_key(parent: Task, key: str) -> str:
 
 
 def _terms(options: TaskOptions) -> Terms:
-    terms = Terms(user=options.user or "")
+    terms = Terms(user=options.user or "", schema=options.schema or "")
     return NO_TERMS if terms == NO_TERMS else terms
 
 

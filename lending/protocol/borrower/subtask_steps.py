@@ -40,6 +40,7 @@ from zenmesh.common.nesting import check_value_depth
 
 OPTIONS = frozenset(
     {"type", "swarms", "retries", "deadline_s", "max_tokens", "max_usd", "subtask_depth", "traceparent", "tracestate"}
+    | {"schema"}
 )
 RECHECK = seconds(30)  # how often a wait confirms that its run still holds the task
 MAX_ERROR = 4000  # characters of a subtask's error

@@ -588,6 +588,7 @@ class Task(Struct, array_like=True, kw_only=True):
             follows=self.change.bases[-MAX_FOLLOWS:] if is_follow_up else (),
             cleanup=bool(self.cleans_up),
             user=self.terms.user,
+            schema=bytes.fromhex(self.terms.schema),
         )
 
 

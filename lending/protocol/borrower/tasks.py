@@ -399,7 +399,7 @@ class Tasks(Service):
             unchecked, self._unchecked = self._unchecked, []
             for task in filter(None, map(self._store.active, unchecked)):
                 if not task.attempts and (refusal := self.offers.refusal(requirements_of(task), now)):
-                    self.terminate(task, TaskState.FAILED, Coded(Code.NO_LENDER, refusal.message), now, out)
+                    self.terminate(task, TaskState.FAILED, _as_error(refusal.message), now, out)
 
     def leave_lender(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         name = self._context.name_of_peer(PeerId(task.keeper))
@@ -579,6 +579,7 @@ class Tasks(Service):
         task.epoch = 0
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(borrowed.lender, swarm, lease.agent, context.wall_ms(now))
+        task.attempts[-1].schema = self.offers.schema_of(borrowed.lender, task.type)
         task.warn(Code.LENDER_TOO_OLD, self.offers.warning(task, [borrowed.lender]))
         self._store.live(task).question = None
         if borrowed.yields and not borrowed.run:
@@ -617,13 +618,14 @@ class Tasks(Service):
     def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
         """Record that the task's run has moved to the lender `to`.
 
-        The move is refused if that lender is blocked, exceeds the task's price limit, or is not allowed by `--to`.
+        The move is refused if that lender is blocked, exceeds the task's price limit, is not allowed by `--to`,
+        or lacks the task's schema. An old lender may move a task without knowing its schema.
         """
         context = self._context
         swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self.offers.of(to, task.type)
         is_over_budget = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli
         blocked = to != task.lender and self.offers.why_blocked(task, context.swarm_of(to))
-        if is_over_budget or blocked or not task.admits(context.swarm_of(to)):
+        if is_over_budget or blocked or self._lacks_schema(task, to) or not task.admits(context.swarm_of(to)):
             self._refuse_move(task, to, now, out)
             return
         if to != task.lender or task.state is TaskState.QUEUED:
@@ -636,9 +638,16 @@ class Tasks(Service):
         out.notify(RunMoved(task))
         self._save(task, now, out)
 
+    def _lacks_schema(self, task: Task, to: PeerId) -> bool:
+        offer, schema = self.offers.of(to, task.type), bytes.fromhex(task.terms.schema)
+        if not schema or to == task.lender or offer is None or offer.schema is None:
+            return False
+        return not offer.honors(schema)
+
     def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
         self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
         rule = "a block" if self.offers.why_blocked(task, self._context.swarm_of(to)) else "--to or --budget"
+        rule = "--schema" if self._lacks_schema(task, to) else rule
         why = f"{task.at} moved the task to {self._context.name_of_peer(to)}, which violates {rule}"
         task.warn(Code.MOVE_REFUSED, why)
         if (borrowed := self.lease_of(task)) is not None:
@@ -846,6 +855,10 @@ class Tasks(Service):
         # Queued tasks first, so none takes a freed agent.
         for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):
             self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)
+
+
+def _as_error(refusal: str) -> str:
+    return refusal if code_in(refusal) == Code.SCHEMA_MISMATCH else Coded(Code.NO_LENDER, refusal)
 
 
 def _needs_steps(attempt: Attempt) -> bool:

@@ -13,6 +13,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     """Part of a TASK record. New fields must be appended."""
 
     user: str = ""  # the person for whom the task was submitted, as its submitter claims
+    schema: str = ""  # the hash of the schema that its lender must honor, in hexadecimal
     caller: bytes = b""  # at the owner of a hosted agent: the ID of the swarm whose request the task serves
 
 

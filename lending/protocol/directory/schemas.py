@@ -1,4 +1,7 @@
-"""Handles the `agents/schema` operation, which fetches a pool's schema from a lender and caches it by its hash."""
+"""Handles the `agents/schema` operation, which fetches a pool's schema from a lender.
+
+The lender is asked each time, because the offer that announces a deploy may still be on its way.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,6 @@ from zenmesh import results
 from zenmesh.codes import Code, Coded
 
 ANSWER_WITHIN = seconds(5)
-MAX_CACHED = 64  # schemas
 
 
 @operation("agents/schema")
@@ -59,7 +61,6 @@ class Schemas(Service):
         self._context = context
         self._direct = direct
         self._offers = offers
-        self._cache: dict[bytes, bytes] = {}  # valid JSON texts by hash, the oldest first
         self._waiting: dict[tuple[PeerId, str], list[_Waiter]] = {}  # by lender and agent type
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -77,9 +78,8 @@ class Schemas(Service):
         offers = self._choose(request, task, now)
         peer, offer = next(iter(offers.items()))
         waiter = _Waiter(request_id, offer.schema or b"", sorted(set(map(self._context.name_of_peer, offers))))
-        if not offer.schema or offer.schema in self._cache:
-            schema = parse_schema(self._cache[offer.schema]) if offer.schema else Schema(offer.about)
-            out.reply(request_id, _result(offer.type, waiter, schema))
+        if not offer.schema:
+            out.reply(request_id, _result(offer.type, waiter, Schema(offer.about)))
             return
         key = peer, offer.type
         if key not in self._waiting:
@@ -132,9 +132,6 @@ class Schemas(Service):
             schema = parse_schema(answer.schema)
         except ValueError as error:
             return Failure(kind=FailureKind.FAILED, message=f"{lender} sent an invalid schema: {error}")
-        self._cache[waiter.hash] = answer.schema
-        if len(self._cache) > MAX_CACHED:
-            del self._cache[next(iter(self._cache))]
         return _result(answer.type, waiter, schema)
 
     def _on_timeout(self, key: tuple[PeerId, str], now: Instant, out: Outbox) -> None:

@@ -544,8 +544,7 @@ class Lending(Service):
         agent.ready, agent.worked, agent.problem = True, False, ""
         self._roster.shared.update(agent)
         agent.release = notice.release
-        is_new_schema = self._roster.schemas.get(agent.pool.type, b"") != notice.schema
-        self._roster.schemas[agent.pool.type] = notice.schema
+        is_new_schema = self._roster.schemas.publish(agent.pool.type, notice.schema, out)
         agent.version, agent.dependencies = (
             clipped(notice.version, 64),
             tuple(clipped(one, 128) for one in notice.dependencies),

@@ -19,6 +19,7 @@ from lending.protocol.lender.availability import Availability
 from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.roster import LentLease, Roster
 from lending.protocol.messages import MAX_ABOUT, MAX_ATTACHED, AgentOffers, LeaseRequest, Offer, TaskOrder
+from lending.protocol.schemas import HASH_BYTES
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
@@ -34,6 +35,7 @@ HEAD_START = seconds(0.05)  # offers to a waiting borrower are delayed by this m
 OFFERS_PAUSE = seconds(2)  # the minimum interval between free-agent updates to a member that is not waiting
 DRIFT_PAUSE = seconds(15)  # replaces OFFERS_PAUSE while a busy pool's free count stays close to the last report
 LISTINGS_BYTES = 24 * 1024  # of hosts, tools, models and images, in all offers together
+SCHEMAS_BYTES = 4 * 1024  # of the hashes of earlier schemas, in all offers together
 ABOUT_BYTES = 6 * 1024  # of the `about` texts, in all offers together
 # The polling interval during a pause: the wall clock may change, or the machine may sleep.
 LOOK_AT_CLOCK = seconds(60)
@@ -141,6 +143,7 @@ class OwnOffers:
         total, free, failing, assigned = (
             (0, 0, 0, 0) if self._availability.draining else self._counts(peer, pool, now)
         )
+        earlier = SCHEMAS_BYTES // (HASH_BYTES * len(self._roster.pools))
         pause = self._availability.pause(peer, pool, now)
         return replace(
             self._description(pool),
@@ -151,6 +154,7 @@ class OwnOffers:
             resumes_ms=pause.resumes_ms if pause else 0,
             commit=self._roster.commit_of(pool),
             schema=self._roster.schema_hash(pool),
+            compatible=b"".join(self._roster.schemas.honored(pool.type)[1 : 1 + earlier]),
             failing=failing,
             assigned=assigned,
         )

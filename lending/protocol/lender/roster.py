@@ -8,14 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
-from functools import lru_cache
 from typing import NamedTuple
 
 from lending.protocol.agent_io import Mode, Pool
 from lending.protocol.config import config_of
+from lending.protocol.lender.published_schemas import PublishedSchemas
 from lending.protocol.lender.shared_processes import Borrower, SharedProcesses
 from lending.protocol.messages import Checkpoint, Lease, TaskMoved, TaskOrder
-from lending.protocol.schemas import hash_schema
 from lending.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from lending.protocol.transitions import Transitions
 from mesh.protocol.core.context import Context
@@ -30,8 +29,6 @@ from zenmesh import results
 from zenmesh.codes import Code
 
 STOP_GRACE = 60 * SECOND  # for the runtime to kill a run that has timed out, and to pack its files
-
-_hash_schema = lru_cache(maxsize=64)(hash_schema)  # every grant rebuilds the offers for every member
 
 Covers = Callable[[PeerId, str, str], bool]  # selects work by its borrower, task and conversation; "" is unknown
 
@@ -168,6 +165,7 @@ class Run:
     has_history: bool = False  # an older lender would not replay it
     preface: int = 0  # bytes of instructions for the agent that this node has put before the input
     release: str = ""  # that of its agent, once it has started
+    schema: bytes | None = None  # the hash of its agent's schema. Until it starts: `began` for `why_unfit`
 
     @property
     def borrower(self) -> PeerId:
@@ -220,7 +218,7 @@ class Roster:
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
         self.commits: dict[str, str] = {}  # of the pools' projects, by type
-        self.schemas: dict[str, bytes] = {}  # by type: the schema of the agent that was ready last; empty if none
+        self.schemas = PublishedSchemas()
         self.booked: list[Agent] = []  # the agents that are set aside for bookings
         self.shared = SharedProcesses(self.booked)
         self.unshared_leases: dict[bytes, LentLease] = {}  # the leases on agents that have their own process
@@ -230,9 +228,9 @@ class Roster:
 
     def configure(self, pools: Iterable[Pool], blocked: Iterable[str] = ()) -> None:
         """Apply the configured pools and blocked swarms."""
-        self.pools = {pool.type: pool for pool in pools}
+        before, self.pools = self.pools, {pool.type: pool for pool in pools}
         self.blocked = tuple(sorted(set(blocked).union(*(pool.blocked for pool in self.pools.values()))))
-        self.schemas = {type_: schema for type_, schema in self.schemas.items() if type_ in self.pools}
+        self.schemas.reconfigure(before, self.pools)
         wanted = {name: pool for pool in self.pools.values() for name in pool.agents()}
         for name, pool in wanted.items():
             self.agents.setdefault(name, Agent(name, pool)).pool = pool
@@ -257,7 +255,7 @@ class Roster:
         """Return a pool's `Offer.schema`."""
         if pool.mode is not Mode.LINES:
             return b""
-        return _hash_schema(self.schemas[pool.type]) if pool.type in self.schemas else None
+        return next(iter(self.schemas.honored(pool.type)), None)
 
     def present(self) -> list[Agent]:
         """Return the configured agents, and retired ones that are still finishing a run."""

@@ -297,6 +297,11 @@ class Runs(Service):
         order, lent, agent = run.order, run.lent, run.lent.agent
         if run.started or run.awaited or not agent.ready:
             return
+        if why := self._roster.schemas.why_unfit(run.pool.type, order, run.schema):  # a deploy may be more recent
+            error = Coded(Code.SCHEMA_MISMATCH, f"the lender refused the task: {why}")
+            self._finish(run, RunEnded(run=run.name, error=error, lost=True, interrupted=True), now, out)
+            return
+        run.schema = self._roster.schema_hash(agent.pool)
         run.started = True
         agent.ready = False
         agent.worked = True
@@ -552,6 +557,7 @@ class Runs(Service):
             order = self._lender.drafts.prepare(peer, order, pool, now, out, needed)
         run = Run(order, lent, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
         run.preface = len(order.input) - input_size
+        run.schema = order.began or None
         # Inherit `confined` now: a run can end or move before it starts, and that rewrites its conversation.
         before = self._lender.conversations.held(peer, order.conversation) if order.resumes else None
         run.confined = before is not None and before.confined

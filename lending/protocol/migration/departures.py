@@ -123,6 +123,7 @@ class Departures:
             if peer != self._context.me.peer and peer not in tried and self._direct.reaches(peer):
                 why = self.why_blocked(PeerId(request.borrower), peer) or self._lender_objects(request, peer)
                 why = why or self._borrower_objects(request, peer, offer, now)
+                why = why or self._schema_objects(request, peer, offer)
                 if not why and offer.total:
                     return peer, ""
                 reasons.append(f"{self._context.name_of_peer(peer)}: {why or DRAINING_REASON}")
@@ -140,6 +141,14 @@ class Departures:
         if "*" in names or (swarm is not None and self._entitlement.is_named(swarm, names)):
             return ""
         return "it is not listed in move_to"
+
+    def _schema_objects(self, request: MoveRequest, peer: PeerId, offer: Offer) -> str:
+        """Require the run's exact schema of a destination that is too old to check the input itself."""
+        if not request.schema or offer.schema == request.schema or self._direct.knows(peer, Feature.SCHEMA_CHECKS):
+            return ""
+        return (
+            f"its schema may differ, and checking the input requires {needed_for(Feature.SCHEMA_CHECKS)} on that node"
+        )
 
     def _borrower_objects(self, request: MoveRequest, peer: PeerId, offer: Offer, now: Instant) -> str:
         cost_milli = 0 if peer == request.borrower else offer.cost_milli
@@ -190,6 +199,7 @@ class Departures:
             dependencies=lent.agent.dependencies,
             state=None if before is None else before.state,
             confined=run.confined,
+            schema=run.schema or b"",
             budget_milli=None if order.permit else lent.budget_milli,
         )
 

@@ -20,6 +20,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from lending.protocol.messages import Delay, Lease, RunToken, Sentence, TaskOrder, Trusted
+from lending.protocol.schemas import SchemaHash
 from lending.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 
@@ -44,6 +45,7 @@ class MoveRequest(Struct, frozen=True, array_like=True):
     asleep: bool = False  # the source cannot reach the borrower either
     budget_milli: Natural | None = None  # from the lease request, for a run without a permit
     trusted: Trusted = None  # the last list that the source received from the borrower
+    schema: SchemaHash = b""  # of the code that is running it
 
     def directories(self) -> list[bytes]:
         """Return the directories that the destination must fetch besides the copies of the running agent's state."""

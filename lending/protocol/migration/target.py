@@ -339,6 +339,8 @@ class Arrivals(Service):
             return f"its agents of type {pool.type} cannot run project commands"
         if lack := unmet_by(pool, request.order):
             return lack
+        if not request.idle_s and (why := self._roster.schemas.why_unfit(pool.type, request.order, request.schema)):
+            return why
         if pool.preset != request.preset:
             return f"its agents of type {pool.type} use a different preset"
         if availability.draining:
@@ -526,7 +528,9 @@ class Arrivals(Service):
             return
         lent = self._roster.leases.get(request.lease.id)
         if lent is None:
-            if why := self._refusal(request, now):
+            pool = self._roster.pools.get(request.type)
+            is_starting = pool is not None and self._roster.schema_hash(pool) is None
+            if not is_starting and (why := self._refusal(request, now)):
                 self._forget(arrival, why, now, out)
                 return
             if isinstance(found := self._agent_for(request, now), str):
@@ -546,6 +550,7 @@ class Arrivals(Service):
             checkpoint=staged.root,
             moved=TaskMoved(order.permit, agent.epoch, agent.name, order.token) if order.permit else None,
             spent_before=staged.usage,
+            schema=request.schema,
         )
         self._lending.resume(run, now, out)
 

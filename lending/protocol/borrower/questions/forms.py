@@ -14,7 +14,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from lending.protocol.borrower.questions.schemas import (
+from lending.protocol.borrower.questions.typed_text import TextReader, kind_of
+from lending.protocol.borrower.questions.typed_text import decode_json as decode_json
+from lending.protocol.schemas.validation import (
     Schema,
     TooComplex,
     Validator,
@@ -23,8 +25,6 @@ from lending.protocol.borrower.questions.schemas import (
     resolved,
     union_members,
 )
-from lending.protocol.borrower.questions.typed_text import TextReader, kind_of
-from lending.protocol.borrower.questions.typed_text import decode_json as decode_json
 from lending.protocol.task_events import MAX_FIELDS, MAX_OPTIONS, Field, Option, escaped
 
 ANSWER = "answer"

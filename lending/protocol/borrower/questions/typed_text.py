@@ -17,7 +17,8 @@ from fractions import Fraction
 import msgspec
 
 from lending.protocol.borrower.questions import spellings
-from lending.protocol.borrower.questions.schemas import (
+from lending.protocol.borrower.questions.spellings import Ambiguous
+from lending.protocol.schemas.validation import (
     MAX_WORK,
     TIMESTAMP,
     Schema,
@@ -29,7 +30,6 @@ from lending.protocol.borrower.questions.schemas import (
     resolved,
     union_members,
 )
-from lending.protocol.borrower.questions.spellings import Ambiguous
 from zenmesh.common.nesting import check_value_depth
 
 MAX_ITEMS = 200  # in a list that is separated by commas; a longer one needs JSON

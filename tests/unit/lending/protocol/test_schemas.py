@@ -33,7 +33,7 @@ def failure(sim, **fields):
     return sim.world.ask(sim["alpha"], GetSchema(**{"type": "indexer", **fields}), 60 * SECOND)
 
 
-def test_schema_is_offered_by_hash_and_fetched_once():
+def test_schema_is_offered_by_hash_and_fetched_on_demand():
     sim, _ = lenders(beta=pool(about="Indexes."))
     untyped = {"type": "indexer", "swarms": ["beta"], "hash": None, "input": None, "output": None}
     assert schema(sim) == {**untyped, "description": "Indexes."}
@@ -42,7 +42,7 @@ def test_schema_is_offered_by_hash_and_fetched_once():
     assert [offer["schema"] for offer in ask(sim, "alpha", GetAgents())["offers"]] == [digest]
     assert not tap.to("beta", MessageType.SCHEMA_REQUEST, SchemaRequest)
     assert schema(sim) == schema(sim) == schema(sim, "beta") == {**untyped, "hash": digest, **SCHEMA}
-    assert len(tap.to("beta", MessageType.SCHEMA_REQUEST, SchemaRequest)) == 1
+    assert len(tap.to("beta", MessageType.SCHEMA_REQUEST, SchemaRequest)) == 2
     publish(sim, "beta", b'{"description": "new\\u001b[2J"}')
     assert schema(sim)["description"] == "new\\x1b[2J"
 

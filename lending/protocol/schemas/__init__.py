@@ -17,7 +17,9 @@ from zenmesh.common.nesting import check_value_depth
 
 MAX_SCHEMA = 64 * 1024  # bytes of JSON
 HASH_BYTES = 16
+MAX_EARLIER = 32  # schemas that a lender remembers for each agent type, besides the newest
 
+SchemaHash = Annotated[bytes, Meta(max_length=HASH_BYTES)]
 _TypeName = Annotated[str, Meta(min_length=1, max_length=64)]
 _REFERENCES = ("$ref", "$dynamicRef", "$recursiveRef")
 

@@ -1,9 +1,9 @@
-"""Validates an answer against the JSON Schema that came with its question.
+"""Validates an answer or an input against an agent's JSON Schema.
 
 The schema comes from a lender, and the check runs in the node's event loop. A general JSON Schema library would let
 a lender stall the node with a backtracking pattern or exponentially nested references. This module therefore limits
 its work, and matches patterns with pydantic's linear-time engine. It accepts whatever it cannot check, because the
-agent validates the answer again.
+agent validates the value again.
 """
 
 from __future__ import annotations

@@ -1,0 +1,82 @@
+"""Finds the unfinished tasks that a new release of an agent would break.
+
+The node only takes a snapshot. The inputs are checked in a thread, because there may be many thousands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.lender.published_schemas import PublishedSchemas, honored_by
+from lending.protocol.schemas import hash_schema
+from lending.protocol.schemas.inputs import UNCHECKED, input_problems
+from mesh.protocol.commands import Outcome, ServiceOperation, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service, reply_immediately
+from mesh.protocol.outbox import Outbox
+from wire.time import Instant
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetUnfinished(ServiceOperation):
+    """The daemon's request for the `Unfinished` of an agent type. It is not part of the API."""
+
+    type: str
+
+
+class UnfinishedTask(NamedTuple):
+    """The parts of a task that a release must be able to handle."""
+
+    id: str
+    input: bytes | None  # None if it is in a file
+    raw: bool
+    schema: bytes  # the hash that it was submitted for; empty if none
+
+
+class Unfinished(NamedTuple):
+    """This node's unfinished tasks that may run in one of its pools, and that pool's schemas."""
+
+    tasks: list[UnfinishedTask]
+    serving: bytes  # the schema of the code that is serving
+    history: list[bytes]
+
+    def broken_by(self, schema: bytes) -> Iterator[tuple[str, str]]:
+        """Yield the ID of each task that fits the serving code but not code with `schema`, and the reason."""
+        before, after = honored_by(self.serving, self.history), honored_by(schema, self.history)
+        is_compatible = hash_schema(self.serving) in after
+        for task in self.tasks:
+            if task.schema in before and task.schema and task.schema not in after:
+                yield task.id, "it was submitted for a schema that the new one is not compatible with"
+            elif not (task.schema or is_compatible) and (
+                problems := input_problems(schema, task.input, raw=task.raw)
+            ):
+                known = input_problems(self.serving, task.input, raw=task.raw)
+                if new := [one for one in problems if one not in known or one == UNCHECKED]:
+                    yield task.id, new[0]
+
+
+class UnfinishedInputs(Service):
+    """Handles `GetUnfinished`."""
+
+    def __init__(self, context: Context, store: TaskStore, schemas: PublishedSchemas) -> None:
+        self._context = context
+        self._store = store
+        self._schemas = schemas
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {GetUnfinished: reply_immediately(self._get)}
+
+    def _get(self, request: GetUnfinished, now: Instant, out: Outbox) -> Outcome:
+        tasks = [
+            UnfinishedTask(
+                task.id, None if task.input_files else task.input, task.raw, bytes.fromhex(task.terms.schema)
+            )
+            for task in self._store.all_active()
+            if task.type == request.type and task.admits(self._context.me.swarm)
+        ]
+        history, serving = self._schemas.history(request.type), self._schemas.current(request.type)
+        serving = next(iter(history), b"") if serving is None else serving
+        return Success(result={"unfinished": Unfinished(tasks, serving, history)})

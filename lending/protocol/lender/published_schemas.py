@@ -1,0 +1,102 @@
+"""The current and earlier schemas of a lender's pools, and which tasks each pool may therefore run.
+
+A pool *honors* its current schema, and each earlier one that the current one is compatible with. A task that was
+submitted for a schema runs only in a pool that honors it. A task that began under a schema may also continue in
+another pool, provided that its input fits there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from msgspec import Struct
+
+from lending.protocol.agent_io import Pool
+from lending.protocol.messages import TaskOrder
+from lending.protocol.schemas import MAX_EARLIER, hash_schema
+from lending.protocol.schemas.compatibility import is_compatible
+from lending.protocol.schemas.inputs import input_problems
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.outbox import Outbox
+from wire import cbor
+
+
+class SchemaRecord(Struct, frozen=True, array_like=True):
+    """The body of a SCHEMA record: a schema that a pool has published."""
+
+    type: str
+    text: bytes
+
+
+class PublishedSchemas:
+    """The schemas of this node's pools, by agent type."""
+
+    def __init__(self) -> None:
+        self._current: dict[str, bytes] = {}  # empty if the agent is untyped; missing while it is unknown
+        self._honored: dict[str, tuple[bytes, ...]] = {}  # hashes, the current one first
+        self._history: dict[str, list[bytes]] = {}  # the newest first
+
+    def restore(self, body: bytes) -> None:
+        record = cbor.decode_as(body, SchemaRecord)
+        self._remember(record.type, record.text)
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        for type_, texts in self._history.items():
+            for text in reversed(texts):
+                yield RecordKind.SCHEMA, cbor.encode_struct(SchemaRecord(type_, text))
+
+    def _remember(self, type_: str, text: bytes) -> None:
+        earlier = [one for one in self._history.get(type_, ()) if one != text]
+        self._history[type_] = [text, *earlier[:MAX_EARLIER]]
+
+    def reconfigure(self, before: Mapping[str, Pool], after: Mapping[str, Pool]) -> None:
+        """Withdraw the schema of each pool that was removed or has new code."""
+        for type_, old in before.items():
+            new = after.get(type_)
+            if new is None or (new.code_version, new.command) != (old.code_version, old.command):
+                self._current.pop(type_, None)
+                self._honored.pop(type_, None)
+
+    def publish(self, type_: str, text: bytes, out: Outbox) -> bool:
+        """Make `text` a pool's schema. Return True if that is a change."""
+        if self._current.get(type_) == text:
+            return False
+        if text and self.history(type_)[:1] != [text]:
+            self._remember(type_, text)
+            out.persist(RecordKind.SCHEMA, cbor.encode_struct(SchemaRecord(type_, text)))
+        self._current[type_] = text
+        self._honored[type_] = honored_by(text, self.history(type_))
+        return True
+
+    def current(self, type_: str) -> bytes | None:
+        """Return a pool's schema as JSON text. It is empty for an untyped agent, and None while it is unknown."""
+        return self._current.get(type_)
+
+    def history(self, type_: str) -> list[bytes]:
+        return self._history.get(type_, [])
+
+    def honored(self, type_: str) -> tuple[bytes, ...]:
+        """Return the hashes of the schemas that a pool honors, starting with its current one."""
+        return self._honored.get(type_, ())
+
+    def why_unfit(self, type_: str, order: TaskOrder, began: bytes | None) -> str:
+        """Return why a pool's current code must not run an order, or "".
+
+        `began` is the hash of the schema that the task ran under before. It is empty if that is unknown, and None if
+        the input need not be checked.
+        """
+        honored = self.honored(type_)
+        if order.schema and order.schema not in honored:
+            return f"its agents of type {type_} do not have the schema {order.schema.hex()}, or a compatible one"
+        if order.schema or began is None or (began and began in honored):
+            return ""
+        if (text := self.current(type_)) is None:
+            return f"its agents of type {type_} have not reported their schema yet" if began else ""
+        problems = input_problems(text, None if order.input_files else order.input, raw=order.raw)
+        return f"its agents of type {type_} have a different schema: {problems[0]}" if problems else ""
+
+
+def honored_by(text: bytes, history: Iterable[bytes]) -> tuple[bytes, ...]:
+    """Return the hash of a schema, followed by those of the earlier schemas that it is compatible with."""
+    earlier = (one for one in history if one != text and is_compatible(one, text))
+    return tuple(map(hash_schema, (text, *earlier)))
