@@ -63,6 +63,14 @@ def test_every_scenario_with_a_crash_at_every_point(tmp_path: Path) -> None:
     run_cases("scenario_cases.py", tmp_path, ZENMESH_EVERY_CRASH="1")
 
 
+def test_an_application_calls_a_remote_tool_through_a_client(tmp_path: Path) -> None:
+    (tmp_path / "policy.py").write_text(POLICY)
+    with zenmesh.LocalFederation("shop") as mesh:
+        mesh["shop"].lend("policy", [sys.executable, str(tmp_path / "policy.py")], mode="lines")
+        mesh["shop"].lend("slow", ["sleep", "600"])
+        run_cases("applications.py", tmp_path / "user", ZENMESH_HOME=str(mesh.directory / "shop"))
+
+
 def test_agents_migrate_and_survive_a_kill_without_repeating_finished_calls(tmp_path: Path) -> None:
     """All three agents migrate during their second model request. Their new lender is killed during the refund."""
     examples = write_examples(tmp_path / "examples")

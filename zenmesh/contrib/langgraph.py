@@ -41,6 +41,8 @@ from langgraph.types import Command
 
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
+from zenmesh.client.async_client import AsyncClient
+from zenmesh.client.client import Client
 from zenmesh.contrib import _langgraph_checkpoints, _langgraph_nodes, _langgraph_stores, _langgraph_tasks
 from zenmesh.contrib._langgraph_checkpoints import VARIABLES, digest_data, read_metadata
 from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
@@ -285,12 +287,15 @@ def _load_tool_result(stored: Any, request: ToolCallRequest) -> Any:
     return result
 
 
-async def remote_tool(type: str, *, description: str | None = None, **options: Any) -> StructuredTool:
-    """Return a tool that runs the agent `type` as a subtask. Call this inside a task.
+async def remote_tool(
+    type: str, *, description: str | None = None, client: Client | AsyncClient | None = None, **options: Any
+) -> StructuredTool:
+    """Return a tool that runs the agent `type`: as a subtask inside a task, or otherwise through `client`.
 
-    The tool has the agent's input schema and, by default, its description. `options` are passed to `Task.call`.
+    The tool has the agent's input schema and, by default, its description. `options` are passed to `Task.call`, or
+    to the client's `submit`.
     """
-    remote = await RemoteAgent.fetch(type, description, options)
+    remote = await RemoteAgent.fetch(type, description, client, options)
 
     async def call(**arguments: object) -> str:
         try:

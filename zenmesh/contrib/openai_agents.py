@@ -46,6 +46,8 @@ from zenmesh.agent import AnswerTimeout, Failed
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import from_json, to_json
 from zenmesh.agent.wrapped_errors import unwrap_cause
+from zenmesh.client.async_client import AsyncClient
+from zenmesh.client.client import Client
 from zenmesh.contrib import _openai_sessions
 from zenmesh.contrib._closures import collect_variables, read_closure
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
@@ -333,12 +335,15 @@ def _count_response(usage: object) -> None:
         current.add(usage)
 
 
-async def remote_tool(type: str, *, description: str | None = None, **options: Any) -> FunctionTool:
-    """Return a tool that runs the agent `type` as a subtask. Call this inside a task.
+async def remote_tool(
+    type: str, *, description: str | None = None, client: Client | AsyncClient | None = None, **options: Any
+) -> FunctionTool:
+    """Return a tool that runs the agent `type`: as a subtask inside a task, or otherwise through `client`.
 
-    The tool has the agent's input schema and, by default, its description. `options` are passed to `Task.call`.
+    The tool has the agent's input schema and, by default, its description. `options` are passed to `Task.call`, or
+    to the client's `submit`.
     """
-    remote = await RemoteAgent.fetch(type, description, options)
+    remote = await RemoteAgent.fetch(type, description, client, options)
 
     async def invoke(context: ToolContext[Any], text: str) -> str:
         try:

@@ -34,6 +34,8 @@ from pydantic_ai.messages import ModelMessage, SystemPromptPart, ToolCallPart, U
 
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.values import to_json
+from zenmesh.client.async_client import AsyncClient
+from zenmesh.client.client import Client
 from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._results import decode_result, encode_result
@@ -96,12 +98,15 @@ class ZenmeshDurability(BaseDurabilityCapability[Any]):
         return outputs[0] if outputs else decode_result(f"the output function {name!r}", record["result"])
 
 
-async def remote_tool(type: str, *, description: str | None = None, **options: Any) -> Tool[Any]:
-    """Return a tool that runs the agent `type` as a subtask. Call this inside a task.
+async def remote_tool(
+    type: str, *, description: str | None = None, client: Client | AsyncClient | None = None, **options: Any
+) -> Tool[Any]:
+    """Return a tool that runs the agent `type`: as a subtask inside a task, or otherwise through `client`.
 
-    The tool has the agent's input schema and, by default, its description. `options` are passed to `Task.call`.
+    The tool has the agent's input schema and, by default, its description. `options` are passed to `Task.call`, or
+    to the client's `submit`.
     """
-    remote = await RemoteAgent.fetch(type, description, options)
+    remote = await RemoteAgent.fetch(type, description, client, options)
 
     async def call(**arguments: object) -> str:
         try:

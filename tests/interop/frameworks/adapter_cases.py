@@ -51,7 +51,7 @@ class PydanticAI:
     def __init__(self):
         self.model = OpenAIChatModel("mock")
 
-    async def run(self, prompt, function, options, remote, instructions):
+    async def run(self, prompt, function, options, remote, instructions, client=None):
         assistant = pydantic_ai.Agent(
             self.model,
             name="test",
@@ -59,7 +59,9 @@ class PydanticAI:
             tools=[pydantic_ai.Tool(function, metadata={"zenmesh": options})],
             capabilities=[pydantic_adapter.ZenmeshDurability()],
         )
-        toolset = pydantic_ai.FunctionToolset([await pydantic_adapter.remote_tool(name) for name in remote])
+        toolset = pydantic_ai.FunctionToolset(
+            [await pydantic_adapter.remote_tool(name, client=client) for name in remote]
+        )
         return (await assistant.run(prompt, toolsets=[toolset] if remote else [])).output
 
 
@@ -68,9 +70,9 @@ class OpenAIAgents:
         agents.set_tracing_disabled(True)
         self.model = openai_agents.DurableModel(agents.OpenAIChatCompletionsModel("mock", AsyncOpenAI()))
 
-    async def run(self, prompt, function, options, remote, instructions):
+    async def run(self, prompt, function, options, remote, instructions, client=None):
         tools = [openai_agents.durable_tool(agents.function_tool(function), **options)]
-        tools += [await openai_agents.remote_tool(name) for name in remote]
+        tools += [await openai_agents.remote_tool(name, client=client) for name in remote]
         assistant = agents.Agent(name="test", instructions=instructions, model=self.model, tools=tools)
         return (await agents.Runner.run(assistant, prompt)).final_output
 
@@ -79,8 +81,8 @@ class LangGraph:
     def __init__(self):
         self.model = ChatOpenAI(model="mock")
 
-    async def run(self, prompt, function, options, remote, instructions):
-        tools = [tool(function), *[await langgraph.remote_tool(name) for name in remote]]
+    async def run(self, prompt, function, options, remote, instructions, client=None):
+        tools = [tool(function), *[await langgraph.remote_tool(name, client=client) for name in remote]]
         tools[0].metadata = {"zenmesh": options}
 
         async def think(state):
