@@ -7,28 +7,32 @@ only repositories under one directory can be sent.
 from __future__ import annotations
 
 import json
+import time
 from contextlib import closing, suppress
 from itertools import accumulate
 from pathlib import Path
 from typing import Any, Literal
 
 from frontends.text.task_states import cleanup_text, reason_text
-from zenmesh import Client, Task, UsageError, WaitTimeout
+from zenmesh import Client, Task, UsageError, WaitTimeout, ZenmeshError
 from zenmesh.coding.conversation.conversation import next_turn
 from zenmesh.coding.conversation.requested import current_requests
-from zenmesh.common.consent import CONSENT
+from zenmesh.common.consent import CONSENT, DURABLE
 from zenmesh.common.quoting import MAX_BYTES, quoted
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.visible import files_of
 from zenmesh.plans.plan_file import PlanFile
-from zenmesh.results import PlanInfo
+from zenmesh.results import PlanInfo, TaskInfo
 
 MAX_WAIT_S = 40  # clients time out tool calls after 45 to 60 s
 ANSWER_S = 300  # how long the model has to answer, since it may ask its user first
 _NAMES_BYTES = 2000  # size limit for the list of files remaining after a page of a diff
 _WARNINGS_BYTES = 2000
 _MISSING = object()
+_SCHEMAS_S = 10  # how long find_agents waits for all lenders' schemas
+_SCHEMA_S = 3
+_SUMMARY_CHARS = 200  # of an agent's description
 _REQUEST_CHARS = 300  # of a change request's text, and of the owner's comment
 
 
@@ -38,6 +42,7 @@ class Tools:
     def __init__(self, node: Client, root: Path) -> None:
         self._node = node
         self._root = root.resolve()
+        self._last_questions: dict[str, str] = {}  # by task: the `task.ask` question that the model last saw
 
     def status(self) -> str:
         """Show this swarm, the members of its federation, its ten newest tasks, and its change requests."""
@@ -50,18 +55,36 @@ class Tools:
         shown["members"] = [_only(member, "swarm", "project", "connected") for member in status["members"]]
         return quoted(shown)
 
-    def find_agents(self, type: str = "") -> str:
+    def find_agents(self, type: str = "", offset: int = 0) -> str:
         """List available agents with their type, swarm, free count and hourly cost. `type` filters the list.
 
+        With `type`, `schemas` has each typed agent's full description, and the JSON Schemas of its input and result.
         An agent with `works_on` edits its lender's project, which `about` describes. Send it only text.
         """
         found = self._node.agents()
         own = [
-            _only(agent, "swarm", "type", "state", "about", "works_on", "models", "efforts")
+            _only(agent, "swarm", "type", "state", "about", "works_on", "models", "efforts", "schema")
             for agent in found["agents"]
             if type in agent["type"]
         ]
-        return quoted({"offers": [offer for offer in found["offers"] if type in offer["type"]], "own": own})
+        offers = [offer for offer in found["offers"] if type in offer["type"]]
+        schemas = self._fetch_schemas([*own, *offers], in_full=bool(type))
+        return quoted({"offers": offers, "own": own, **({"schemas": schemas} if schemas else {})}, max(0, offset))
+
+    def _fetch_schemas(self, agents: list[Any], *, in_full: bool) -> list[dict[str, Any]]:
+        """Return each distinct schema of these agents, or only its description's beginning."""
+        lenders = {(one["type"], one["schema"]): one["swarm"] for one in agents if one.get("schema")}
+        deadline, rows = time.monotonic() + _SCHEMAS_S, []
+        for (type_, hash_), swarm in lenders.items():
+            try:
+                schema = self._node.schema(type_, to=swarm, timeout=min(_SCHEMA_S, deadline - time.monotonic()))
+            except ZenmeshError as error:  # one lender must not hide the others
+                rows.append({"type": type_, "hash": hash_, "error": str(error)})
+                continue
+            summary = {"description": schema["description"].partition("\n")[0][:_SUMMARY_CHARS]}
+            details = _only(schema, "description", "input", "output") if in_full else summary
+            rows.append(_only(schema, "type", "hash") | details)
+        return rows
 
     def request_agents(
         self, type: str, count: int = 1, minutes: int = 30, swarm: str = "", budget: float | None = None
@@ -92,6 +115,8 @@ class Tools:
         check: str = "",
         best_of: int = 1,
         other_types: tuple[str, ...] = (),
+        key: str = "",
+        subtask_depth: int | None = None,
     ) -> str:
         """Submit a task to an agent of `type` (see find_agents), and return its ID for wait_task.
 
@@ -101,7 +126,8 @@ class Tools:
         the commits, for `git log`, `blame` and `diff`. Coding agents accept a `model` and an `effort` from
         find_agents. With `plan`, the agent makes no changes until answer_task approves its plan. `check` is a command
         that must pass afterwards. `best_of` runs that many agents of `type` and `other_types`, sharing `max_usd`, and
-        returns the smallest change that passes the check on this machine.
+        returns the smallest change that passes the check on this machine. Repeating a `key` returns the same task, or
+        resumes it if it failed. An agent that calls other agents needs a `subtask_depth` of 1 or more.
         """
         if history and repo:
             _check_history(self._inside(repo))
@@ -122,6 +148,8 @@ class Tools:
             plan=plan,
             check=check or None,
             best_of=None if best_of == 1 else best_of,
+            key=key or None,
+            subtask_depth=subtask_depth,
         )
         return _submitted(task)
 
@@ -139,9 +167,30 @@ class Tools:
         return _submitted(self._node.check(found.id, check=check or None))
 
     def say_to_task(self, task: str, text: str) -> str:
-        """Send a message, such as a correction, to a working agent. If the task has finished, start a new turn."""
-        turn = self._own_turn(task).say(text)
+        """Send a message, such as a correction, to a coding agent. If the task has finished, start a new turn."""
+        found = self._own_turn(task)
+        pools = self._pools_of(found.info)
+        is_python = any(pool.get("schema") for pool in pools) or any(
+            attempt.get("release") for attempt in found.info.get("attempts", ())
+        )
+        if is_python and not found.info["ended_ms"]:  # the message would run the function again, as its input
+            raise UsageError(
+                f"nothing was sent, because task {found.id[:8]} runs a Python agent, which cannot receive"
+                " messages. Use answer_task for its questions, or cancel_task and submit a new task"
+            )
+        turn = found.say(text)
+        if turn is found and pools and not any(pool.get("coding_agent") for pool in pools):
+            return (
+                f"The agent of task {turn.id} cannot receive messages. If the task succeeds, your message will be the"
+                " input of a new task. Call wait_task for the result."
+            )
         return f"Your message was sent to task {turn.id}. Call wait_task for the result."
+
+    def _pools_of(self, task: TaskInfo) -> list[Any]:
+        """Return the offers and own agents that are running a task, or that could run it."""
+        found = self._node.agents()
+        pools: list[Any] = [*found["offers"], *found["agents"]]
+        return [one for one in pools if one["type"] == task["type"] and task["swarm"] in (None, one["swarm"])]
 
     def answer_task(
         self,
@@ -157,27 +206,34 @@ class Tools:
         plan, pass `approve`, with `text` as a comment. Ask your user if the decision is theirs.
         """
         found = self._own_turn(task)
-        question = question or (found.info.get("question") or {"id": ""})["id"]
+        # A repeated call must not answer the task's next question.
+        question = question or self._last_questions.get(found.id) or (found.info.get("question") or {"id": ""})["id"]
         if question.startswith(CONSENT) and approve is not False:
             command = f"zenmesh task answer {found.id[:8]}"
             raise UsageError(
                 f"only your user can approve this, by running `{command}`. To reject it, set `approve` to false"
             )
         turn = found.answer(question or None, answers=answers, text=text or None, approve=approve)
+        if question.startswith(DURABLE):
+            self._last_questions[found.id] = question
         return f"Your answer was sent to task {turn.id}. Call wait_task for the result."
 
     def wait_task(self, task: str, seconds: float = MAX_WAIT_S, offset: int = 0, attached: bool = False) -> str:
         """Wait up to 40 seconds for a task and return its result. If it only returns progress, call it again.
 
-        With `attached`, the agent may ask you instead of deciding alone. This then returns the question or plan.
+        This also returns a question that the task is waiting on. With `attached`, a coding agent may ask you too,
+        instead of deciding alone.
         """
         found = self._node.task(task)
         with suppress(WaitTimeout):
-            _wait(found, min(MAX_WAIT_S, seconds), attached)
-        if attached and (question := found.info.get("question")):
+            _wait(found, min(MAX_WAIT_S, seconds), attached, self._last_questions.get(found.id))
+        if (question := found.info.get("question")) and "schema" in question:
+            self._last_questions[found.id] = question["id"]
+            return f"Task {found.id} is waiting for answer_task.\n{quoted(question)}"
+        if question and attached:
+            self._last_questions.pop(found.id, None)
             self._node.call("task/events", {"task": found.id, "attached": True, "attached_s": ANSWER_S})
-            limit = "" if "schema" in question else f" up to {ANSWER_S // 60} minutes"
-            return f"Task {found.id} is waiting{limit} for answer_task.\n{quoted(question)}"
+            return f"Task {found.id} is waiting up to {ANSWER_S // 60} minutes for answer_task.\n{quoted(question)}"
         info = found.info
         head = f"Task {found.id} is {info['state']}."
         if cleanup := cleanup_text(info):
@@ -361,10 +417,21 @@ class Tools:
         return path
 
 
-def _wait(task: Task, seconds: float, attached: bool) -> None:
-    """Wait until a task finishes or, if `attached`, asks a question. Raises WaitTimeout."""
+class _QuestionOpened(Exception):
+    """Ends a wait."""
+
+
+def _wait(task: Task, seconds: float, attached: bool, known_question: str | None) -> None:
+    """Wait until a task finishes, or has a question for the model. Raises WaitTimeout."""
+
+    def check_question(info: TaskInfo) -> None:
+        if (question := info.get("question")) and "schema" in question and question["id"] != known_question:
+            raise _QuestionOpened
+
     if not attached:
-        task.wait(seconds)
+        with suppress(_QuestionOpened):
+            check_question(task.info)
+            task.wait(seconds, on_change=check_question)
         return
     with closing(task.typed_events(seconds, attached=True)) as events:
         for _ in events:
