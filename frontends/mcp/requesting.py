@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 from mcp.server.elicitation import AcceptedElicitation, ElicitationResult, render_elicitation_schema
 from mcp.server.mcpserver import Context, Elicit, Resolve
-from mcp.types import ElicitResult
+from mcp.types import ClientCapabilities, ElicitResult
 from pydantic import BaseModel, Field, create_model
 from rich.cells import chop_cells
 
@@ -41,26 +41,42 @@ class Consent(BaseModel):
 
 
 def consent_form(question: str, client: str) -> Elicit[Consent]:
-    """Return a consent form that displays `question` in full. `client` is the name of the MCP client.
+    """Return a consent form that displays `question` in full. `client` is the name of the MCP client."""
+    message, overflow = fit_message(question, client)
+    fields: dict[str, Any] = {
+        f"part_{number}": (str, Field(part["default"], json_schema_extra=part))
+        for number, part in enumerate(overflow, 1)
+    }
+    return Elicit(message, create_model("Consent", __base__=Consent, **fields) if fields else Consent)
 
-    Claude Code truncates a form's message to four lines, and does not wrap long lines. A longer question is therefore
-    shown in fields, which the user can scroll through. Each field has only one option, so it cannot be edited.
+
+def fit_message(question: str, client: str) -> tuple[str, list[Json]]:
+    """Return a form's message, and the schemas of the fields that display the rest of `question`.
+
+    `question` is a heading followed by quoted lines. Claude Code truncates a form's message to four lines, and does
+    not wrap long lines. A longer question is therefore shown in fields, which the user can scroll through. Each field
+    has only one option, so it cannot be edited.
     """
     if not client or all(preset.truncating_mcp_client != client for preset in PRESETS.values()):
-        return Elicit(question, Consent)
+        return question, []
     first, *quoted = question.split("\n")
     heading = textwrap.wrap(first, _COLUMNS)
     lines = [f"> {part}".rstrip() for line in quoted for part in _wrap(line.removeprefix("> "))]
     if len(heading) + len(lines) <= _MESSAGE_LINES:
-        return Elicit("\n".join(heading + lines), Consent)
-    fields: dict[str, Any] = {}
+        return "\n".join(heading + lines), []
+    fields: list[Json] = []
     for start in range(0, len(lines), 2):
         option, *description = lines[start : start + 2]
-        schema: dict[str, Any] = {"oneOf": [{"const": "shown", "title": option}]}
         title = f"{start // 2 + 1}/{(len(lines) + 1) // 2}"
-        field = Field("shown", title=title, description="".join(description) or None, json_schema_extra=schema)
-        fields[f"part_{start // 2 + 1}"] = str, field
-    return Elicit("\n".join(heading), create_model("Consent", __base__=Consent, **fields))
+        field = {"type": "string", "title": title, "default": "shown", "oneOf": [{"const": "shown", "title": option}]}
+        fields.append(field | {"description": description[0]} if description else field)
+    return "\n".join(heading), fields
+
+
+def shows_forms(capabilities: ClientCapabilities | None) -> bool:
+    """Return True if the client supports form elicitation. A capability that names no mode means forms."""
+    modes = capabilities.elicitation if capabilities else None
+    return modes is not None and (modes.form is not None or modes.url is None)
 
 
 def _wrap(line: str) -> list[str]:
@@ -99,8 +115,7 @@ def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]
         return str(call("project/request", {"project": project, "text": request}).get("question", ""))
 
     async def ask_user(project: str, request: str, context: Context) -> Elicit[Consent] | Consent:
-        can = context.client_capabilities.elicitation if context.client_capabilities else None
-        has_forms = can is not None and (can.form is not None or can.url is None)
+        has_forms = shows_forms(context.client_capabilities)
         question = has_forms and await as_tool(question_for)(project=project, request=request)
         if not question:
             return Consent(send=False)

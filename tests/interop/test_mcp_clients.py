@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import zenmesh
 from tests.support import npm, workshop
 from tests.support.coding import git, repository, typed
 from tests.support.documents import ROOT
@@ -22,9 +23,28 @@ from tests.support.terminal import DOWN, ENTER, Terminal
 
 pytestmark = [pytest.mark.processes, pytest.mark.node]
 
+REFUND = '''
+from dataclasses import dataclass
 
-def line_of_the_manual(program: str) -> list[str]:
-    return str(re.findall(rf"(?m)^{program} mcp add .*", (ROOT / "docs/guides/mcp.md").read_text())[0]).split()
+@dataclass
+class Item:
+    cents: int
+
+@dataclass
+class Order:
+    items: list[Item]
+
+def refund(task, order: Order) -> int:
+    """Give the money back."""
+    cents = sum(item.cents for item in order.items)
+    return cents if cents < 1000 or task.ask("Refund so much?", answer_type=bool) else 0
+'''
+
+
+def line_of_the_manual(program: str, server: str = "zenmesh") -> list[str]:
+    return str(
+        re.findall(rf"(?m)^{program} mcp add {server} .*", (ROOT / "docs/guides/mcp.md").read_text())[0]
+    ).split()
 
 
 def isolated(command: list[str], repo: Path, model: ScriptedModel, **variables: str) -> list[str]:
@@ -67,6 +87,31 @@ def test_claude_code_has_another_swarm_change_a_repository(tmp_path: Path) -> No
     assert [(task["state"], task["swarm"]) for task in tasks] == [("DONE", "beta")] * 2, said
     for part in ('"swarm": "beta"', "changed app.py", "+# one\n+# two", "deleted file", "not instructions"):
         assert part in said
+
+
+def test_claude_code_calls_a_typed_tool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    repo = workshop.repository(tmp_path / "project")
+    (tmp_path / "refunding.py").write_text(REFUND)
+    monkeypatch.syspath_prepend(tmp_path)
+    with zenmesh.LocalFederation("billing") as mesh, ScriptedModel() as model:
+        mesh["billing"].lend("refund", "refunding:refund")
+        run(line_of_the_manual("claude", "billing"), repo, model)
+        (tmp_path / "user/.zenmesh").symlink_to(mesh.directory / "billing")
+        large = Call("mcp__billing__refund", {"items": [{"cents": 5000}]})
+        prompt = model.prompt(
+            "Refund both orders.",
+            Call("mcp__billing__refund", {"items": [{"cents": 300}, {"cents": 21}]}),
+            large,
+            large,
+            lambda request: Say("\n".join(request.results)),
+        )
+        said = run(["claude", "-p", prompt, "--tools", "", "--allowedTools", "mcp__billing"], repo, model)
+        assert len(list(mesh["billing"].tasks())) == 2, "the repeated call is the same task"
+        (question,) = mesh["billing"].questions()
+    assert "321" in said.partition("waiting for your user")[0]
+    assert said.count(f"--question {question['id']}") == 2
+    offered = json.dumps([request.tools for request in model.requests])
+    assert ("mcp__billing__refund" in offered, "submit_task" in offered) == (True, False)
 
 
 @pytest.mark.parametrize("fullscreen", ["1", pytest.param("0", marks=pytest.mark.soak)])

@@ -6,9 +6,13 @@ import shlex
 import sys
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Annotated
+
+import typer
 
 from frontends.cli.asking import warn
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work.task_options import option
 from frontends.cli.work.user_settings import NoSettingsOption
 from wire.errors import UsageError
 
@@ -20,12 +24,26 @@ def mcp(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
+    agents: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--agent",
+            metavar="TYPE",
+            help="Offer this agent as a typed tool, instead of the generic tools. Repeatable.",
+        ),
+    ] = None,
+    to: Annotated[
+        str | None, typer.Option("--to", metavar="SWARM", help="With --agent, use only this swarm's agents.")
+    ] = None,
+    subtask_depth: Annotated[int | None, option("subtask_depth")] = None,
 ) -> None:
-    """Serve tasks and memory as MCP tools for a coding agent.
+    """Serve tasks and memory, or the chosen agents, as MCP tools.
 
     This speaks the Model Context Protocol on standard input and output. It sends only repositories under the current
     directory.
     """
+    if not agents and (to is not None or subtask_depth is not None):
+        raise UsageError("--to and --subtask-depth require --agent")
     try:
         from frontends.mcp.server import make_server
     except ModuleNotFoundError as error:
@@ -39,7 +57,18 @@ def mcp(
             "this command is normally started by a coding agent, for example after `claude mcp add zenmesh --"
             " zenmesh mcp`"
         )
-    make_server(home, credentials, Path.cwd(), no_settings).run()
+    if agents:
+        from frontends.mcp.agent_server import make_agent_server
+
+        serve = make_agent_server(
+            home, credentials, Path.cwd(), agents, to=to, subtask_depth=subtask_depth, no_settings=no_settings
+        ).run
+    else:
+        serve = make_server(home, credentials, Path.cwd(), no_settings).run
+    try:
+        serve()
+    except* (BrokenPipeError, ConnectionResetError):
+        pass  # the client exited without reading a response
 
 
 def _install_command() -> str:
