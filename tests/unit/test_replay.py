@@ -493,6 +493,51 @@ def alert_with_a_cause(task: Task, services: Services) -> None:
         raise Failed("the work has failed") from error
 
 
+def alert_in_an_ordinary_step(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "work!")
+    except Declined:
+        services.step(task, "alert")
+        raise
+
+
+def cards_that_are_both_declined(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "pay 1!")
+    except Declined:
+        with suppress(Declined):
+            services.act(task, "pay 2!")
+        raise
+
+
+def cards_and_the_first_error(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "pay 1!")
+    except Declined:
+        services.act(task, "pay 2")
+        raise
+
+
+def cards_and_the_first_error_without_a_step(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "pay 1!")
+    except Declined:
+        task.once("pay 2", lambda: services("pay 2"))
+        raise
+
+
+def cards_and_the_error_of_an_enclosing_step(task: Task, services: Services) -> None:
+    try:
+        task.step("checkout", lambda: services.act(task, "pay 1!"))
+    except Declined:
+        services.act(task, "pay 2")
+        raise
+
+
+def cards_and_the_first_error_in_a_step(task: Task, services: Services) -> None:
+    task.step("checkout", lambda: cards_and_the_first_error(task, services), retries=1)
+
+
 def mail(services: Services) -> None:
     if "mail!" not in services.tried:
         services.tried.append("mail!")
@@ -546,7 +591,8 @@ def batch_with_a_group(task: Task, services: Services) -> None:
 FALLBACKS = cards, cards_in_a_loop, cards_before_a_bug, cards_in_a_step, cards_before_a_failure
 RETRIES = {
     **dict.fromkeys((*FALLBACKS, check_before_a_failed_step, cards_without_a_step), ("pay 2", "mail")),
-    **dict.fromkeys((alert, alert_with_a_cause), ("alert", "work")),
+    **dict.fromkeys((alert, alert_in_an_ordinary_step), ("alert", "work")),
+    cards_that_are_both_declined: ("pay 1",),
     batch_with_a_group: ("send b", "send a"),
 }
 
@@ -562,6 +608,65 @@ RETRIES = {
 def test_a_retry_repeats_a_failed_step_unless_the_code_has_acted_on_it(services, program, done, strict) -> None:
     run = run_worker(agent(strict=strict)(lambda task: program(task, services)), retries=1)
     assert (tuple(services.done), run.warnings) == (done, [])
+
+
+RAISED_AFTER_A_FALLBACK = pytest.mark.parametrize(
+    ("program", "first", "fallback"),
+    [
+        (alert_with_a_cause, "work", "alert"),
+        (cards_and_the_first_error, "pay 1", "pay 2"),
+        (cards_and_the_first_error_without_a_step, "pay 1", "pay 2"),
+        (cards_and_the_error_of_an_enclosing_step, "pay 1", "pay 2"),
+        (cards_and_the_first_error_in_a_step, "pay 1", "pay 2"),
+    ],
+)
+
+
+@RAISED_AFTER_A_FALLBACK
+def test_repeating_an_action_after_its_fallback_is_reported(services, program, first, fallback) -> None:
+    def worker(task: Task) -> None:
+        program(task, services)
+        task.ask("Ship?")  # a replay must keep the warning
+
+    run = run_worker(worker, retries=1, answers=["yes"])
+    assert services.done == [fallback, first]
+    assert [f"'{first}!' again" in warning and repr(fallback) in warning for warning in run.warnings] == [True]
+
+
+@pytest.fixture
+def errors(monkeypatch) -> list[BaseException]:
+    """Collect the errors of a task's tries, and retry even after a permanent one, as `zenmesh task retry` does."""
+    found, handle = [], attempts.Execution._handle_exception
+
+    def retry(execution, error, node) -> None:
+        found.append(error)
+        handle(execution, Failed("retried"), node)
+
+    monkeypatch.setattr(attempts.Execution, "_handle_exception", retry)
+    return found
+
+
+@RAISED_AFTER_A_FALLBACK
+def test_a_strict_agent_does_not_repeat_an_action_after_its_fallback(
+    services, errors, program, first, fallback
+) -> None:
+    run_worker(agent(strict=True)(lambda task: program(task, services)), retries=2, allow=Failed)
+    assert services.tried == [f"{first}!", fallback]
+    assert [(error.retry, f"{fallback!r} may have replaced it" in str(error)) for error in errors] == [
+        (False, True)
+    ] * 3
+
+
+@pytest.mark.parametrize(
+    ("program", "edited", "done"),
+    [
+        (cards_and_the_first_error, cards, ["pay 2", "mail"]),
+        (alert_with_a_cause, alert_in_an_ordinary_step, ["alert", "alert", "work"]),  # the ordinary step is new
+    ],
+)
+def test_a_strict_agent_recovers_with_the_suggested_edit(services, errors, program, edited, done) -> None:
+    run = run_worker(agent(strict=True)(lambda task: (edited if errors else program)(task, services)), retries=2)
+    assert (services.done, run.warnings) == (done, [])
 
 
 @pytest.mark.parametrize("strict", [False, True])

@@ -65,10 +65,11 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
         if attempt.failure is not None:
             raise attempt.failure
     except BaseException as error:
-        if not task.suspended:
-            context.replay.record_end(error)
-            await _await_history(task, runner)
-        return partial(raise_error, error)
+        if task.suspended:
+            return partial(raise_error, error)
+        failure = context.replay.record_end(error)
+        await _await_history(task, runner)
+        return partial(raise_error, failure)
     return lambda: value
 
 

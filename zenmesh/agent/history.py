@@ -12,7 +12,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 # The name of each enclosing step and of the step itself, with the number of earlier uses of that name.
 Key = tuple[tuple[str, int], ...]
@@ -55,6 +55,7 @@ class Entry:
     raised: list[str] = field(default_factory=list)  # the causes that have ended it, instead of being handled
     unreached: list[str] = field(default_factory=list)  # the values of `History.followers` that it did not ask for
     is_cautious: bool = False  # its exception must not be taken for a report of the failures that it collected
+    is_strict: bool = False  # a once-only step that was followed by a `Fallback` must not run again
     may_be_nested: bool = False  # a once-only step began in a thread, perhaps of a step that a replay skips
     cancellations: int = 0  # how many the step's function has caught
     times: int = 1  # the number of consecutive uses that have failed in the same way
@@ -90,6 +91,17 @@ class Entry:
         return entry
 
 
+class Fallback(NamedTuple):
+    """A once-only action that started in the `except` block of a failed once-only step, and did not fail itself.
+
+    It may have replaced that step, as a second card does, or only have reported its failure, as an alert does.
+    """
+
+    failed: str
+    action: str
+    handled: list[str]  # `failed`, the steps that its exception has passed through, and any earlier failures
+
+
 class History:
     """The state that results from a sequence of entries."""
 
@@ -101,10 +113,13 @@ class History:
         self.handlers: dict[str, bool] = {}  # whether each cancellation handler is still registered
         # By the `_place` of a failure: the next step that was once-only, or contained such a step.
         self.followers: dict[Place, str] = {}
+        self.repeated: dict[str, str] = {}  # the steps that have run again despite a `Fallback`, with its action
         self.failed_tries = 0  # of the function
         self.has_unsaved_failure = False  # a step has failed since the last `Task.save`
         self._ranks: dict[str, int] = {}  # the order of the results that are no longer in `ordered`
         self._failures: dict[Place, tuple[int, Entry]] = {}  # the same for failures, by `_place`
+        self._replaced: dict[str, str] = {}  # like `repeated`, for the steps that would run again
+        self._once_only: set[str] = set()  # a replay may skip their starts, together with an enclosing step
         self._scopes: dict[Key, list[Entry]] = {}  # by unfinished step: the entries inside it. () is the function
         self._retired: set[Entry] = set()
         self._unfollowed: list[Entry] = []  # the failures since the last once-only step
@@ -122,6 +137,11 @@ class History:
 
     def has_entries_in(self, scope: Key) -> bool:
         return scope in self._scopes
+
+    def fallback_before(self, end: Entry) -> Fallback | None:
+        """Return a fallback for a failure that was then raised again, and has ended a step or the function."""
+        fallbacks = _fallbacks(self._scopes.get(end.key, []), self._once_only)
+        return next((one for one in fallbacks if not set(one.handled).isdisjoint(end.raised)), None)
 
     def kept_failure(self, key: Key) -> tuple[int, Entry] | None:
         """Return a failure that is not in `ordered` but must still be replayed, with its preferred position."""
@@ -166,6 +186,9 @@ class History:
                 self.started[entry.name] = key
             self.completed_earlier.discard(entry.name)
             self._follow_failures(key)
+            self._once_only.add(entry.name)
+            if entry.name in self._replaced:
+                self.repeated[entry.name] = self._replaced.pop(entry.name)
         elif entry.kind != UNSTORED and key in self._scopes:
             self._retire(key, entry)
         if not is_start:
@@ -195,9 +218,12 @@ class History:
     def _retire(self, scope: Key, end: Entry) -> None:
         """Take the entries inside a step, or inside the function, out of the order. `end` is how it has ended."""
         entries = self._scopes.pop(scope, [])
-        kept = set() if end.kind == OK else _failures_to_keep(entries, end)
+        fallbacks = [] if end.kind == OK else _fallbacks(entries, self._once_only)
+        kept = set() if end.kind == OK else _failures_to_keep(entries, end, fallbacks)
         if unreached := set(end.unreached):  # for example, new code no longer catches the exception
             kept.update(one for one in entries if one.is_failure and self.followers.get(_place(one.key)) in unreached)
+        replayed = {one.name for one in kept}
+        self._replaced |= {one.failed: one.action for one in fallbacks if one.failed not in replayed}
         if not scope and end.kind != RESUMED:
             self.failed_tries += 1
             self.completed_earlier |= self.started.keys() & _expected_again(entries, end)
@@ -227,16 +253,19 @@ class History:
             self._failures[_place(outcome.key)] = next(self._counter), outcome
 
 
-def _failures_to_keep(entries: Sequence[Entry], end: Entry) -> set[Entry]:
+def _failures_to_keep(entries: Sequence[Entry], end: Entry, fallbacks: Iterable[Fallback]) -> set[Entry]:
     """Return the failures that the next try must see again, because the code may have acted on them.
 
     For example, if a second card was charged after the first was declined, a retry must not charge the first. This
     is assumed for a failure that did not end the try, if a once-only step started in its `except` block, or if one
     started after it and before whatever stopped the try. A function that raises its own exception may be reporting
-    the failures that it has collected, so those are forgotten, unless `end` is cautious.
+    the failures that it has collected, so those are forgotten, unless `end` is cautious. A strict agent also keeps
+    the failure of a once-only step that has a fallback, even if that failure ended the try.
     """
     starts = [entry for entry in entries if entry.kind in (STARTED, ACTED)]
     handled = {name for entry in starts for name in entry.causes} - _ending(starts, end)
+    if end.is_strict:
+        handled.update(name for fallback in fallbacks for name in fallback.handled)
     kept = {entry for entry in entries if entry.is_failure and entry.name in handled}
     if end.kind == RESUMED:  # the saved state does not reflect what came after it
         unsaved = entries if end.is_cautious else itertools.takewhile(_is_not_save, reversed(entries))
@@ -250,6 +279,17 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry) -> set[Entry]:
         elif entry.is_failure and len(started_later) > (entry.name in started_later):
             kept.add(entry)
     return kept
+
+
+def _fallbacks(entries: Sequence[Entry], once_only: set[str]) -> list[Fallback]:
+    errors = {entry.key for entry in entries if entry.kind == ERROR}
+    actions = (entry for entry in entries if entry.kind in (STARTED, ACTED) and entry.key not in errors)
+    return [
+        Fallback(failed, action.name, action.causes)
+        for action in actions
+        for failed in action.causes
+        if failed in once_only and failed != action.name
+    ]
 
 
 def _ending(starts: Iterable[Entry], end: Entry) -> set[str]:

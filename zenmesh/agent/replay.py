@@ -262,6 +262,7 @@ class Replay:
                     self.check_path(f"before it starts {turn.name!r}")
                 self._attempt.check()
                 self._add_start(start, is_derivable=False)
+                self._warn_of_repeats()
                 required = self.store.required
             await self.turns.await_store(turn, lambda: self.store.stored >= required)
 
@@ -287,6 +288,7 @@ class Replay:
         likely, certain = self.causes.of(error, outside)
         entry = Entry(kind, key, likely, raised=certain)
         if self.history.has_entries_in(key):
+            entry.is_strict = self.is_strict
             entry.is_cautious = self.is_strict or isinstance(error, TimeoutError)
             entry.unreached = [] if self._has_state else sorted(set(self.history.followers.values()) - self._asked)
         return entry
@@ -350,15 +352,26 @@ class Replay:
             if self.is_cleanup:
                 return
             self.check_path("before its result")
+            self._warn_of_repeats()
             if skipped := sorted(self._unasked_earlier):
                 self.warn(f"this retry has skipped {_list(skipped)}, which an earlier attempt completed")
 
-    def record_end(self, error: BaseException) -> None:
-        """Record why the function has no result. If the task is going to be retried, its failed steps run again."""
+    def _warn_of_repeats(self) -> None:
+        for step, action in self.history.repeated.items():
+            self.warn(
+                f"a retry has run the once-only step {step!r} again, although its failure had started {action!r}:"
+                " if one replaces the other, both may have taken effect"
+            )
+
+    def record_end(self, error: BaseException) -> BaseException:
+        """Record why the function has no result, and return the exception that fails the task.
+
+        If the task is going to be retried, its failed steps run again.
+        """
         attempt, leaves = self._attempt, unwrap_group(error)
         with attempt.changes:
             if self.is_cleanup or not (self.store.is_loaded and self.store.has_pages):
-                return
+                return error
             # A framework may have replaced `Interrupted` with an exception of its own.
             was_interrupted = attempt.is_unwinding or any(isinstance(one, Interrupted) for one in leaves)
             if self.is_strict and self.skipped:
@@ -367,10 +380,13 @@ class Replay:
                 entry = self._describe_end(history.FAILED, (), error, None)
                 if any(isinstance(one, Failed) and not one.retry for one in leaves):  # it may follow a rollback
                     entry.raised, entry.is_cautious = [], True
+                if self.is_strict and (fallback := self.history.fallback_before(entry)):
+                    error = _refuse_retry(fallback, error)
                 self.store.add(entry)
             elif attempt.is_failed_by_node and self._has_new_error:
                 # A lender stops a task whose model is failing, and that error must not end the retry.
                 self.store.add(Entry(history.STOPPED))
+        return error
 
     def warn(self, text: str) -> None:
         """Add a warning to the task's output, and to the task itself when it succeeds."""
@@ -379,6 +395,18 @@ class Replay:
         self.warnings.append(text)
         with suppress(Exception):  # the function may have closed or replaced sys.stderr
             sys.stderr.write(f"warning: {text}\n")
+
+
+def _refuse_retry(fallback: history.Fallback, error: BaseException) -> Failed:
+    step, action = fallback.failed, fallback.action
+    failure = Failed(
+        f"the once-only step {step!r} failed with {type(error).__name__}, and a strict agent does not run it again"
+        f" because {action!r} may have replaced it. If so, do not raise that error again. If {action!r} only reports"
+        " the failure, make it an ordinary step. Then retry the task",
+        retry=False,
+    )
+    failure.__cause__ = error
+    return failure
 
 
 def _list(names: list[str]) -> str:
