@@ -13,6 +13,8 @@ MAX_WAITS = 32  # the open questions and named sleeps of one task
 TOO_MANY_WAITS = f"a task can have at most {MAX_WAITS} open questions and named sleeps"
 CALL_RESULT_TOO_LARGE = "its result exceeds the limit of 1 MiB for `task.call`"
 
+MAX_DELAY_S = 366 * 24 * 3600  # of a started task
+
 # The steps that zenmesh stores for its own use. They are ordinary step records, so every borrower, voter and backup
 # since 0.9 keeps them, even if it does not know what they mean.
 _RESERVED = "\x1fzenmesh:"

@@ -145,6 +145,7 @@ class Code(StrEnum):
     WAITS_FOR_REVIEW = auto()
     WAITS_FOR_ANSWER = auto()
     SLEEPING = auto()
+    DELAYED = auto()
     SUSPENDED = auto()
     NOT_ACCEPTED = auto()
     FETCHING_FILES = auto()

@@ -33,7 +33,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
     "task submit": {
         "Common options": "--type --input --text --wait --key --to",
         "Limits": _LIMITS,
-        "Scheduling": "--after --priority --no-rerun --shared --lease",
+        "Scheduling": "--delay --after --priority --no-rerun --shared --lease",
         "Other input and output": "--input-file --raw --quiet",
         "Files": "--dir --exclude --include --dry-run --out --files --no-settings",
         "Agent access to your node": "--memory-prefix --topic-prefix --subtask-depth",
@@ -46,7 +46,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
     "task map": {
         "Common options": "--type --text --key --to",
         "Limits per task": _LIMITS,
-        "Scheduling": "--after --priority --no-rerun --shared",
+        "Scheduling": "--delay --after --priority --no-rerun --shared",
         "Files": "--dir --exclude --include --files --no-settings",
         "Agent access to your node": "--memory-prefix --topic-prefix --subtask-depth",
         f"{CODING}repository and model": "--repo --history --attach --model --effort",

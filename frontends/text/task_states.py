@@ -37,11 +37,12 @@ def cleanup_label(task: Mapping[str, Any]) -> str:
 
 
 def is_sleeping(task: Mapping[str, Any]) -> bool:
-    return task.get("reason_code") == Code.SLEEPING
+    """Return True if a task waits only for time to pass."""
+    return task.get("reason_code") in (Code.SLEEPING, Code.DELAYED)
 
 
 def reason_text(task: Mapping[str, Any]) -> str | None:
-    """Return a task's `reason`, with the local time at which a sleep ends."""
-    if is_sleeping(task) and task.get("wakes_ms"):
-        return f"{task['reason']} until {time_text(task['wakes_ms'])}"
+    """Return a task's `reason`, with the local time at which a sleep or a delay ends."""
+    if is_sleeping(task) and (until_ms := task.get("starts_ms") or task.get("wakes_ms")):
+        return f"{task['reason']} until {time_text(until_ms)}"
     return task["reason"] and str(task["reason"])

@@ -95,7 +95,9 @@ class TaskOptions(AgentOptions, ServiceOperation):
     retries: Annotated[int, Meta(ge=0, le=100)] = 0
     """How many times to retry if the agent reports an error."""
     deadline_s: Period | None = None
-    """Give up on the task this many seconds after submission. If null, there is no deadline."""
+    """Give up on the task this many seconds after submission, or after its delay. If null, there is no deadline."""
+    delay_s: Annotated[float, Meta(ge=0, le=366 * 24 * 3600)] | None = None
+    """Do not start the task until this many seconds after submission."""
     max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
     """The maximum number of model tokens that the task may use."""
     subtask_depth: Annotated[int, Meta(ge=0, le=MAX_DEPTH)] = 0

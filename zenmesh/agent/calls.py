@@ -56,9 +56,8 @@ class Call(NamedTuple):
         return {name: value for name, value in options.items() if value is not None}
 
 
-async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
-    """Return the result of a call's subtask, or raise its failure."""
-    check_annotation(call.result_type)
+def describe_input(call: Call) -> tuple[object, str, str]:
+    """Return a call's input as JSON data, the hash of its arguments, and the hash for its default name."""
     if size_of(value := to_json(call.input, allow_masks=False)) > MAX_SMALL:
         raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_SMALL >> 20} MiB for a call")
     arguments = hash_arguments((call.type, call.input), with_paths=True)
@@ -67,6 +66,13 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
     # Identical calls are interchangeable, so it does not matter which of them gets which number.
     # A stored step skips the calls inside it, so each step numbers its own.
     scope = hash_arguments((scope, *steps)) if (steps := ENCLOSING_STEPS.get()) else scope
+    return value, arguments, scope
+
+
+async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
+    """Return the result of a call's subtask, or raise its failure."""
+    check_annotation(call.result_type)
+    value, arguments, scope = describe_input(call)
     names = (f"{call.type[:64]}:{scope[:16]}:{number}" for number in itertools.count(1))
     details = {"value": value, "options": call.options | current_headers()}
     failure = None

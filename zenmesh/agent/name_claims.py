@@ -19,11 +19,12 @@ class StepNames:
         self._generated: dict[str, list[str]] = {}  # by step in progress: those of them that had generated names
 
     @contextmanager
-    def claim(self, names: str | Iterator[str], message: str = "") -> Iterator[str]:
+    def claim(self, names: str | Iterator[str], message: str = "", *, is_once: bool = False) -> Iterator[str]:
         """Reserve a name, or the first free one of `names`, for the rest of the attempt.
 
         If the block raises, the name can be used again. A retry of the step then reads the steps that have finished
-        inside it. Names from an iterator are not reused in this way, so the retry makes new calls.
+        inside it. Names from an iterator are not reused in this way, so the retry makes new calls, unless
+        `is_once` is set.
         """
         with self._changes:
             name = names if isinstance(names, str) else next(one for one in names if one not in self._names)
@@ -45,7 +46,7 @@ class StepNames:
         with self._changes:
             finished = self._nested.pop(name, set())
             self._generated.pop(name, None)
-            if not isinstance(names, str):
+            if not (is_once or isinstance(names, str)):
                 self.reserve_generated([name])
             elif enclosing := ENCLOSING_STEPS.get():
                 self._nested.setdefault(enclosing[-1], set()).update(finished, [name])

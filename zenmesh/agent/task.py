@@ -21,6 +21,7 @@ from zenmesh.agent.errors import Failed
 from zenmesh.agent.hooks import Hooks
 from zenmesh.agent.once import refuse_generator
 from zenmesh.agent.questions import ask
+from zenmesh.agent.starts import run_start
 from zenmesh.agent.step_signatures import INFER
 from zenmesh.agent.steps import Step, run_step
 from zenmesh.agent.timers import MAX_SLEEP_S, sleep_durably
@@ -435,6 +436,59 @@ class Task:
             validate_key(call.name, "the name of a call")
         with span(f"call {call.type}", {"zenmesh.task.type": call.type}, "CLIENT"):
             return await run_call(self._context, call, runner)
+
+    async def start(
+        self,
+        type: str,
+        input: object = None,
+        *,
+        delay_s: float = 0,
+        name: str | None = None,
+        to: str | Sequence[str] = (),
+        retries: int = 0,
+        deadline_s: float | None = None,
+        max_usd: float | None = None,
+        max_tokens: int | None = None,
+        schema: str | None = None,
+    ) -> str:
+        """Start a task that outlives this one, and return its ID without waiting for it.
+
+        The task is started once, however often this task is replayed or retried. Like a call, it needs a
+        `subtask_depth` of at least 1, and it stays within this task's permissions and spending limits.
+
+        Args:
+            delay_s: How many seconds the task waits before it runs. `deadline_s` counts from then. The other
+                arguments are those of `call`.
+
+        Raises:
+            Failed: The borrower rejected the task, for example because no swarm lends such an agent.
+        """
+        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema)
+        return await self._start(call, delay_s, ASYNC_RUNNER)
+
+    def start_sync(
+        self,
+        type: str,
+        input: object = None,
+        *,
+        delay_s: float = 0,
+        name: str | None = None,
+        to: str | Sequence[str] = (),
+        retries: int = 0,
+        deadline_s: float | None = None,
+        max_usd: float | None = None,
+        max_tokens: int | None = None,
+        schema: str | None = None,
+    ) -> str:
+        """Like `start`, but blocks until the task is stored. Use this in a synchronous function."""
+        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema)
+        return run_blocking(self._start(call, delay_s, blocking_runner("start")))
+
+    async def _start(self, call: Call, delay_s: float, runner: Runner) -> str:
+        if call.name is not None:
+            validate_key(call.name, "the name of a start")
+        with span(f"start {call.type}", {"zenmesh.task.type": call.type}, "CLIENT"):
+            return await run_start(self._context, call, delay_s, runner)
 
     def ask(
         self,

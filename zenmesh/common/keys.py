@@ -30,4 +30,4 @@ def is_default_key(key: str) -> bool:
 def chosen_key(row: Mapping[str, Any]) -> str:
     """Return the key in a task's row if the user chose it. Return "" for a generated key or a subtask's hash."""
     key = row.get("key") or ""
-    return "" if row.get("parent") or key == row["id"] or is_default_key(key) else key
+    return "" if row.get("parent") or row.get("started_by") or key == row["id"] or is_default_key(key) else key

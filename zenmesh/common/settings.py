@@ -36,6 +36,7 @@ class TaskOptions(TypedDict, total=False):
     - `despite_block`: the swarms in `to` that may receive the task even if you have blocked them. Defaults to all.
     - `lease`: the ID of a lease whose agent runs the task.
     - `priority`: the priority relative to your other tasks.
+    - `delay_s`: do not start the task for this many seconds. `deadline_s` counts from then.
     - `after`: the IDs of tasks to wait for. This task starts from their results.
     - `before_acceptance`: with `after`, do not wait for a project owner's review.
     - `name`: the name by which later tasks and messages refer to this task.
@@ -91,6 +92,7 @@ class TaskOptions(TypedDict, total=False):
     max_usd: float | None
     retries: int | None
     deadline_s: float | None
+    delay_s: float | None
     memory_prefix: str | None
     topic_prefix: str | None
     subtask_depth: int | None
@@ -279,6 +281,10 @@ _ROWS = (
             check_run=_LOCAL, subtask="A subtask ends with its parent, so it needs no deadline of its own.",
         ),
         "submit map hive", {"command": "deadline"}, bounds=(1, 30 * 24 * 3600), stored="duration_ms",
+    ),
+    Setting(
+        "delay_s", float, "--delay DURATION", "Start the task after this duration, for example 2h.",
+        _all(_ONE_TASK), "submit map", {"command": "delay"}, bounds=(0, 366 * 24 * 3600),
     ),
     Setting(
         "memory_prefix", str, "--memory-prefix PREFIX", "Let the agent use shared memory keys with this prefix.",

@@ -477,6 +477,10 @@ class TaskInfo(TypedDict):
     """If the task `retried_as`, or else this task, is a cleanup task, the state of its handlers; otherwise null."""
     wakes_ms: NotRequired[int | None]
     """When the task's next named sleep ends; null if it has none."""
+    starts_ms: NotRequired[int | None]
+    """When the task's delay ends; null if the task is not waiting for that."""
+    started_by: NotRequired[str | None]
+    """The ID of the task that has started this one with `task.start`; otherwise null."""
     shared: NotRequired[bool]
     """Whether the task belongs to the fleet, instead of to this node."""
     user: NotRequired[str | None]
@@ -518,6 +522,8 @@ class TreeEntry(TypedDict):
     """The start of a task's or a once-only step's error, or why an attempt failed or was lost; otherwise null."""
     reused: bool
     """Whether the result comes from an earlier task with the same key."""
+    detached: NotRequired[bool]
+    """Whether this is a task that the task above it has started with `task.start`."""
 
 
 class TaskTree(TypedDict):

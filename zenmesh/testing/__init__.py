@@ -7,7 +7,7 @@
 The names in `__all__` are stable, as described in docs/reference/stability.md. The submodules are internal.
 """
 
-from zenmesh.testing.attempts import Crash, WorkerRun
+from zenmesh.testing.attempts import Crash, StartedTask, WorkerRun
 from zenmesh.testing.federation import AsyncFault, AsyncFederation, Fault, Federation, InvariantViolated
 from zenmesh.testing.scenarios import ScenarioFailed, run_scenario
 from zenmesh.testing.workers import (
@@ -29,6 +29,7 @@ __all__ = [
     "InvariantViolated",
     "ReplayWarning",
     "ScenarioFailed",
+    "StartedTask",
     "WorkerRun",
     "run_scenario",
     "run_with_crashes",

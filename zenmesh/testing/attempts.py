@@ -93,6 +93,17 @@ class Crash(NamedTuple):
         return f"a crash {_DESCRIPTIONS[self.point].format(self.name)}{lost}"
 
 
+class StartedTask(NamedTuple):
+    """A task that a worker has started with `task.start`. `run_worker` records it, and does not run it."""
+
+    type: str
+    """The agent type."""
+    input: Any
+    """The input, as JSON data."""
+    delay_s: float = 0
+    """The delay, in seconds."""
+
+
 @dataclass(kw_only=True)
 class WorkerRun:
     """What a worker did during one task. After a crash, the lists cover both the crashed attempt and the retry."""
@@ -133,6 +144,8 @@ class WorkerRun:
     """The name of a step, for each time that its function was called."""
     calls: list[tuple[str, Any]] = field(default_factory=list)
     """The agent type and the input of each subtask that `task.call` started."""
+    started: list[StartedTask] = field(default_factory=list)
+    """Each task that `task.start` started."""
     questions: list[str] = field(default_factory=list)
     """The text of each question that `answers` has answered."""
     cancelled: bool = False
@@ -408,7 +421,7 @@ class _SimulatedNode:
             return {"error": error}
         if message["op"] == "call":
             self.count_step()
-            return self._run_subtask(message)
+            return self._start_task(message) if message["options"].get("detach") else self._run_subtask(message)
         if message["op"] == "put_step" and is_reserved(name):
             execution.store(once, name, message)
         elif message["op"] == "put_step":
@@ -426,6 +439,16 @@ class _SimulatedNode:
         if once:
             execution.permits[name] = "done"
         self.reach("after_once" if once else "after_step", name)
+
+    def _start_task(self, message: dict[str, Any]) -> dict[str, Any]:
+        """Record the task of a `task.start`, and store its ID."""
+        execution, name, options = self.execution, message["name"], message["options"]
+        self.reach("before_step", name)
+        execution.run.started.append(StartedTask(options["type"], message["value"], options["delay_s"]))
+        id_ = hashlib.sha256(f"{execution.submission.key}/{name}".encode()).hexdigest()[:32]
+        execution.store(False, name, {**message, "value": id_, "kind": "start", "failed": False})
+        self.reach("after_step", name)
+        return self._answer_step(message)
 
     def _run_subtask(self, message: dict[str, Any]) -> dict[str, Any]:
         """Call the fake agent for a `task.call`, and store its outcome."""

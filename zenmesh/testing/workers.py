@@ -291,7 +291,7 @@ def _submission(
 
 
 def _outcome(run: WorkerRun) -> object:
-    return run.result, run.files, Counter(run.actions), run.steps.keys()
+    return run.result, run.files, Counter(run.actions), run.steps.keys(), run.started
 
 
 def _compare(run: WorkerRun, expected: WorkerRun) -> None:
@@ -304,7 +304,7 @@ def _compare(run: WorkerRun, expected: WorkerRun) -> None:
     for key in [*(Counter(run.actions) - Counter(expected.actions)), *omitted]:
         times, normally = run.actions.count(key), expected.actions.count(key)
         raise AssertionError(f"the action {key!r} ran {times} time(s), but runs {normally} time(s) without a crash")
-    for name in ("result", "files") if run.error is None else ():
+    for name in ("result", "files", "started") if run.error is None else ():
         if (actual := getattr(run, name)) != (wanted := getattr(expected, name)):
             raise AssertionError(
                 f"{name}: got {reprlib.repr(actual)}, but a run without a crash produces {reprlib.repr(wanted)}"

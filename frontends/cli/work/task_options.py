@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 PRIORITIES = ("low", "normal", "high", "critical")
 STATES = ("queued", "running", "done", "failed", "cancelled")
 
-_PARSED = ("priority", "deadline_s")  # the command line accepts these as strings
+_PARSED = ("priority", "deadline_s", "delay_s")  # the command line accepts these as strings
 _DEFAULTS = {"priority": "normal", "retries": 0}
 
 
@@ -131,6 +131,8 @@ def _parameter(name: str, setting: Setting) -> inspect.Parameter:
 
 
 def _value(setting: Setting, given: Any) -> object:
+    if setting.name == "delay_s":
+        return None if given is None else between("--delay", given, "0s", "366d")
     if setting.name in _PARSED:
         return priority_of(given) if setting.name == "priority" else deadline_of(given)
     return (given or ()) if setting.type is list else given

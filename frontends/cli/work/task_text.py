@@ -144,6 +144,7 @@ def show_task(task: Result) -> None:
             "next turn": task.get("next_turn"),
             "messages": [_words(words) for words in task.get("words", ())] or None,
             "parent": task.get("parent"),
+            "started by": task.get("started_by"),
             "warnings": task.get("warnings") or None,
             "attempts": None
             if task.get("comparison") or "tree" in task
@@ -233,6 +234,8 @@ def _brief(task: Result) -> str | None:
         said = f"{label}: {said}" if said else label
     elif _is_retried(task):
         said = f"retried as {task['retried_as'][:8]} ({task['retried_state'].lower()}){f': {said}' if said else ''}"
+    elif starter := task.get("started_by"):
+        said = f"from {starter[:8]}{f': {said}' if said else ''}"
     return said and shortened(said, BRIEF)
 
 

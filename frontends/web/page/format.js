@@ -18,7 +18,8 @@ export const dollars = (usd) => `$${usd.toFixed(usd > 0 && usd < 0.01 ? 4 : 2)}`
 export const cost = ({ cost }) => (cost?.usd == null ? null : dollars(cost.usd) + (cost.unpriced_tokens ? "+" : ""));
 export const title = (task) => (task.summary && task.summary !== "null" ? task.summary : `Task ${shortId(task.id)}`);
 /** Returns the key that the task's submitter chose, or "". A subtask's key is a hash. */
-export const keyOf = (task) => (task.parent || task.key === task.id ? "" : visible(task.key));
+export const keyOf = (task) =>
+    task.parent || task.started_by || task.key === task.id ? "" : visible(task.key);
 /** Returns a task's heading. JSON input reads badly, so its key is preferred. */
 export const headline = (task) => (/^[[{]/.test(task.summary) && keyOf(task)) || title(task);
 /** Shortens the error of a task that failed because of a call, so that the cause fits in a list. */

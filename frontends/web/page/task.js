@@ -46,7 +46,9 @@ export async function task({ id, memo, redraw }) {
             task.reason_code !== "waits_for_answer" &&
             (task.reason_code === "sleeping" && task.wakes_ms
                 ? notice("idle", "Sleeping until", new Date(task.wakes_ms).toLocaleString())
-                : notice("warn", "Waiting:", task.reason ?? "looking for an agent")),
+                : task.starts_ms
+                  ? notice("idle", "Delayed until", new Date(task.starts_ms).toLocaleString())
+                  : notice("warn", "Waiting:", task.reason ?? "looking for an agent")),
         task.expected_ms > 0 &&
             notice("warn", "An agent will be free by", new Date(task.expected_ms).toLocaleString()),
         task.cleanup_state ? cleanupNotice(task) : task.retried_as && rerunNotice(task),
@@ -177,6 +179,7 @@ function details(task) {
         Shared: task.shared && "with the fleet",
         Continues: link(task.continues),
         "Subtask of": link(task.parent),
+        "Started by": link(task.started_by),
         Step: task.name,
         After: task.after?.length > 0 && task.after.slice(0, MAX_AFTER).map((id) => [link(id), " "]),
     });

@@ -77,11 +77,13 @@ function taskTable(rows) {
                 ? badge(task.state, cleanup(task))
                 : task.retried_as
                   ? badge("rerun", `${task.state.toLowerCase()}, rerun`)
-                  : badge(task.state, task.reason_code === "sleeping" ? "sleeping" : undefined);
+                  : badge(task.state, ["sleeping", "delayed"].find((code) => code === task.reason_code));
     const key = (task) =>
         task.parent
             ? h("span.clip.muted", {}, `subtask of ${shortId(task.parent)}`)
-            : h("span.clip", { title: keyOf(task) }, keyOf(task) || muted(shortId(task.id)));
+            : task.started_by
+              ? h("span.clip.muted", {}, `started by ${shortId(task.started_by)}`)
+              : h("span.clip", { title: keyOf(task) }, keyOf(task) || muted(shortId(task.id)));
     const about = (task) => [
         h("a", { href: `#/tasks/${task.id}` }, title(task)),
         task.state === "FAILED" &&

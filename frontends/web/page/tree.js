@@ -58,11 +58,11 @@ export function treeCard(tree) {
     );
 }
 
-function nameOf({ kind, task, name, swarm, agent, release }, isRoot) {
+function nameOf({ kind, task, name, swarm, agent, release, detached }, isRoot) {
     const shown = visible(name);
     if (kind === "task") {
         const label = [h("strong", {}, shown), " ", h("span.mono.muted", {}, shortId(task))];
-        return isRoot ? label : h("a", { href: `#/tasks/${task}` }, label);
+        return isRoot ? label : [detached && [muted("start"), " "], h("a", { href: `#/tasks/${task}` }, label)];
     }
     if (kind !== "attempt") return [muted(kind), " ", h("span", { title: shown }, shown)];
     const place = visible([`${agent} on ${swarm}`, release && `release ${release}`].filter(Boolean).join(", "));

@@ -16,6 +16,7 @@ from lending.protocol.archive_io import Search
 from lending.protocol.backups.messages import MAX_LISTED, PART, Parcel, Record, WorkCopied, WorkCopy
 from lending.protocol.borrower.store import TaskStore, checksum
 from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.terms import NO_TERMS
 from lending.protocol.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import RecordKind
@@ -58,8 +59,8 @@ class Parts:
 
     def send(self, parcel: Parcel, now: Instant, out: Outbox) -> None:
         if is_older(self._context, self._peer):
-            snapshot = parcel.snapshot and _without_cleanups(parcel.snapshot)
-            parcel = Parcel(_without_cleanups(parcel.records), snapshot, parcel.listed)
+            snapshot = parcel.snapshot and _without_newer_tasks(parcel.snapshot)
+            parcel = Parcel(_without_newer_tasks(parcel.records), snapshot, parcel.listed)
         self._offered = directories(self._store, parcel, now)
         for root in self._offered:
             self._files.offer(root, self._peer)
@@ -199,14 +200,14 @@ def is_older(context: Context, peer: PeerId) -> bool:
     return link is not None and link.established and not {Feature.REPLAY, Feature.LARGE_STEPS} <= set(link.features)
 
 
-def _without_cleanups(records: Sequence[Record]) -> tuple[Record, ...]:
-    """Omit the open cleanup tasks. An older node would run one as a rerun of the cancelled task."""
+def _without_newer_tasks(records: Sequence[Record]) -> tuple[Record, ...]:
+    """Omit the open tasks that an older node would run wrongly: a cleanup as a rerun, or any without its terms."""
 
-    def is_open_cleanup(kind: int, body: bytes) -> bool:
+    def is_misread(kind: int, body: bytes) -> bool:
         task = cbor.decode_as(body, Task, len(body)) if kind == RecordKind.TASK else None
-        return task is not None and bool(task.cleans_up) and not task.ended
+        return task is not None and bool(task.cleans_up or task.terms != NO_TERMS) and not task.ended
 
-    return tuple(record for record in records if not is_open_cleanup(*record))
+    return tuple(record for record in records if not is_misread(*record))
 
 
 def directories(store: TaskStore, parcel: Parcel, now: Instant) -> list[bytes]:

@@ -195,6 +195,8 @@ class Answers:
             "cleans_up": task.cleans_up or None,
             "cleanup_state": _cleanup_state(rerun or task),
             "wakes_ms": min(sleeps, default=None),
+            "starts_ms": task.terms.starts_ms if task.is_delayed else None,
+            "started_by": task.started_by or None,
             "shared": self._store.is_shared,
             "user": task.terms.user or None,
             "schema": task.terms.schema or None,
@@ -214,6 +216,8 @@ class Answers:
 
     def reason(self, task: Task) -> str | None:
         """Return why the task is waiting, and what ended its previous attempt."""
+        if task.is_delayed:
+            return Coded(Code.DELAYED, "it is delayed")
         if task.blocked:
             if open_ := next(filter(None, map(self._store.active, task.after)), None):
                 return Coded(Code.WAITS_FOR_TASK, f"it waits for {open_.label}")

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from lending.protocol.archive_io import Search
 from lending.protocol.borrower.notices import TaskCharged
+from lending.protocol.borrower.started_limits import payers
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.spending import NO_USAGE, Allowance, Limits, Usage
@@ -30,7 +31,7 @@ class TaskBudgets:
 
     def reserve(self, task: Task, *, in_parts: bool = True) -> None:
         """Reserve the next portion of a task's budget for its current run. Subtasks share their parent's budget."""
-        parents = (one for one in (task, *self._store.ancestors(task)) if one.subtasks and not one.comparison)
+        parents = (one for one in (task, *payers(self._store, task)) if one.subtasks and not one.comparison)
         shared = [self._left_for(task.run, parent) for parent in parents if parent.budget.free != Allowance()]
         task.budget.reserve(in_parts=in_parts, shared=shared)
 
@@ -52,7 +53,7 @@ class TaskBudgets:
             Usage(part.tokens, micro_usd=part.micro_usd)
             for task in self._store.all_active()
             for part in task.reserved
-            if part.run != run and any(one is parent for one in (task, *self._store.ancestors(task)))
+            if part.run != run and any(one is parent for one in (task, *payers(self._store, task)))
         )
         return Allowance(parent.budget.tokens_left, parent.budget.micro_usd_left).after(sum(held, NO_USAGE))
 

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec import structs
 
 from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.starts import copy_schedule
 from lending.protocol.borrower.task import Task
 from lending.protocol.check_io import CHECKER
 from lending.protocol.commands import TaskState
@@ -67,6 +68,7 @@ def derive_rerun(task: Task, failed: Task) -> None:
     # Approving a plan ends plan mode, but the new task's agent has to propose its own plan.
     task.plan |= any(remark.reply and remark.reply.approve for remark in failed.remarks)
     task.batch, task.in_batch = failed.batch, failed.in_batch
+    copy_schedule(task, failed)
 
 
 def charge_to(task: Task, requester: Task, limits: Limits) -> None:
@@ -151,7 +153,7 @@ def _join_conversation(task: Task, last: Task) -> None:
 def _check_send_back(last: Task) -> None:
     """Raise Refused if the change from turn `last` cannot be sent back to its agent for another turn."""
     rules = {
-        "the task is a subtask": last.parent,
+        "the task is a subtask": last.parent or last.started_by,
         f"the task has reached its limit of {last.budget.used_up}": last.budget.used_up,
         "the task's remaining budget is reserved for an attempt that has not"
         " reported its usage": last.budget.is_all_reserved,

@@ -96,6 +96,11 @@ class Steps(Service):
             self._tally(task).repeatable += 1
         return stored
 
+    def check_room(self, task: Task, size: int) -> None:
+        """Raise StepLimit unless the task can store another step with a result of `size` bytes."""
+        if error := self._tally(task).check(size, is_history=False):
+            raise StepLimit(error)
+
     def _was_given(self, peer: PeerId, request: StepRequest | StepPart) -> bool:
         with suppress(StoreError):
             if (task := self._store.get(task_of(request.run))) is not None:

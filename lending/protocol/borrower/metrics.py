@@ -61,7 +61,7 @@ class TaskMetrics:
 
     def label_of(self, task: Task) -> str:
         """Return the task's label. A new label's metrics start at zero."""
-        has_room = len(self.types) < (MAX_SUBTASK_TYPES if task.parent else MAX_TYPES)
+        has_room = len(self.types) < (MAX_SUBTASK_TYPES if task.parent or task.started_by else MAX_TYPES)
         label = task.type if has_room or task.type in self.types else OTHER
         if label not in self.types:
             self.types[label] = TypeMetrics()

@@ -23,6 +23,7 @@ from lending.protocol.borrower.live import next_line
 from lending.protocol.borrower.notices import TaskAsks
 from lending.protocol.borrower.outcomes import Outcomes
 from lending.protocol.borrower.resolutions import Resolutions
+from lending.protocol.borrower.started_limits import payers
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.streams import Streams
 from lending.protocol.borrower.task import Task
@@ -178,7 +179,7 @@ class Reports(Service):
         if not more.total:
             return
         task.budget.count(attempt, more)
-        for ancestor in self._store.ancestors(task):
+        for ancestor in payers(self._store, task):
             if ancestor.id == task.charged_to:  # a question's cost already counts as its turn's own usage
                 continue
             ancestor.subtask_tokens = min(MAX_TOKENS, ancestor.subtask_tokens + more.total)
@@ -199,7 +200,7 @@ class Reports(Service):
         The task and each of its ancestors are checked, and a task that has reached such a limit fails. The borrower
         must do this, because a lender can enforce a limit only for a single run.
         """
-        for one in (task, *self._store.ancestors(task)):
+        for one in (task, *payers(self._store, task)):
             budget, others = one.budget, "change requests" if one.requests else "subtasks"
             # best-of attempts have their own limits.
             if (one.subtasks or one.requests) and budget.used_up and not one.comparison:

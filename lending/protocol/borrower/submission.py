@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dataclasses
+import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 
@@ -18,11 +20,13 @@ from lending.protocol.borrower.derivation import charge_to, derive, derive_repla
 from lending.protocol.borrower.notices import Attached, CheckSubmitted
 from lending.protocol.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from lending.protocol.borrower.queue import requirements_of
+from lending.protocol.borrower.started_limits import payers, subtasks_left
+from lending.protocol.borrower.starts import detach, lenders_above, may_use_open_agents
 from lending.protocol.borrower.step_inputs import changed_inputs, step_key
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import CHECKPOINT_WITHIN, Tasks
-from lending.protocol.borrower.terms import NO_TERMS, Terms
+from lending.protocol.borrower.terms import MAX_SUBTASKS, NO_TERMS, Terms
 from lending.protocol.borrower.views.conversation import no_history
 from lending.protocol.borrower.views.review import Proposed, judged_turn
 from lending.protocol.check_io import CHECKER
@@ -59,7 +63,6 @@ from zenmesh.tracing.headers import normalize_headers
 MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # the limit on inputs and results in memory, which must all fit in a snapshot
 MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds this much
-MAX_SUBTASKS = 1000  # per task, counting all levels of descendants
 BY_OWNER = "review-"  # the ID prefix of the steering message with which a project's owner sends a change back
 _FAULTS = 20  # the maximum number of a plan's errors that are reported
 _FAILED_TURNS = 100  # the maximum number of consecutive failed turns to search for a successful one
@@ -122,6 +125,11 @@ class Submission(Service):
     def call(self, options: TaskSubmit, parent: Task, now: Instant, out: Outbox) -> Task:
         """Queue the subtask for a `task.call`, or return the one that has its key. Raises Refused."""
         return self._accept(options, [TaskItem(input=Raw(options.input), key=options.key)], parent, now, out)[0][0]
+
+    def start(self, options: TaskSubmit, starter: Task, now: Instant, out: Outbox) -> Task:
+        """Queue the task for a `task.start`, or return the one that has its key. Raises Refused."""
+        item, once = TaskItem(input=Raw(options.input), key=options.key), dataclasses.replace(options, rerun=False)
+        return self._accept(once, [item], starter, now, out, is_detached=True)[0][0]
 
     def check_new(self, task: Task, now: Instant) -> None:
         """Raise Refused unless a task that was built elsewhere can run, and fits within the node's limits."""
@@ -204,7 +212,7 @@ class Submission(Service):
         return task
 
     def _count_subtasks(self, task: Task, count: int, now: Instant) -> None:
-        for ancestor in self._store.ancestors(task):
+        for ancestor in payers(self._store, task):
             ancestor.subtasks += count
             self._store.save(ancestor, now)
 
@@ -278,12 +286,16 @@ class Submission(Service):
         parent: Task | None,
         now: Instant,
         out: Outbox,
+        *,
+        is_detached: bool = False,
     ) -> list[tuple[Task, str]]:
         """Return a task and a warning for each item. The task is either new, or an existing task with the same key.
 
         Either all items are accepted or none is.
         """
         draft = self._draft(options, parent, now)
+        if parent is not None and is_detached:
+            detach(self._store, draft, parent, self._context.me.swarm)
         new: dict[str, Task] = {}  # by key
         accepted = []
         for item in items:
@@ -329,6 +341,8 @@ class Submission(Service):
         draft.project = _project(draft, options)
         _check_complete(draft)
         draft.comparison = _comparison(draft, options)
+        if draft.is_delayed and (draft.comparison or draft.merges):
+            raise Refused(FailureKind.USAGE, "--delay cannot be used with --best-of or a merge")
         if options.trial or _tries_project(draft):
             draft.batch = True  # no conversation, so `--continue last` never finds it
         if isinstance(options, TaskSubmit) and options.handover is not None:
@@ -383,6 +397,8 @@ class Submission(Service):
             terms=_terms(options),
         )
         draft.options = options
+        if options.delay_s:
+            draft.terms = replace(draft.terms, starts_ms=wall_ms + math.ceil(options.delay_s * 1000))
         if len(draft.packed_options) > MAX_PACKED:
             raise Refused(FailureKind.USAGE, f"the agent options exceed the limit of {MAX_PACKED:,} bytes")
         if options.conversation_usd is not None:
@@ -431,13 +447,13 @@ class Submission(Service):
         by specifying this swarm with `--to` on the top-level task.
         """
         ancestors, me = [parent, *self._store.ancestors(parent)], self._context.me
-        if me.swarm in ancestors[-1].swarms or not subtask.admits(me.swarm):
+        if may_use_open_agents(ancestors[-1], me.swarm) or not subtask.admits(me.swarm):
             return
-        for task in ancestors:
-            if task.lender and self._would_expose(PeerId(task.lender), subtask.type):
+        for lender in map(PeerId, lenders_above(ancestors)):
+            if self._would_expose(lender, subtask.type):
                 why = (
                     f"the {subtask.type} agents of {me.name} do not run in a closed sandbox, and are not lent to"
-                    f" {task.at}"
+                    f" {self._context.name_of_peer(lender)}"
                 )
                 remedy = f"specify other swarms for the subtask, or add --to {me.name} to the top-level task"
                 raise Refused(FailureKind.REJECTED, f"subtask rejected: {why}; {remedy}")
@@ -540,7 +556,7 @@ class Submission(Service):
         first = tasks[0]
         matching = self._offers.matching(want)
         is_for_project = first.read_only or any(offer.works_on for _, offer in matching)
-        if is_for_project and not (first.batch or first.parent):
+        if is_for_project and not (first.batch or first.parent or first.started_by):
             first.turn.open_conversation()  # so that a chat can follow the queued task
         warning = self._offers.warning(first, (peer for peer, _ in matching))
         unused = self._offers.unused_rights(first, (peer for peer, _ in matching))
@@ -572,12 +588,17 @@ class Submission(Service):
 
     def _check_room(self, tasks: Sequence[Task]) -> None:
         batch, (waiting, size) = tasks[0].batch, self._store.load_in_memory()
-        if any(ancestor.subtasks + len(tasks) > MAX_SUBTASKS for ancestor in self._store.ancestors(tasks[0])):
-            raise Refused(FailureKind.REJECTED, f"a task can have at most {MAX_SUBTASKS} subtasks in total")
+        if any(len(tasks) > subtasks_left(payer) for payer in payers(self._store, tasks[0])):
+            why = f"a task can have at most {MAX_SUBTASKS} subtasks in total, including the tasks that it starts"
+            raise Refused(FailureKind.REJECTED, why)
+        delays = self._tasks.delays
+        if tasks[0].is_delayed and (full := delays.why_full(tasks)):
+            raise Refused(FailureKind.REJECTED, f"the task was rejected: {full}")
+        waiting -= len(delays)
         full = self._store.archive_full_message(batch=batch)
-        if waiting + len(tasks) > MAX_QUEUE:
+        if waiting + len(tasks) > MAX_QUEUE and not tasks[0].is_delayed:
             full = f"the queue is limited to {MAX_QUEUE} tasks and already contains {waiting}"
-        elif size >= (MAX_BATCH_BYTES if batch else MAX_BYTES):
+        elif size >= (MAX_BATCH_BYTES + delays.size if batch else MAX_BYTES):
             full = f"queued tasks already use {size // MIB} MiB of memory"
         if full:
             what = "the tasks were" if batch else "the task was"

@@ -6,6 +6,8 @@ The subtask's key derives from the step, so every attempt of the caller finds th
 only for the calling task. A new task that reuses the caller's key runs a failed subtask again, as it would if it had
 submitted the subtask with a key of its own.
 
+With the option `detach`, "start" submits a task that outlives the caller, and stores that task's ID as the result.
+
 A subtask whose `on_cancel` handlers have run cannot be resumed, because its steps are undone. The call then gets a
 new key. That is recorded among the caller's steps, so it does not depend on how long the earlier subtasks are kept.
 """
@@ -42,6 +44,8 @@ OPTIONS = frozenset(
     {"type", "swarms", "retries", "deadline_s", "max_tokens", "max_usd", "subtask_depth", "traceparent", "tracestate"}
     | {"schema"}
 )
+START_OPTIONS = frozenset({"detach", "delay_s"})
+ID_BYTES = 34  # as JSON
 RECHECK = seconds(30)  # how often a wait confirms that its run still holds the task
 MAX_ERROR = 4000  # characters of a subtask's error
 _UNFINISHED_CLEANUP = (
@@ -83,6 +87,8 @@ class SubtaskSteps:
             return answer(error="the borrower no longer accepts calls from this task")
         if stored := self._steps.outcome(task, request.name):
             return answer(stored)
+        if call.action == "start" and _is_detached(call):
+            return self._start_detached(task, request, call, now, out)
         key = call_key(self._store, task, request.name, call.arguments)
         subtask = self._store.with_key(subtask_key(task, key))
         ended = self._store.get(subtask.cleans_up) if subtask is not None and subtask.cleans_up else subtask
@@ -112,6 +118,23 @@ class SubtaskSteps:
             return None
         self._store.commit(now, out)
         return answer(subtask="" if subtask is None or subtask.ended else subtask.id)
+
+    def _start_detached(
+        self, task: Task, request: StepRequest, call: SubtaskRequest, now: Instant, out: Outbox
+    ) -> StepAnswer | None:
+        """Submit a task, and then store its ID. If a crash loses the step, the next request finds the task."""
+        self._steps.check_room(task, ID_BYTES)  # a refused step must not leave a task behind
+        key = f"start:{call.arguments}:{request.name}"
+        # The starter's key may have belonged to a task that was removed or has expired. Its starts do not count.
+        while (known := self._store.with_key(subtask_key(task, key))) and not self._store.get(known.started_by):
+            key += known.started_by or known.id
+        try:
+            started = self._submission.start(_options(task, call, key, START_OPTIONS), task, now, out)
+        except Refused as refused:
+            is_busy = refused.failure.kind is FailureKind.BUSY
+            return None if is_busy else StepAnswer(request.run, request.number, error=refused.failure.message[:512])
+        result = StepResult(msgspec.json.encode(started.id), call.arguments, "start")
+        return StepAnswer(request.run, request.number, self._steps.put(task, request.name, result, now, out))
 
     def _cleanup_below(self, id_: str) -> Task | None:
         """Return an unfinished cleanup of one of a task's descendants, if there is one."""
@@ -187,7 +210,14 @@ def _has_outcome(subtask: Task, caller: Task) -> bool:
     return is_own or subtask.state is TaskState.DONE
 
 
-def _options(task: Task, call: SubtaskRequest, key: str) -> TaskSubmit:
+def _is_detached(call: SubtaskRequest) -> bool:
+    try:
+        return msgspec.json.decode(call.options, type=dict[str, object]).get("detach") is True
+    except (ValueError, msgspec.MsgspecError, RecursionError):
+        return False
+
+
+def _options(task: Task, call: SubtaskRequest, key: str, also: frozenset[str] = frozenset()) -> TaskSubmit:
     """Validate an agent's request for a subtask. Raises Refused."""
     if not task.subtask_depth:
         raise Refused(
@@ -198,8 +228,9 @@ def _options(task: Task, call: SubtaskRequest, key: str) -> TaskSubmit:
     try:
         check_value_depth(msgspec.json.decode(call.input))
         options = msgspec.json.decode(call.options, type=dict[str, object])
-        if unknown := sorted(options.keys() - OPTIONS):
+        if unknown := sorted(options.keys() - OPTIONS - also):
             raise ValueError(f"unknown option {unknown[0]!r}")
+        options.pop("detach", None)
         submit = msgspec.convert({"subtask_depth": task.subtask_depth - 1, **options}, TaskSubmit)
     except (ValueError, msgspec.MsgspecError, RecursionError) as error:
         raise Refused(FailureKind.USAGE, f"invalid call: {error}") from None

@@ -370,6 +370,15 @@ class Task(Struct, array_like=True, kw_only=True):
         return bool(self.asked_ms) and self.state is TaskState.QUEUED and self.attempts[-1].was_suspended
 
     @property
+    def is_delayed(self) -> bool:
+        return bool(self.terms.starts_ms) and not self.ended
+
+    @property
+    def started_by(self) -> str:
+        """The task that has started this one with `task.start`, or ""."""
+        return "" if self.terms.start is None else self.terms.start.by
+
+    @property
     def rank(self) -> tuple[int, int]:
         """The task's sort key in the queue."""
         return -self.priority, self.number
@@ -537,7 +546,7 @@ class Task(Struct, array_like=True, kw_only=True):
         This is 0 for a task that shares its budget with other tasks, because only this node knows how much of the
         shared budget is left.
         """
-        if not self.change.is_request or self.parent or self.subtask_depth or self.askable:
+        if not self.change.is_request or self.parent or self.started_by or self.subtask_depth or self.askable:
             return 0
         return max(0, MAX_REVISIONS - self.sent_back)
 

@@ -25,6 +25,7 @@ from lending.protocol.archive_io import Search
 from lending.protocol.borrower.attempt import LAST, NODE_LOST, Attempt, task_of
 from lending.protocol.borrower.borrowing import Borrowing
 from lending.protocol.borrower.budgets import TaskBudgets
+from lending.protocol.borrower.delays import Delays
 from lending.protocol.borrower.lease import BorrowedLease
 from lending.protocol.borrower.metrics import TaskMetrics
 from lending.protocol.borrower.negotiation.wording import yield_text
@@ -47,6 +48,7 @@ from lending.protocol.borrower.offers import ReceivedOffers, Requirements
 from lending.protocol.borrower.orders import TaskOrders
 from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.queue import Group, Queue, requirements_of
+from lending.protocol.borrower.started_limits import divide_limits
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
 from lending.protocol.borrower.task_logging import identify_error, identify_task
@@ -108,6 +110,7 @@ class Tasks(Service):
         self.borrowing = borrowing
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
+        self.delays = Delays(context, self._end_delay)
         self.metrics = TaskMetrics()
         self.questions = OpenQuestions()
         self.attendance = AttachedClients()
@@ -289,6 +292,9 @@ class Tasks(Service):
             self.changed(task, then, out)
             self.may_begin(then, out)
 
+        if task.is_delayed:
+            self.delays.hold(task, now)
+            return
         if task.blocked or task.comparison or task.is_suspended:
             return
         if task.budget.is_all_reserved:
@@ -305,10 +311,16 @@ class Tasks(Service):
         needs = self._store.step_features(task) or ([Feature.STEPS] if any(map(_needs_steps, task.attempts)) else [])
         if needs:
             want = want._replace(needs=tuple(dict.fromkeys((*want.needs, *needs))))
-        has_waited_otherwise = task.attempts or task.after or task.in_plan
+        has_waited_otherwise = task.attempts or task.after or task.in_plan or task.waited_ms
         self.queue.put(task, want, self._context.wall_ms(now) if has_waited_otherwise else task.submitted_ms)
         if want.failed or want.prefers:
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
+
+    def _end_delay(self, task: Task, now: Instant, out: Outbox) -> None:
+        self._enqueue(task, now)
+        self._plan_deadline(task, now)
+        self._save(task, now, out)
+        self._context.timers.set("woken tasks", now + 1, self.may_begin)
 
     def regroup(self, task: Task, now: Instant) -> None:
         """Move a queued task to the appropriate queue group, because the task may now need a different lender."""
@@ -432,7 +444,7 @@ class Tasks(Service):
 
         if task.is_suspended:
             self.limit_suspension(task, now)
-        elif task.deadline_ms is not None:
+        elif task.deadline_ms is not None and not task.is_delayed:
             left = task.left_ms(self._context.wall_ms(now)) * MILLISECOND
             if left <= 0 and task.state is TaskState.RUNNING:  # the deadline passed while this node was down
                 left = self._context.config.profile.contact_window
@@ -817,6 +829,9 @@ class Tasks(Service):
     def end(
         self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox, logged: str = REPORTED
     ) -> None:
+        if task.subtasks:
+            divide_limits(self._store, task, now, out)
+        self.delays.discard(task)
         had_open_attempt = self._may_be_running(task)
         self._keep_progress(task, state)
         if error:

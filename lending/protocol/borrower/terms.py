@@ -8,6 +8,20 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from mesh.protocol.messages import Natural
+
+MAX_SUBTASKS = 1000  # per task, counting started tasks and all levels of descendants
+
+
+class Start(Struct, frozen=True, array_like=True, kw_only=True):
+    """What a task that `task.start` has started keeps from its starter."""
+
+    by: str  # the starter's ID
+    payers: tuple[str, ...]  # the starter, and the tasks whose limits applied to the starter
+    lenders: tuple[str, ...]  # the peers that ran the tasks that have led to it
+    may_use_open_agents: bool  # the user named this swarm with `--to` for the first of those tasks
+    max_subtasks: Natural = MAX_SUBTASKS
+
 
 class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     """Part of a TASK record. New fields must be appended."""
@@ -15,6 +29,8 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     user: str = ""  # the person for whom the task was submitted, as its submitter claims
     schema: str = ""  # the hash of the schema that its lender must honor, in hexadecimal
     caller: bytes = b""  # at the owner of a hosted agent: the ID of the swarm whose request the task serves
+    starts_ms: Natural = 0  # when its delay ends; 0 once it has
+    start: Start | None = None
 
 
 NO_TERMS = Terms()

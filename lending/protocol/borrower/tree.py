@@ -9,9 +9,12 @@ The tree is derived from the task and step records on each request, so it is ava
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from typing import NamedTuple
+
+import msgspec
 
 from lending.protocol.archive_io import STEP_PREFIX, Search
 from lending.protocol.borrower.answers import Answers
@@ -105,11 +108,13 @@ class _Builder:
     def build(self, task: Task) -> tuple[list[TreeEntry], Usage]:
         """Return the entries of a task's tree, and the usage of the whole tree."""
         subtasks = self._subtasks[task.id] = self._read_subtasks(task)
-        branches = self._steps(task, {subtask.key for subtask in subtasks})
+        started: list[Task] = []
+        branches = self._steps(task, {subtask.key for subtask in subtasks}, started)
         branches += (_Branch([question_entry(question)]) for question in self._questions.of(task.id))
         below = Usage()
-        for subtask in subtasks:
+        for subtask in (*subtasks, *started):
             entries, usage = self.build(subtask)
+            entries[0]["detached"] = bool(subtask.started_by)
             branches.append(_Branch(entries))
             is_in_own_usage = subtask.charged_to == task.id or (subtask.is_attempt and task.ended)
             below += Usage() if is_in_own_usage else usage
@@ -155,8 +160,11 @@ class _Builder:
                 effects.append(effect)
         return sorted(effects, key=lambda effect: effect.step.index if effect.step else 0)
 
-    def _steps(self, task: Task, subtask_keys: set[str]) -> list[_Branch]:
-        """Return the steps that the task ran or reuses. A call is represented by its subtask, if that is known."""
+    def _steps(self, task: Task, subtask_keys: set[str], started: list[Task]) -> list[_Branch]:
+        """Return the steps that the task ran or reuses. A call is represented by its subtask, if that is known.
+
+        So is a start, whose task is appended to `started`.
+        """
         branches, unfinished = [], {}
         for effect in self._read_effects(task):
             runs = (effect.holder or effect).run, effect.run
@@ -166,6 +174,9 @@ class _Builder:
             entry = effect_entry(task, effect, run)
             if entry["state"] == "unfinished":
                 unfinished[effect.key] = entry
+            if run and (other := self._read_started(task, effect)) is not None:
+                started.append(other)
+                continue
             if effect.step is not None and (result := effect.step.result).kind == "call":
                 key = subtask_key(task, call_key(self._store, task, step_name(task, effect), result.arguments))
                 if key in subtask_keys:
@@ -176,6 +187,17 @@ class _Builder:
         for name, error in find_errors(task.id, unfinished, self._read_history(task)).items():
             mark_failed(unfinished[name], error)
         return branches
+
+    def _read_started(self, task: Task, effect: Effect) -> Task | None:
+        """Return the task that a step has started, if it is still known and fits into the tree."""
+        if effect.step is None or effect.step.result.kind != "start" or not self._tasks_left:
+            return None
+        with suppress(msgspec.MsgspecError, UnicodeError):  # a lender can store any step
+            started = self._store.get(msgspec.json.decode(effect.step.result.value, type=str))
+            if started is not None and started.started_by == task.id:
+                self._tasks_left -= 1
+                return started
+        return None
 
     def _read_history(self, task: Task) -> Iterator[tuple[int, bytes]]:
         """Yield the numbers and contents of the pages of a task's history, newest first."""

@@ -88,7 +88,7 @@ class RestoredTasks(Service):
             )
 
     def _mark(self, task: Task) -> None:
-        parent = self._store.active(task.parent)
+        parent = self._store.active(task.parent or task.started_by)
         if (parent is not None and parent.is_uncertain) or (task.reuses_key and self._may_have_run(task.key)):
             task.warn(Code.RESTORED, UNCERTAIN)
 
