@@ -258,6 +258,8 @@ class OpenQuestion(TypedDict):
     """When the question times out; null if it has no timeout."""
     to: NotRequired[Literal["caller"] | None]
     """`caller` if the agent has addressed the question to its caller; otherwise null."""
+    key: NotRequired[str | None]
+    """The key that you gave that task, or its top-level task if it is a subtask; null if you gave none."""
 
 
 class QuestionList(TypedDict):

@@ -150,16 +150,21 @@ def questions(
                 suggest_shared(node, "list the questions of")
             return
         rows = [
-            (
+            [
                 one["task"][:8],
                 one["id"],
                 one["type"],
                 ago(one["asked_ms"]),
                 shortened(" ".join(one["text"].split()), 80),
-            )
+            ]
             for one in found[:limit]
         ]
-        console.table(("task", "question", "type", "asked", "text"), rows)
+        columns = ["task", "question", "type", "asked", "text"]
+        if any(keys := [one.get("key") for one in found[:limit]]):
+            columns.insert(2, "key")
+            for cells, key in zip(rows, keys, strict=True):
+                cells.insert(2, key or "-")
+        console.table(columns, rows)
         if len(found) > limit:
             console.say("more questions are open: increase --limit to list them")
         console.say("to answer one, run `zenmesh task answer TASK --question QUESTION`")

@@ -38,7 +38,9 @@ def test_a_subtask_and_its_caller_wait_without_slots_across_crashes(tmp_path, mo
         for name in ("triage", "billing"):
             federation["team"].lend(name, worker=f"refunds:{name}")
         # Each pool has one slot, so the second question opens only if both tasks of the first have freed theirs.
-        first, second = tasks = [shop.submit("triage", amount, subtask_depth=1) for amount in (75, 10)]
+        first, second = tasks = [
+            shop.submit("triage", amount, subtask_depth=1, key=key) for amount, key in ((75, "ticket/75"), (10, None))
+        ]
         assert [task.wait_for_question(PATIENCE_S)["text"] for task in tasks] == ["Refund $150?", "Refund $20?"]
         assert any(
             {row["reason_code"] for row in shop.tasks()} == {"waits_for_answer"} for _ in patiently(PATIENCE_S)
@@ -51,7 +53,12 @@ def test_a_subtask_and_its_caller_wait_without_slots_across_crashes(tmp_path, mo
 
         (question,) = first.questions()
         assert question["id"] in cli("status", *home).out
-        assert "Refund $20?" in cli("task", "questions", *home).out
+        listed = cli("task", "questions", *home).out
+        assert ("Refund $20?" in listed, "ticket/75" in listed) == (True, True)
+        assert {one["text"]: one["key"] for one in shop.questions()} == {
+            "Refund $150?": "ticket/75",
+            "Refund $20?": None,
+        }
         assert "expected yes or no" in cli("task", "answer", first.id, "maybe", *home, check=False).error(2)
         cli("task", "answer", first.id, "yes", *home)
         second.answer(value=False)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
 from lending.protocol.borrower.live import event_rows
@@ -10,6 +12,7 @@ from lending.protocol.borrower.questions.index import AskedQuestion
 from lending.protocol.borrower.task import Line, Task
 from lending.protocol.task_events import Question, encode, escaped
 from zenmesh import results
+from zenmesh.common.keys import chosen_key
 
 
 def question_event(question: AskedQuestion) -> Question:
@@ -27,7 +30,8 @@ def question_row(question: AskedQuestion) -> results.TaskEvent:
     return row
 
 
-def listed_question(question: AskedQuestion, task: Task) -> results.OpenQuestion:
+def listed_question(question: AskedQuestion, task: Task, ancestors: Iterable[Task]) -> results.OpenQuestion:
+    top = next((one for one in (task, *ancestors) if not one.parent), task)
     row = question_row(question)
     return {
         "id": question.id,
@@ -42,4 +46,5 @@ def listed_question(question: AskedQuestion, task: Task) -> results.OpenQuestion
         "asked_ms": question.asked_ms,
         "expires_ms": row["expires_ms"],
         "to": row["to"],
+        "key": chosen_key({"id": top.id, "key": top.key, "parent": top.parent}) or None,
     }

@@ -277,7 +277,11 @@ class DurableQuestions(Service):
         later = dropwhile(lambda question: question.number <= (operation.after or 0), found)
         page = list(islice(later, operation.limit + 1))
         tasks = ((question, self._store.active(question.task)) for question in page[: operation.limit])
-        rows = [listed_question(question, task) for question, task in tasks if task is not None]
+        rows = [
+            listed_question(question, task, self._store.ancestors(task))
+            for question, task in tasks
+            if task is not None
+        ]
         cursor = page[-2].number if len(page) > operation.limit else None
         self._answers.reply(request_id, results.QuestionList(questions=rows, total=len(found), next=cursor), now, out)
 
