@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import json
 import os
-import re
 import threading
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -36,7 +35,6 @@ _MAX_KEY_BYTES = 900  # in UTF-8; the request to the borrower must fit in 1 KiB
 _MAX_TIMEOUT_S = 24 * 3600
 _MAX_HANDLER_NAME = 200
 _NEEDS_AWAIT = "task.{0} cannot await its action or happened callback: use `await task.{0}_async(...)`"
-_HASH_SUFFIX = re.compile(r":[0-9a-f]{16}(:\d+)?$")  # adapters append it; span names should not be unique
 
 ASYNC_RUNNER = Runner(False, resolve_awaitable, off_loop)
 
@@ -551,7 +549,7 @@ class Task:
             is_replayed = False
             return await runner.resolve(returned)
 
-        with span(f"step {_HASH_SUFFIX.sub('', step.name)}", {"zenmesh.step.name": step.name}) as traced:
+        with span("step", {"zenmesh.step.name": step.name}) as traced:
             result = await run_step(self._context, step, runner._replace(resolve=resolve))
             if traced is not None:
                 traced.set_attribute("zenmesh.step.replayed", is_replayed)

@@ -134,25 +134,28 @@ def test_one_trace_crosses_three_nodes_and_a_retry(mesh):
         "    run support: done",
         "      invoke_agent assistant",
         "        chat test",
-        "          step assistant__model.request",
+        "          step",
         "        execute_tool refund",
-        "          step assistant__function_toolset__<agent>.call_tool:refund",
+        "          step",
         "            call billing",
         "              queue billing",
         "              run billing: failed",
-        "                step assess",
+        "                step",
         "                  own work",
         "              queue billing",
         "              run billing: done",
-        "                step assess",
+        "                step",
         "        chat test",
-        "          step assistant__model.request",
+        "          step",
     ]
     assert {span.state for span in traced.spans()} == {"rojo=00f067aa0ba902b7,congo=t61rcWkgMzE"}
     first, second = traced.spans("run billing")
     assert (first.failed, first.attributes["error.type"], second.failed) == (True, "ValueError", False)
     assert [span.attributes["zenmesh.task.attempt"] for span in (first, second)] == [1, 2]
-    assert [span.attributes["zenmesh.step.replayed"] for span in traced.spans("step assess")] == [False, True]
+    steps = [
+        (one.attributes["zenmesh.step.name"], one.attributes["zenmesh.step.replayed"]) for one in traced.spans("step")
+    ]
+    assert [is_replayed for name, is_replayed in steps if name == "assess"] == [False, True]
     assert first.end_ns <= traced.spans("queue billing")[1].start_ns
     assert traced.spans("run support")[0].attributes["zenmesh.task.id"] == task.id
 
@@ -228,7 +231,7 @@ def test_spans_survive_a_kill_right_after_the_result(mesh):
     lend(mesh["billing"], "dies_after_result")
     with request() as traced:
         mesh["front"].submit("dies_after_result").result(PATIENCE_S)
-    assert traced.outline("run dies_after_result") == [*one_attempt("dies_after_result")[:-1], "      step last"]
+    assert traced.outline("run dies_after_result") == [*one_attempt("dies_after_result")[:-1], "      step"]
 
 
 def test_a_shared_task_and_its_subtask_are_traced_and_counted_once(mesh):
