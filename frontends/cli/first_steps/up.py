@@ -246,10 +246,10 @@ def _can_ask(as_json: bool) -> bool:
 
 
 def _print_join_command(status: Result, tell: Tell) -> None:
-    from frontends.cli.node.start_screen import join_command
+    from frontends.cli.node.start_screen import join_lines
 
-    if command := join_command(status):
-        tell(f"Teammates can request to join with: {command}")
+    for line in join_lines(status):
+        tell(line[0].upper() + line[1:])
 
 
 def name_from(text: str, fallback: str) -> str:

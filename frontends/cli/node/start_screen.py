@@ -73,7 +73,7 @@ class StatusDiffer:
     _pairings: list[str] = field(default_factory=list)
     _state: tuple[str, str] = ("", "")
     _percent: int = -1
-    _join_command: str = ""
+    _join_lines: list[str] = field(default_factory=list)
 
     def news(self, status: Result) -> Iterator[str]:
         if not self._who:
@@ -98,9 +98,9 @@ class StatusDiffer:
         self._addresses = addresses
 
     def _new_join_line(self, status: Result) -> Iterator[str]:
-        if (command := join_command(status)) not in ("", self._join_command):
-            self._join_command = command
-            yield f"teammates can request to join with: {command}"
+        if (lines := join_lines(status)) not in ([], self._join_lines):
+            self._join_lines = lines
+            yield from lines
 
     def _new_relays(self, status: Result) -> Iterator[str]:
         lines = [f"connected to the relay {row['name']}" for row in status.get("relays", ()) if row["connected"]]
@@ -136,11 +136,35 @@ class StatusDiffer:
         self._state, self._percent = state, percent
 
 
-def join_command(status: Result) -> str:
-    """Return the command that others can run to join through this node, or "" if it cannot admit members."""
+def join_lines(status: Result) -> list[str]:
+    """Return the lines that tell others how to join through this node, or [] if it cannot admit members.
+
+    Each network gets a command, because the node cannot know which one a teammate shares, such as a VPN or the LAN.
+    """
+    if status.get("role") != "queen" or not status["addresses"]:
+        return []
     ipv4_first = sorted(status["addresses"], key=lambda one: one.startswith("/ip6/"))
-    best = min(ipv4_first, key=lambda one: _BEST_FIRST.index(reach_of(one)), default="")
-    return f"zenmesh up --bootstrap {best}" if best and status.get("role") == "queen" else ""
+    best, *others = sorted(ipv4_first, key=lambda one: _BEST_FIRST.index(reach_of(one)))
+    lines = [f"teammates can request to join with: zenmesh up --bootstrap {best}"]
+    interfaces = _network_interfaces() if others else {}
+    shown = {None, interfaces.get(_host_of(best))}
+    for address in others:
+        if (interface := interfaces.get(_host_of(address))) not in shown:
+            shown.add(interface)
+            lines.append(f"or, from the network of {interface}: zenmesh up --bootstrap {address}")
+    return lines
+
+
+def _network_interfaces() -> dict[str, str]:
+    """Return the interface of each local address, except for loopback and the bridges of containers."""
+    from mesh.runtime.interfaces import Scope, interface_addresses
+
+    found = (one for one in interface_addresses() if not one.bridge and one.scope is not Scope.LOOPBACK)
+    return {one.address: one.interface for one in found}
+
+
+def _host_of(address: str) -> str:
+    return address.split("/")[2]
 
 
 def relay_failures(status: Result) -> list[str]:

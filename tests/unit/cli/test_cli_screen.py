@@ -25,6 +25,7 @@ from frontends.cli.node.start_screen import (
     progress_percent,
 )
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
+from mesh.runtime.interfaces import InterfaceAddress
 from tests.support.commands import conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread
 
@@ -94,11 +95,29 @@ def test_start_screen_reports_each_change_once() -> None:
 
 
 @pytest.mark.parametrize(("role", "count"), [("queen", 1), ("backup", 0), ("applicant", 0)])
-def test_queen_prints_the_join_command_once_with_its_best_address(role: str, count: int) -> None:
+def test_queen_prints_the_join_command_once_with_its_best_address(
+    monkeypatch: pytest.MonkeyPatch, role: str, count: int
+) -> None:
+    monkeypatch.setattr("mesh.runtime.interfaces.interface_addresses", tuple)
     addresses = [f"/ip4/{host}/tcp/4150/p2p/{PEER}" for host in ("127.0.0.1", "192.0.2.1", "10.0.0.1")]
     story, now = StatusDiffer(), member(role=role, addresses=addresses)
     lines = [line.partition(": ")[2] for line in (*story.news(now), *story.news(now)) if "--bootstrap" in line]
     assert lines == [f"zenmesh up --bootstrap {ADDRESS}"] * count
+
+
+@pytest.mark.parametrize("tunnel", ["10.8.0.2", "198.51.100.7"])
+def test_join_commands_cover_the_lan_behind_a_vpn(monkeypatch: pytest.MonkeyPatch, tunnel: str) -> None:
+    names = {tunnel: "tun0", "192.168.1.5": "eth0", "fd00::5": "eth0", "172.17.0.1": "docker0"}
+    found = [
+        InterfaceAddress(index=1, interface=name, version=4, address=host, prefix=24, bridge=name == "docker0")
+        for host, name in names.items()
+    ]
+    monkeypatch.setattr("mesh.runtime.interfaces.interface_addresses", lambda: found)
+    addresses = [f"/ip{6 if ':' in host else 4}/{host}/tcp/4150/p2p/{PEER}" for host in names]
+    assert [line for line in StatusDiffer().news(member(role="queen", addresses=addresses)) if "--boot" in line] == [
+        f"teammates can request to join with: zenmesh up --bootstrap {addresses[0]}",
+        f"or, from the network of eth0: zenmesh up --bootstrap {addresses[1]}",
+    ]
 
 
 @pytest.mark.parametrize("role", ["applicant", "queen"])
