@@ -91,7 +91,7 @@ class OpenRun:
             order,
             self.budget,
             lambda failure: send_report(Failed(run=order.run, trouble=failure)),
-            lambda wait: send_report(Waiting(run=order.run, wait=wait)),
+            lambda wait: send_report(Waiting(run=order.run, wait=wait, trouble=self.model.trouble)),
             self.omitted,
         )
         self._scope = trio.CancelScope()

@@ -94,6 +94,7 @@ class _Run:
     closed: trio.Event = field(default_factory=trio.Event)
     error: str = ""
     trouble: UpstreamError | None = None
+    unrecovered: UpstreamError | None = None  # unlike `trouble`, it may still pass
     has_reached_hosts: bool = False
     refused_package: UpstreamError | None = None
 
@@ -102,8 +103,7 @@ class Gateway:
     """The gateway of one pool. `serve` must be running while the other methods are used."""
 
     def __init__(self, pool: Pool) -> None:
-        # the last upstream error that the lender must fix; cleared when the model answers a later run
-        self.trouble: UpstreamError | None = None
+        self._trouble: UpstreamError | None = None  # of the last closed run that has used the model
         self.refused = RefusedHosts(pool)
         # the last package that an index has refused; cleared when a later run downloads without a refusal
         self.refused_package: UpstreamError | None = None
@@ -116,6 +116,12 @@ class Gateway:
         self._need_changed = trio.Event()
         self._learned = Learned()
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
+
+    @property
+    def trouble(self) -> UpstreamError | None:
+        """The upstream error that the lender should know about, including one that an agent is still retrying."""
+        open_runs = (run for run in self._runs.values() if not run.closed.is_set())
+        return next(filter(_concerns_lender, (run.unrecovered for run in open_runs)), self._trouble)
 
     async def serve(self) -> None:
         """Keep the gateway process running while it is needed.
@@ -353,6 +359,7 @@ class Gateway:
                 if run.on_usage:
                     run.on_usage(report.input_tokens, report.output_tokens)
             case Waiting():
+                run.unrecovered = report.trouble
                 run.on_wait(report.wait)
             case Failed():
                 run.trouble = report.trouble
@@ -376,7 +383,11 @@ class Gateway:
         self._learned = closed.learned
         if (failure := closed.trouble) and failure.remedy:
             LOGGER.warning("agents of type %s: %s", self._pool.type, failure)
-        if failure and failure.remedy and not failure.of_task:
-            self.trouble = failure
+        if _concerns_lender(failure):
+            self._trouble = failure
         elif closed.accepted:
-            self.trouble = None
+            self._trouble = None
+
+
+def _concerns_lender(failure: UpstreamError | None) -> bool:
+    return failure is not None and bool(failure.remedy) and not failure.of_task

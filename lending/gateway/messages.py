@@ -128,10 +128,14 @@ class Spent(RunUsage, frozen=True, kw_only=True, tag=True):
 
 
 class Waiting(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Reports that the run has started or stopped waiting for its model."""
+    """Reports that the run has started or stopped waiting for its model.
+
+    `trouble` is the error from which the run has not recovered yet, if any.
+    """
 
     run: str
     wait: Wait
+    trouble: UpstreamError | None = None
 
 
 class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
