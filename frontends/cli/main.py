@@ -25,6 +25,7 @@ from frontends.cli.helping import Command, Group
 from frontends.cli.misuse import usage_failure
 from frontends.text import complaints
 from wire.errors import FailureKind
+from zenmesh.common.option_names import keeping_options
 
 NAME = "zenmesh"
 COMPLETE = "_ZENMESH_COMPLETE"  # set by the shell when it requests completions
@@ -273,7 +274,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     keep_open()
     refused: OSError | None = None
     try:
-        code = _run(list(sys.argv[1:] if arguments is None else arguments))
+        with keeping_options():
+            code = _run(list(sys.argv[1:] if arguments is None else arguments))
     except OSError as error:  # even the error message could not be written
         code, refused = int(FailureKind.FAILED), error
     refused = write_out() or refused

@@ -19,6 +19,7 @@ from typing import Any
 
 from zenmesh.codes import Coded
 from zenmesh.common import launch
+from zenmesh.common.option_names import OF_NODES, for_python
 from zenmesh.common.waiting import pause
 from zenmesh.errors import BY_CODE, NotRunning, OperationFailed, UsageError, ZenmeshError
 
@@ -93,7 +94,8 @@ def check_not_importing() -> None:
 
 def error_from(error: Mapping[str, Any]) -> ZenmeshError:
     """Return the exception for an error object in the format of the CLI's `--json`."""
-    return BY_CODE.get(error["code"], OperationFailed)(Coded(error["error_code"], error["message"]))
+    message = for_python(Coded(error["error_code"], error["message"]), OF_NODES)
+    return BY_CODE.get(error["code"], OperationFailed)(message)
 
 
 def _plain(value: object) -> object:

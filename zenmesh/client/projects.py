@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from zenmesh.client.submission import as_list
+from zenmesh.common.option_names import for_python
 from zenmesh.common.project_names import full_name
 from zenmesh.common.version import node_too_old
 from zenmesh.errors import UsageError
@@ -38,6 +39,6 @@ def at_project(project: OfferedProject, types: Sequence[str], options: TaskOptio
     if options.get("repo") or options.get("dir"):
         raise UsageError(f"cannot send files to project {project['name']}: it accepts only a prompt")
     if (to := as_list(options.get("to"))) and project["owner"] not in to:
-        raise UsageError(f"project {project['name']} is not hosted by {', '.join(to)}: omit --to")
+        raise UsageError(for_python(f"project {project['name']} is not hosted by {', '.join(to)}: omit --to"))
     read_only = options.get("read_only") or not project["takes_changes"]
     return project["type"], options | {"to": [project["owner"]], "despite_block": (), "read_only": read_only}

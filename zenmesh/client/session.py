@@ -18,6 +18,7 @@ from zenmesh.client.tracing import SUBMISSIONS, submit_traced
 from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.old_sentences import gaps_in, recognise
+from zenmesh.common.option_names import for_python
 from zenmesh.common.shared_tasks import is_shareable
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, begin_sending, call_back, current_call, run_foreign
@@ -36,7 +37,7 @@ _KEPT_BY_SWITCH = ("task/", "conversation/", "plan/", "review/")  # their data s
 _TASK_IDS = ("task", "tasks", "parent")
 _NEWER_FIELDS = {
     "shared": "shared tasks",
-    "rerun": "--no-rerun (rerun=False in Python)",
+    "rerun": "--no-rerun",
     "waiting": "--waiting (waiting=True in Python)",
 }
 
@@ -301,7 +302,7 @@ def _operation_result(operation: str, status: int, body: bytes) -> dict[str, Any
         if error.error_code == Code.UNKNOWN_FIELD and is_shareable(operation):
             gaps = gaps_in("message", Code.UNKNOWN_FIELD, str(error))  # only an older node lacks these fields
             if gaps and gaps[1] in _NEWER_FIELDS:
-                raise node_too_old(_NEWER_FIELDS[gaps[1]]) from None
+                raise node_too_old(for_python(_NEWER_FIELDS[gaps[1]])) from None
         raise
 
 
@@ -334,7 +335,7 @@ def bytes_of(status: int, body: bytes) -> bytes:
         reported = json.loads(body)["error"]
         message = str(reported["message"])
         code = reported.get("error_code") or recognise("message", message)
-        failure = BY_CODE.get(reported["code"], OperationFailed)(Coded(code, message))
+        failure = BY_CODE.get(reported["code"], OperationFailed)(for_python(Coded(code, message)))
         failure.retry_after_s, failure.faults = reported["retry_after_s"], reported.get("faults")
     except (ValueError, KeyError, TypeError) as error:
         raise _unreadable(status) from error

@@ -17,6 +17,7 @@ from zenmesh.client.typed_values import dump_input
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.command_text import check_commands
 from zenmesh.common.keys import RANDOM_BYTES, default_key
+from zenmesh.common.option_names import rewording_errors
 from zenmesh.common.settings import SETTINGS
 from zenmesh.common.settings import TaskOptions as TaskOptions
 from zenmesh.common.version import node_too_old
@@ -302,6 +303,7 @@ def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:
     return {"input_files": pack_file("input", content, session.chunks()).hex()}
 
 
+@rewording_errors()
 def file_fields(
     session: Session, options: TaskOptions, last_turn: TaskInfo | None, chunks: Callable[[], Chunks]
 ) -> dict[str, object]:

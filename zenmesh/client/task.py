@@ -22,6 +22,7 @@ from zenmesh.codes import OF_FILES, Code, Coded, Serious, prefixed
 from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.consent import CONSENT, DURABLE
 from zenmesh.common.old_sentences import note_in
+from zenmesh.common.option_names import reword
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, blocking, call_back, pause
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
@@ -372,7 +373,7 @@ class Task:
             raise TaskCancelled(Coded(code, message or f"task {self.id[:8]} was cancelled"), self.id)
         if info["state"] == "FAILED":
             message = f"task {self.id[:8]} failed: {printable(' '.join((info['error'] or '').splitlines()))}"
-            raise TaskFailed(Coded(code, message), self.id, info.get("exit_status"), info.get("error_type"))
+            raise reword(TaskFailed(Coded(code, message), self.id, info.get("exit_status"), info.get("error_type")))
         value = _value_of(b"".join(self._iter_output(deadline))) if info.get("output_files") else info["result"]
         if isinstance(value, str) and "\ufffd" in value and not info.get("output_exact", True):
             self._session.warn(

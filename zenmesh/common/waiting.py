@@ -17,6 +17,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar
 
+from zenmesh.common.option_names import rewording_errors
 from zenmesh.errors import WaitTimeout
 
 if TYPE_CHECKING:
@@ -173,7 +174,8 @@ def blocking(function: Callable[P, T]) -> Callable[P, T]:
     @functools.wraps(function)
     def run(*args: P.args, **kwargs: P.kwargs) -> T:
         call, work = current_call(), functools.partial(function, *args, **kwargs)
-        return work() if call is None else call.run_in_thread(work, "files")
+        with rewording_errors():
+            return work() if call is None else call.run_in_thread(work, "files")
 
     return run
 

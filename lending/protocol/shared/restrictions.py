@@ -33,7 +33,7 @@ def refusal(operation: Operation) -> Failure | None:
     kind: type = type(operation)
     if not (what := _OPERATIONS.get(name_of(kind)) or _unsupported_option(operation)):
         return None
-    message = f"a shared task cannot {what}: use a task without --shared (shared=True in Python)"
+    message = f"a shared task cannot {what}: use a task that was submitted without --shared"
     return Failure(kind=FailureKind.USAGE, message=Coded(Code.NOT_SHAREABLE, message))
 
 
