@@ -63,6 +63,7 @@ __all__ = [
     "OperationFailed",
     "Plan",
     "Rejected",
+    "SessionSnapshot",
     "StorageError",
     "Stream",
     "StreamGap",
@@ -98,6 +99,7 @@ _DEFINED_IN = {
     "Memory": "client.memory",
     "Message": "client.messages",
     **dict.fromkeys(("Stream", "StreamGap", "StreamRestart", "Waiting"), "client.stream"),
+    "SessionSnapshot": "client.task_sessions",
     "Subscription": "client.messages",
     "Task": "client.task",
     "TaskOptions": "client.submission",
@@ -121,6 +123,7 @@ if TYPE_CHECKING:
     from zenmesh.client.stream import Stream, StreamGap, StreamRestart, Waiting
     from zenmesh.client.submission import TaskOptions
     from zenmesh.client.task import Event, Task
+    from zenmesh.client.task_sessions import SessionSnapshot
     from zenmesh.client.transport import Transport
     from zenmesh.coding.conversation.conversation import Conversation
     from zenmesh.local import AsyncLocalFederation, LocalFederation, start_node, stop_node

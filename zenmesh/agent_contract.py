@@ -11,6 +11,7 @@ MAX_STEP_BYTES = 128 << 20  # of all the results of a task
 MAX_PAGES = 50_000  # of a task's history, which has a size limit of its own
 MAX_WAITS = 32  # the open questions and named sleeps of one task
 TOO_MANY_WAITS = f"a task can have at most {MAX_WAITS} open questions and named sleeps"
+SESSION_STATE_TOO_LARGE = "the session's state exceeds the limit of 1 MiB as JSON: shorten it, or store it elsewhere"
 CALL_RESULT_TOO_LARGE = "its result exceeds the limit of 1 MiB for `task.call`"
 
 MAX_DELAY_S = 366 * 24 * 3600  # of a started task
@@ -19,6 +20,7 @@ MAX_DELAY_S = 366 * 24 * 3600  # of a started task
 # since 0.9 keeps them, even if it does not know what they mean.
 _RESERVED = "\x1fzenmesh:"
 TIMER = f"{_RESERVED}timer:"  # starts the name of a question that only waits for its timeout
+SESSION_STATE = f"{_RESERVED}session"  # reads the session's state, or offers the state to commit with the result
 HISTORY = f"{_RESERVED}history:"  # starts the name of a page of the task's history
 HAS_HANDLERS = f"{HISTORY}handlers"  # the worker has registered a cancellation handler
 CANCELLED = f"{HISTORY}cancelled"  # the borrower has started a task that runs those handlers

@@ -39,6 +39,7 @@ class Code(StrEnum):
     NOT_QUEEN = auto()
     NOT_SHAREABLE = auto()
     SHARED_UNAVAILABLE = auto()
+    SESSION_BUSY = auto()
     CONFLICT = auto()
     BRANCH_TAKEN = auto()
 
@@ -68,6 +69,7 @@ class Code(StrEnum):
     BORROWER_OFFLINE = auto()
     PARENT_ENDED = auto()
     CALL_CANCELLED = auto()
+    SUPERSEDED = auto()
     BATCH_CANCELLED = auto()
     PLAN_CANCELLED = auto()
     QUEEN_REPLACED = auto()
@@ -144,6 +146,7 @@ class Code(StrEnum):
     WAITS_FOR_TASK = auto()
     WAITS_FOR_REVIEW = auto()
     WAITS_FOR_ANSWER = auto()
+    WAITS_FOR_SESSION = auto()
     SLEEPING = auto()
     DELAYED = auto()
     SUSPENDED = auto()

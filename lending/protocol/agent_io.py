@@ -531,6 +531,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     restarts_stream: bool = False  # the borrower lets the agent start its stream again within the run
     trace: RunTrace | None = None
     user: str = ""  # as in `TaskOrder`
+    session: str = ""  # as in `TaskOrder`
 
     @property
     def owner(self) -> str:
@@ -931,6 +932,7 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
     error_type: str = ""  # as the agent reported it
     failed_subtask: str = ""  # the subtask that caused the error
+    session_state: bytes = b""  # as in `TaskResult`
     invalid_input: bool = False  # the agent rejected the input, so a retry would fail too
     is_permanent: bool = False  # the agent asked for the task not to be retried
     lost: bool = False  # the agent died, or its machine stopped it: another attempt may succeed

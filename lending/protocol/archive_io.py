@@ -15,11 +15,29 @@ from msgspec import Struct, field
 from wire.ids import sha256
 
 STEP_PREFIX = "\x1estep:"  # starts the key of an effect that only holds the result of a repeatable step
+SESSION_PREFIX = "\x1esession:"  # starts the task key of the effects that store a session
+SESSION_HEAD = "head"  # the key of the effect that every stored session has
 
 
 def subtask_prefix(key: str) -> str:
     """Return the start of the keys of a task's subtasks. All attempts and reruns of the task share it."""
     return f"{sha256(key.encode())[:16].hex()}/"
+
+
+def session_key(type_: str, name: str, caller: bytes) -> str:
+    """Return the task key under which a session is stored. Keys sort by type and name."""
+    return f"{session_prefix(type_, name)}\x1e{caller.hex()}"
+
+
+def session_prefix(type_: str | None, name: str) -> str:
+    """Return the start of the keys of a type's sessions whose names start with `name`, or of all sessions."""
+    return SESSION_PREFIX if type_ is None else f"{SESSION_PREFIX}{type_}\x1e{name}"
+
+
+def split_session_key(key: str) -> tuple[str, str, bytes]:
+    """The inverse of `session_key`."""
+    type_, name, caller = key.removeprefix(SESSION_PREFIX).rsplit("\x1e", 2)
+    return type_, name, bytes.fromhex(caller)
 
 
 class Retention(IntEnum):
@@ -131,6 +149,10 @@ class TaskArchive(Protocol):
 
     def effect_sizes(self, task_key: str) -> dict[str, int]:
         """Return the size in bytes of each effect and step of a task key, without reading the records."""
+        ...
+
+    def session_keys(self, prefix: str, after: str, limit: int) -> list[str]:
+        """Return the first keys of stored sessions that start with `prefix` and sort after `after`."""
         ...
 
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:

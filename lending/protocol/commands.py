@@ -35,6 +35,9 @@ _NO_ID = "{json} is not a valid ID or ID prefix: expected hexadecimal digits (0-
 Root = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{64}\Z")]
 Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
+_NO_NAME = "must have at most 256 characters, and no control characters"
+SessionName = Annotated[str, Meta(min_length=1), rule(_NO_NAME, pattern=r"^[^\x00-\x1f\x7f-\x9f]{0,256}\Z")]
+IfBusy = Literal["queue", "cancel", "reject"]
 Key = Annotated[str, Meta(min_length=1, max_length=128)]
 SchemaHash = Annotated[
     str,
@@ -170,6 +173,14 @@ class TaskOptions(AgentOptions, ServiceOperation):
     """The W3C `tracestate` header that accompanies `traceparent`. An invalid value is ignored."""
     user: User | None = None
     """The person for whom you submit the task. The agent and its subtasks see this as `task.user`."""
+    session: SessionName | None = None
+    """Tasks of one type with the same session run one at a time, in order, and share a state."""
+    if_busy: IfBusy | None = None
+    """If the session has unfinished tasks: `queue` behind them (default), `cancel` them, or `reject` this task."""
+    session_prefix: User | None = None
+    """Allow subtasks in the sessions whose names start with this prefix. An empty prefix allows all."""
+    strict_key: bool = False
+    """Fail with `key_reused` if the key belongs to a task with different input. Sessions always do."""
     schema: SchemaHash | None = None
     """The `hash` from `agents/schema`. The task runs only on agents that have this schema, or a compatible one."""
 

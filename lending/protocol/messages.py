@@ -470,6 +470,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     user: User = ""  # the person for whom the borrower has submitted the task
     schema: SchemaHash = b""  # run it only in a pool that honors this schema
     began: SchemaHash = b""  # the schema of an earlier attempt. Unless the pool honors it, check the input first
+    session: User = ""  # the name of the task's session
 
     EARLIER_FIELDS = 18
 
@@ -541,6 +542,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.SAVED_STATE: self.state is not None and not self.resumes,
             Feature.REPLAY: self.cleanup or self.has_history,
             Feature.USERS: bool(self.user),
+            Feature.SESSIONS: bool(self.session),
         }
         features = [feature for feature, needed in used.items() if needed]
         if self.choices is not None:
@@ -615,6 +617,8 @@ class TaskResult(Struct, frozen=True, array_like=True):
     written: Written | None = None  # the run's whole stream at this lender
     suspended: Awaited | None = None  # with `lost` and `trouble`: the agent gave up its slot to wait
     failed_subtask: Annotated[str, Meta(max_length=32)] = ""  # with `error`: the subtask that caused it
+    # The `state_digest` of the session's new state, which the run has sent as a step. Empty if it is unchanged.
+    session_state: Annotated[bytes, Meta(max_length=16)] = b""
 
     EARLIER_FIELDS = 16
 

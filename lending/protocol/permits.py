@@ -179,7 +179,10 @@ def _digest(order: TaskOrder) -> bytes:
     personal = None if order.personal is None else {"personal": order.personal}
     cleanup = {"cleanup": True} if order.cleanup else None
     user = {"user": order.user} if order.user else None
-    later = (one for one in (order.max_micro_usd, choices, after, personal, cleanup, user) if one is not None)
+    session = {"session": order.session} if order.session else None
+    later = (
+        one for one in (order.max_micro_usd, choices, after, personal, cleanup, user, session) if one is not None
+    )
     return sha256(cbor.encode([*work, *later]))
 
 

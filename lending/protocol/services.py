@@ -38,6 +38,7 @@ from lending.protocol.borrower.requests import (
 )
 from lending.protocol.borrower.reruns import Reruns
 from lending.protocol.borrower.reservations import Reservations
+from lending.protocol.borrower.sessions.service import Sessions
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.submission import Submission
 from lending.protocol.borrower.subtask_steps import SubtaskSteps
@@ -234,6 +235,7 @@ def borrower_services(
         steps,
         questions,
         Cleanups(context, store, tasks, steps),
+        Sessions(context, store, tasks.sessions, answers, steps),
         Reruns(context, store, tasks, answers, submission),
         asking,
         requesting,

@@ -10,6 +10,12 @@ from lending.protocol.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.large_steps import MAX_PARTS, PART_BYTES
 from lending.protocol.messages import EffectKey, Run, Sentence
 from mesh.protocol.messages import Bytes32, Natural
+from wire.ids import sha256
+
+
+def state_digest(state: bytes) -> bytes:
+    """Return the hash that identifies a session's state."""
+    return sha256(state)[:16]
 
 
 class StepPart(Struct, frozen=True, array_like=True):

@@ -299,6 +299,10 @@ class SharedArchive(SqliteArchive):
                 raise Mismatch("a row of its table effects is missing")
             return sizes
 
+    def session_keys(self, prefix: str, after: str, limit: int) -> list[str]:
+        with self._reading() as database:
+            return verified_reads.find_sessions(database, prefix, after, limit)
+
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
         with self._reading():
             return super().roots(since_ms, last_since_ms)

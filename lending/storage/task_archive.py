@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from lending.protocol.archive_io import (
+    SESSION_HEAD,
     STEP_PREFIX,
     ArchivedTask,
     ArchiveWritten,
@@ -90,6 +91,12 @@ COMMIT;
 
 _IS_STEP = f"effects.key GLOB '{STEP_PREFIX}*'"
 _SIZE = f":size + (SELECT coalesce(sum(length(record)), 0) FROM effects WHERE task_key = :key AND {_IS_STEP})"
+
+SESSION_KEYS = f"""
+SELECT task_key FROM effects INDEXED BY {{}}
+WHERE task_key >= max(:prefix, :after) AND task_key < :prefix || x'ff' AND task_key != :after
+AND key = '{SESSION_HEAD}' ORDER BY task_key LIMIT :limit
+"""
 
 _PUT_TASK = f"""
 INSERT INTO tasks VALUES (
@@ -230,6 +237,11 @@ class SqliteArchive:
         query = "SELECT key, length(record) FROM effects WHERE task_key = ?"
         with self._errors():
             return dict(self._reader.execute(query, (task_key,)))
+
+    def session_keys(self, prefix: str, after: str, limit: int) -> list[str]:
+        query, values = SESSION_KEYS.format("sqlite_autoindex_effects_1"), {"prefix": prefix, "after": after}
+        with self._errors():
+            return [key for (key,) in self._reader.execute(query, {**values, "limit": limit})]
 
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
         query = """

@@ -15,7 +15,7 @@ from itertools import zip_longest
 from typing import Any, NamedTuple
 
 from lending.protocol.archive_io import Search
-from lending.storage.task_archive import is_intact, where_clause
+from lending.storage.task_archive import SESSION_KEYS, is_intact, where_clause
 
 Row = tuple[Any, ...]
 
@@ -106,6 +106,11 @@ def find_effects(database: sqlite3.Connection, task_key: str, key: str | None = 
     query = f"SELECT key, rowid FROM effects INDEXED BY {{}} WHERE {where} ORDER BY key"
     found = _agreed(database, query.format("sqlite_autoindex_effects_1"), query.format("twin_effects"), values)
     return {name: Found(row, (task_key, name)) for name, row in found}
+
+
+def find_sessions(database: sqlite3.Connection, prefix: str, after: str, limit: int) -> list[str]:
+    queries = SESSION_KEYS.format("sqlite_autoindex_effects_1"), SESSION_KEYS.format("twin_effects")
+    return [key for (key,) in _agreed(database, *queries, {"prefix": prefix, "after": after, "limit": limit})]
 
 
 def value(database: sqlite3.Connection, name: str, wanted: Found) -> bytes:

@@ -118,6 +118,7 @@ class Feature(StrEnum):
         "replaying exceptions and their order, strict agents, named sleeps and `task.on_cancel`",
     )
     USERS = "users", "0.10", "`--user`"
+    SESSIONS = "sessions", "0.10", "sessions"
     SCHEMA_CHECKS = "schema-checks", "0.10", "`--schema`, and checking a moved task against its agent's schema"
 
 

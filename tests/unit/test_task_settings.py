@@ -51,6 +51,8 @@ VALUES = {
     "read_only": True,
     "request_changes": ("alice/api",),
     "user": "u1",
+    "session": "user/42",
+    "session_prefix": "user/",
     "schema": "ab" * 16,
 }
 LEFT = {

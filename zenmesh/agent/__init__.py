@@ -27,6 +27,7 @@ library, and the node makes it importable for every agent. docs/reference/stabil
 from zenmesh.agent.cancellation import CancelHandler
 from zenmesh.agent.errors import AnswerTimeout, Failed, Interrupted, InvalidInput, UnknownOutcome
 from zenmesh.agent.runner import Agent, agent
+from zenmesh.agent.session import TaskSession
 from zenmesh.agent.task import Task
 
 __all__ = [
@@ -37,6 +38,7 @@ __all__ = [
     "Interrupted",
     "InvalidInput",
     "Task",
+    "TaskSession",
     "UnknownOutcome",
     "agent",
 ]

@@ -40,6 +40,7 @@ class Call(NamedTuple):
     max_usd: float | None
     max_tokens: int | None
     schema: str | None = None
+    session: str | None = None
 
     @property
     def options(self) -> dict[str, object]:
@@ -52,6 +53,7 @@ class Call(NamedTuple):
             "max_usd": self.max_usd,
             "max_tokens": self.max_tokens,
             "schema": self.schema,
+            "session": self.session,
         }
         return {name: value for name, value in options.items() if value is not None}
 
@@ -60,9 +62,10 @@ def describe_input(call: Call) -> tuple[object, str, str]:
     """Return a call's input as JSON data, the hash of its arguments, and the hash for its default name."""
     if size_of(value := to_json(call.input, allow_masks=False)) > MAX_SMALL:
         raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_SMALL >> 20} MiB for a call")
-    arguments = hash_arguments((call.type, call.input), with_paths=True)
+    work = (call.type, call.input) if call.session is None else (call.type, call.input, call.session)
+    arguments = hash_arguments(work, with_paths=True)
     # A default value can be random, or come from a new release. The call must then fail instead of running again.
-    scope = hash_arguments((call.type, call.input), with_paths=True, with_defaults=False)
+    scope = hash_arguments(work, with_paths=True, with_defaults=False)
     # Identical calls are interchangeable, so it does not matter which of them gets which number.
     # A stored step skips the calls inside it, so each step numbers its own.
     scope = hash_arguments((scope, *steps)) if (steps := ENCLOSING_STEPS.get()) else scope

@@ -25,13 +25,20 @@ def call_function(task: Task, work: Callable[[Task], object]) -> object:
     replay, runner = task._context.replay, blocking_runner("step")
     replay.function_thread = threading.get_ident()
     task._handlers.watch()
-    outcome, is_final = _capture(task, partial(work, task))
+    outcome, is_final = _capture(task, partial(_start, task, work, runner))
     if not is_final:
         return outcome()
     if replay.is_cleanup:
         task._handlers.close_replay()
         outcome, _ = _capture(task, lambda: run_blocking(task._handlers.run(runner)))
     return run_blocking(conclude(task, outcome, runner))()
+
+
+def _start(task: Task, work: Callable[[Task], object], runner: Runner) -> object:
+    __tracebackhide__ = True
+    if task.session._is_unread:
+        run_blocking(task.session._read(runner))
+    return work(task)
 
 
 def _capture(task: Task, function: Callable[[], object]) -> tuple[Outcome, bool]:
@@ -64,6 +71,7 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
             context.replay.check_result()
         if attempt.failure is not None:
             raise attempt.failure
+        await task.session._send(runner)
     except BaseException as error:
         if task.suspended:
             return partial(raise_error, error)

@@ -63,6 +63,8 @@ async def _run_until_interrupted(task: Task, work: Callable[[Task], object]) -> 
             attempt.on_interrupt = thread_safe(partial(attempt.cancel, cancel))
             attempt.cancel_soon()
         try:
+            if task.session._is_unread:
+                await task.session._read(ASYNC_RUNNER)
             value = await resolve_awaitable(work(task))
             outcome = lambda: value  # noqa: E731
         except BaseException as error:

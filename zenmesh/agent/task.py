@@ -20,6 +20,7 @@ from zenmesh.agent.errors import Failed
 from zenmesh.agent.hooks import Hooks
 from zenmesh.agent.once import refuse_generator
 from zenmesh.agent.questions import ask
+from zenmesh.agent.session import TaskSession
 from zenmesh.agent.starts import run_start
 from zenmesh.agent.step_signatures import INFER
 from zenmesh.agent.steps import Step, run_step
@@ -73,6 +74,8 @@ class Task:
         has_state = resumed and next(self.state.glob("*"), None) is not None
         self._context = TaskContext(self._attempt, message, hooks or Hooks(), has_state=has_state)
         self._handlers = CancelHandlers(self._context)
+        self.session = TaskSession(self._context, message.get("session"))
+        """The task's session, with its `name` and `state`. It is false if the task has none."""
 
     @property
     def after(self) -> list[dict[str, Any]]:
@@ -385,6 +388,7 @@ class Task:
         max_usd: float | None = None,
         max_tokens: int | None = None,
         schema: str | None = None,
+        session: str | None = None,
     ) -> Any:
         """Run another agent as a subtask, and return its result. This task needs a `subtask_depth` of at least 1.
 
@@ -402,13 +406,15 @@ class Task:
             max_usd: The subtask's spending limit, in US dollars.
             max_tokens: The subtask's token limit.
             schema: The `hash` from `Client.schema`. Only an agent with this schema, or a compatible one, is used.
+            session: Run the subtask in this session. It must have the name of this task's session, or start with
+                this task's `session_prefix`.
 
         Raises:
             zenmesh.TaskFailed: The subtask failed, or its result does not match `result_type`.
             zenmesh.TaskCancelled: Someone else cancelled the subtask.
             Failed: The borrower rejected the subtask, for example because no swarm lends such an agent.
         """
-        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema)
+        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema, session)
         return await self._call(call, ASYNC_RUNNER)
 
     def call_sync(
@@ -424,9 +430,10 @@ class Task:
         max_usd: float | None = None,
         max_tokens: int | None = None,
         schema: str | None = None,
+        session: str | None = None,
     ) -> Any:
         """Like `call`, but blocks. Use this in a synchronous function."""
-        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema)
+        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema, session)
         return run_blocking(self._call(call, blocking_runner("call")))
 
     async def _call(self, call: Call, runner: Runner) -> Any:
@@ -448,6 +455,7 @@ class Task:
         max_usd: float | None = None,
         max_tokens: int | None = None,
         schema: str | None = None,
+        session: str | None = None,
     ) -> str:
         """Start a task that outlives this one, and return its ID without waiting for it.
 
@@ -461,7 +469,7 @@ class Task:
         Raises:
             Failed: The borrower rejected the task, for example because no swarm lends such an agent.
         """
-        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema)
+        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema, session)
         return await self._start(call, delay_s, ASYNC_RUNNER)
 
     def start_sync(
@@ -477,9 +485,10 @@ class Task:
         max_usd: float | None = None,
         max_tokens: int | None = None,
         schema: str | None = None,
+        session: str | None = None,
     ) -> str:
         """Like `start`, but blocks until the task is stored. Use this in a synchronous function."""
-        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema)
+        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema, session)
         return run_blocking(self._start(call, delay_s, blocking_runner("start")))
 
     async def _start(self, call: Call, delay_s: float, runner: Runner) -> str:

@@ -42,6 +42,9 @@ class TaskOptions(TypedDict, total=False):
     - `name`: the name by which later tasks and messages refer to this task.
     - `user`: the person for whom you submit the task. The agent sees this as `task.user`.
     - `schema`: the `hash` from `Client.schema`. Use only agents that have this schema, or a compatible one.
+    - `session`: tasks of one type with the same session run one at a time, in order, and share a state.
+    - `if_busy`: if the session has unfinished tasks, "queue" behind them, "cancel" them, or "reject" this task.
+    - `strict_key`: raise `Rejected` if `key` belongs to a task with different input. Sessions always do.
     - `retries`: how many times to retry if the agent reports an error.
     - `best_of`: run this many attempts, and use the smallest change that passes the check.
 
@@ -72,6 +75,7 @@ class TaskOptions(TypedDict, total=False):
 
     - `memory_prefix`: allow access to the shared memory keys with this prefix.
     - `topic_prefix`: allow publishing messages on the topics with this prefix.
+    - `session_prefix`: allow subtasks in the sessions with this prefix.
     - `subtask_depth`: allow subtasks, nested up to this many levels.
     - `ask`: allow questions to these projects.
     - `request_changes`: allow change requests to these projects without confirmation.
@@ -119,6 +123,10 @@ class TaskOptions(TypedDict, total=False):
     request_changes: str | Sequence[str]
     project_tools: bool
     user: str | None
+    session: str | None
+    if_busy: Literal["queue", "cancel", "reject"] | None
+    session_prefix: str | None
+    strict_key: bool
     schema: str | None
 
 
@@ -181,6 +189,7 @@ _LOCAL = "A check run executes on your own machine, and uses no agent or model."
 _EACH_TURN = "Each `task submit` command specifies its own value for this setting."
 _OWN_WORK = "A subtask is a separate piece of work, so it does not inherit this setting."
 _ONE_TASK = "The setting applies only to the task for which you specified it."
+_AT_SUBMISSION = "The setting only determines how the node handles the submission."
 _AS_NOW = "Each turn sends the current version of your personal files instead of inheriting an earlier copy."
 _ON_REQUEST = "An agent has this permission only in the tasks for which you grant it."
 
@@ -250,6 +259,18 @@ _ROWS = (
         _all(_ONE_TASK, retry=SAME, attempt=SAME), "submit map", stored="terms",
     ),
     Setting(
+        "session", str, "--session NAME", "Run in order with the other tasks of this session, and share its state.",
+        _all(_ONE_TASK, retry=SAME), "submit map", stored="terms",
+    ),
+    Setting(
+        "if_busy", str, "--if-busy ACTION", "If the session has unfinished tasks: queue (default), cancel or reject.",
+        _all(_AT_SUBMISSION), "submit",
+    ),
+    Setting(
+        "strict_key", bool, "--strict-key", "Fail if --key belongs to a task with different input.",
+        _all(_AT_SUBMISSION), "submit map",
+    ),
+    Setting(
         "budget", float, "--budget N", "Use only agents that cost at most N per hour.",
         _PLACE, "submit map mcp hive", bounds=(0, 1e9), stored="budget_milli",
     ),
@@ -293,6 +314,10 @@ _ROWS = (
     Setting(
         "topic_prefix", str, "--topic-prefix PREFIX", "Let the agent publish messages on topics with this prefix.",
         _RIGHT, "submit map", stored="options",
+    ),
+    Setting(
+        "session_prefix", str, "--session-prefix PREFIX", "Let subtasks use the sessions with this prefix.",
+        _RIGHT, "submit map", stored="terms",
     ),
     Setting(
         "subtask_depth", int, "--subtask-depth N", "Let the agent submit subtasks, up to N levels deep.",

@@ -7,4 +7,4 @@ SUBMISSIONS = ("task/submit", "task/submit-many")
 
 def is_shareable(operation: str) -> bool:
     """Return True if the operation accepts the field `shared`."""
-    return operation.startswith(("task/", "question/"))
+    return operation.startswith(("task/", "question/", "session/"))

@@ -16,6 +16,7 @@ from zenmesh.results.operations import *
 from zenmesh.results.plans import *
 from zenmesh.results.projects import *
 from zenmesh.results.proposals import *
+from zenmesh.results.sessions import *
 from zenmesh.results.status import *
 from zenmesh.results.task_data import *
 from zenmesh.results.tasks import *

@@ -487,6 +487,8 @@ class TaskInfo(TypedDict):
     """Whether the task belongs to the fleet, instead of to this node."""
     user: NotRequired[str | None]
     """The person for whom the task was submitted, as its submitter claims; null if none was given."""
+    session: NotRequired[str | None]
+    """The name of the task's session; null if it has none."""
     schema: NotRequired[str | None]
     """The hash of the schema that the task requires of its agent; null if it requires none."""
 

@@ -227,6 +227,9 @@ class Dialogue:
         more |= {name: True for name, is_set in flags.items() if is_set}
         if order.user:
             more["user"] = order.user
+        if order.session:
+            more["session"] = order.session
+        run.steps.session_state = b""
         if order.trace is not None:
             more["trace"] = order.trace.for_agent(is_first_start=not run.was_given and order.checkpoint is None)
         run.was_given = True
@@ -555,7 +558,8 @@ class Dialogue:
             run.fail("the agent's result contains a number that is out of range")
         else:
             run.is_command = bool(said.command)
-            run.end(RunEnded(run=run.order.run, value=value, warning=_text(said.warning or "")[:NOTE_CHARS]))
+            warning, state = _text(said.warning or "")[:NOTE_CHARS], run.steps.session_state
+            run.end(RunEnded(run=run.order.run, value=value, warning=warning, session_state=state))
 
     def _on_error(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is not None:

@@ -39,7 +39,8 @@ from lending.protocol.agent_io import (
     StepResult,
     SubtaskRequest,
 )
-from zenmesh.agent_contract import HISTORY
+from lending.protocol.step_messages import state_digest
+from zenmesh.agent_contract import HISTORY, SESSION_STATE
 from zenmesh.common.nesting import check_nesting
 from zenmesh.common.structs import prepare
 
@@ -87,6 +88,7 @@ class _Waiting(NamedTuple):
     say: Say
     id: object
     size: int
+    is_session_state: bool = False
 
 
 class DurableSteps:
@@ -95,6 +97,7 @@ class DurableSteps:
     def __init__(self, order: RunTask, report: Callable[[StepAsked], None]) -> None:
         self.is_used = False  # the agent has sent a request
         self.has_history = False  # it has written a part of its history
+        self.session_state = b""  # the digest of the state that the agent has sent for its session
         self._order = order
         self._report = report
         self._calls = itertools.count(1)
@@ -118,6 +121,8 @@ class DurableSteps:
         result = StepResult(text, *details) if op == "put_step" else None
         self.is_used = True
         self.has_history |= result is not None and request.name.startswith(HISTORY)
+        if result is not None and request.name == SESSION_STATE:
+            self.session_state, waiting = state_digest(text), waiting._replace(is_session_state=True)
         self._waiting[call := next(self._calls)] = waiting
         self._waiting_size += waiting.size
         self._report(
@@ -138,6 +143,7 @@ class DurableSteps:
             return
         self._waiting_size -= waiting.size
         if answer.error:
+            self.session_state = b"" if waiting.is_session_state else self.session_state
             self._reply(waiting, error=answer.error)
         elif answer.result is None:
             subtask = {} if answer.subtask is None else {"subtask": answer.subtask}

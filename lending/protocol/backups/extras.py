@@ -41,6 +41,7 @@ from wire.time import Instant
 from zenmesh.codes import Code, Coded
 
 PASSED_OVER = "after a takeover, the conversation continued from an earlier turn, so this turn was skipped"
+NOT_IN_SESSION = "after a takeover, the session continued from an earlier state, without this task's changes"
 
 _OUTCOME = (  # the fields of a task that come with its result
     *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
@@ -101,12 +102,14 @@ class Extras:
     def _take(self, extra: Task, now: Instant, out: Outbox) -> None:
         if (known := self._store.get(extra.id)) is None:
             self._place(extra)
+            if extra.terms.session and extra.state is TaskState.DONE:
+                extra.warn(Code.LATER_WORK, NOT_IN_SESSION)
             self._store.keep_copy(extra, now)
         elif extra.state is TaskState.CANCELLED and extra.code != Code.PARENT_ENDED:
             # PARENT_ENDED is excluded because such a subtask is cancelled only if its parent also ends on this node.
             self._tasks.terminate(known, TaskState.CANCELLED, Coded(extra.code, extra.error), now, out)
         elif extra.state is TaskState.DONE and (own := self._store.whole(known)) is not None:
-            if own.state is not TaskState.DONE:
+            if own.state is not TaskState.DONE and not own.terms.session:  # its session's state is not transferred
                 self._finish(own, extra, now, out)
             elif own.lacks_runs_of(extra):
                 _count_runs(own, extra)

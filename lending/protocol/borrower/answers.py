@@ -199,6 +199,7 @@ class Answers:
             "started_by": task.started_by or None,
             "shared": self._store.is_shared,
             "user": task.terms.user or None,
+            "session": task.terms.session or None,
             "schema": task.terms.schema or None,
         }
 
@@ -224,6 +225,8 @@ class Answers:
             return Coded(task.awaits_code, f"it waits for {task.awaits or 'the results of earlier tasks'}")
         if task.comparison:
             return task.comparison.progress
+        if task.awaits_session and task.terms.place:
+            return self._tasks.sessions.reason(task)
         if task.is_suspended:
             if self._tasks.questions.answerable(task.id):
                 return Coded(Code.WAITS_FOR_ANSWER, "it waits for an answer")

@@ -21,7 +21,7 @@ from lending.protocol.borrower.derivation import derive_rerun
 from lending.protocol.borrower.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.notices import HandlersRegistered, TaskEnded
 from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.task import STOP_MS, Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskState
 from mesh.protocol.core.context import Context
@@ -33,7 +33,6 @@ from zenmesh.agent_contract import CANCELLED, HAS_HANDLERS
 from zenmesh.codes import Code
 
 RETRIES = 2
-STOP_MS = 6000  # a lender kills a cancelled agent within this time, so no handler overlaps with its last step
 
 
 class Cleanups(Service):
@@ -96,7 +95,7 @@ class Cleanups(Service):
         if task.lease is not None and self._tasks.borrowing.find(task.lease) is None:
             task.lease = None
         if cancelled.attempts and not cancelled.attempts[-1].answered:
-            task.not_before_ms = wall_ms + STOP_MS
+            task.not_before_ms = wall_ms + STOP_MS  # so that no handler overlaps with the last step
         with suppress(StepLimit):  # tells the worker of a later task with this key that the steps have been undone
             self._steps.put(cancelled, CANCELLED, StepResult(b"null", kind="history"), now, out)
         cancelled.warn(Code.CLEANUP_STARTED, f"its on_cancel handlers run as task {task.id[:8]}")

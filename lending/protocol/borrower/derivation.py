@@ -43,6 +43,8 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
     if kind is Derived.SUBTASK:
         _check_subtask(task, parent)
         task.parent = parent.id
+        if outer := parent.terms.session or parent.terms.outer_session:
+            task.terms = structs.replace(task.terms, outer_session=outer)
         if parent.terms.caller:
             task.terms = structs.replace(task.terms, caller=parent.terms.caller)
         task.origin = task.repository = ""  # otherwise `last` in the user's directory could select this subtask
@@ -68,6 +70,9 @@ def derive_rerun(task: Task, failed: Task) -> None:
     # Approving a plan ends plan mode, but the new task's agent has to propose its own plan.
     task.plan |= any(remark.reply and remark.reply.approve for remark in failed.remarks)
     task.batch, task.in_batch = failed.batch, failed.in_batch
+    if failed.terms.session or failed.terms.outer_session:  # a cleanup replays from the same state
+        inherited = {"outer_session": failed.terms.outer_session, "start_state": failed.terms.start_state}
+        task.terms = structs.replace(task.terms, **inherited)
     copy_schedule(task, failed)
 
 
@@ -164,6 +169,10 @@ def _check_send_back(last: Task) -> None:
         raise Refused(FailureKind.REJECTED, why)
 
 
+def _is_within(name: str, prefix: str | None) -> bool:
+    return prefix is not None and name.startswith(prefix)
+
+
 def _check_subtask(task: Task, parent: Task) -> None:
     """Raise Refused if a subtask requests more permissions than its parent has."""
     prefix, topics = task.memory_prefix, task.options.topic_prefix
@@ -175,6 +184,13 @@ def _check_subtask(task: Task, parent: Task) -> None:
         "its topic_prefix must start with its parent's topic_prefix": topics is None or parent.may_publish(topics),
         "a subtask can only use the files that were sent to its parent": task.files in (None, parent.files),
         "it cannot run for a different user": task.terms.user in ("", parent.terms.user),
+        "its session must have the name of its parent's session, or start with its parent's session_prefix": (
+            task.terms.session in ("", parent.terms.session or parent.terms.outer_session)
+            or _is_within(task.terms.session, parent.terms.session_prefix)
+        ),
+        "its session_prefix must start with its parent's session_prefix": (
+            task.terms.session_prefix is None or _is_within(task.terms.session_prefix, parent.terms.session_prefix)
+        ),
         "it cannot ask other projects": not (task.askable or task.options.project_tools),
         "it cannot have attachments": not task.attachments,
         "it cannot have personal files": not task.personal,

@@ -37,7 +37,7 @@ from wire.errors import CorruptLog, StoreError, ZenmeshError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
-from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, TIMER, Tally
+from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, SESSION_STATE, TIMER, Tally
 
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
 
@@ -53,6 +53,10 @@ class Steps(Service):
 
     def __init__(self, context: Context, direct: Direct, store: TaskStore) -> None:
         self.on_subtask: OnSubtask = lambda *_: None  # see `subtask_steps.py`
+        # Answers a request about the session's state, given `StepAnswer.count`. See `sessions/service.py`.
+        self.on_session_state: Callable[[Task, StepRequest, int, Instant, Outbox], StepAnswer | None] = lambda *_: (
+            None
+        )
         self._context = context
         self._direct = direct
         self._store = store
@@ -154,6 +158,8 @@ class Steps(Service):
                 self._direct.send(peer, MessageType.OUTPUT_ACK, OutputAck(request.run, id_, arrived), now, out)
                 return None  # the lender resends the request
             self._store.save_stream(task)
+        if request.name == SESSION_STATE:
+            return self.on_session_state(task, request, self._tally(task).repeatable, now, out)
         if request.subtask is not None and request.name.startswith(TIMER):
             self.on_question(task, request.name, None, now, out)
             return StepAnswer(request.run, request.number, count=self._tally(task).repeatable)

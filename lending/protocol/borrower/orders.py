@@ -85,7 +85,7 @@ class TaskOrders:
         if in_parts:
             order = replace(order, allowance=task.budget.allowance)
         self._store.save(task, now)
-        if task.keeper or task.checkpoint or task.reserved or task.works_on:
+        if task.keeper or task.checkpoint or task.reserved or task.works_on or task.terms.session:
             self._store.commit(now, out)  # otherwise a crash could repeat the turn, or its cost
         order = replace(order, lease=borrowed.lease.id, run=task.run, attached_s=self._attendance.left_s(task, now))
         permitted = [swarm.hex() for swarm in self._offers.permitted(task)]

@@ -256,6 +256,7 @@ class Reports(Service):
         self._grants.on_run_ended(peer, result.run, now)
         if task.ended:
             self._record_release(task, attempt, result.release, now)
+            self._tasks.sessions.on_run_ended(task, result.run, now)
         else:  # it is saved with the result
             attempt.release = result.release or attempt.release
         self._book(task, attempt, result.usage, now, out, works=False)
@@ -330,6 +331,7 @@ class Reports(Service):
 
     def _take(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         self._store.live(task).fetching = []
+        result = self._tasks.sessions.check_result(task, result)
         lease, acknowledge = task.on, partial(self._acknowledge, PeerId(attempt.lender), result)
         self.outcomes.finish(task, attempt, self.streams.on_result(task, attempt, result, now, out), now, out)
         self._check_lease(task, "the lease has ended", now, out)

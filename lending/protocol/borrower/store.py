@@ -23,6 +23,7 @@ from msgspec import DecodeError, Struct, msgpack
 from msgspec.structs import asdict, replace
 
 from lending.protocol.archive_io import (
+    SESSION_HEAD,
     STEP_PREFIX,
     ArchivedEffect,
     ArchivedTask,
@@ -359,6 +360,12 @@ class TaskStore(Service):
         archived = {} if self._archive is None else self._archive.effect_sizes(task_key)
         return archived | {one.key: one.size for one in self._effects.values() if one.task_key == task_key}
 
+    def session_keys(self, prefix: str, after: str, limit: int) -> list[str]:
+        """Return the first keys of stored sessions that start with `prefix` and sort after `after`."""
+        archived = [] if self._archive is None else self._archive.session_keys(prefix, after, limit)
+        recent = (key for key, name in self._effects if name == SESSION_HEAD and key.startswith(prefix))
+        return sorted({*archived, *(key for key in recent if key > after)})[:limit]
+
     def step_features(self, task: Task) -> list[Feature]:
         """Return the features that a lender needs to read the repeatable steps that earlier attempts have stored."""
         with suppress(StoreError):
@@ -592,6 +599,7 @@ class TaskStore(Service):
             erase=erase,
             busy_keys=(
                 *(task.key for task in self.all_active() if task.reuses_key or task.attempts),
+                *(task.session_key for task in self.all_active() if task.terms.session),
                 *self.copied_keys(),
             ),
             # A clock that jumps ahead must not empty the archive.

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from consensus.governance.actions import Priority
 from lending.protocol.agent_io import Ability, Project
-from lending.protocol.archive_io import Search, subtask_prefix
+from lending.protocol.archive_io import SESSION_PREFIX, Search, subtask_prefix
 from lending.protocol.borrower.answers import Answers, Refused, refusable
 from lending.protocol.borrower.chats import chat_of
 from lending.protocol.borrower.conversations.requested import add_request_outcomes
@@ -20,6 +20,7 @@ from lending.protocol.borrower.derivation import charge_to, derive, derive_repla
 from lending.protocol.borrower.notices import Attached, CheckSubmitted
 from lending.protocol.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from lending.protocol.borrower.queue import requirements_of
+from lending.protocol.borrower.sessions.admission import check_session, is_final, supersede
 from lending.protocol.borrower.started_limits import payers, subtasks_left
 from lending.protocol.borrower.starts import detach, lenders_above, may_use_open_agents
 from lending.protocol.borrower.step_inputs import changed_inputs, step_key
@@ -305,7 +306,10 @@ class Submission(Service):
                 task.id = task.key
             elif options.submission_id:  # a retry derives the same ID, and so recognizes the task that it created
                 task.id = sha256(f"{options.submission_id}/{task.key}".encode())[:16].hex()
-            if known is None or (options.rerun and known.state in _REPEATABLE and self._store.get(task.id) is None):
+            if known is not None and (options.strict_key or task.terms.session or known.terms.session):
+                _check_same_work(known, task)
+            may_rerun = options.rerun and known is not None and known.state in _REPEATABLE and not is_final(known)
+            if known is None or (may_rerun and self._store.get(task.id) is None):
                 task.reuses_key = known is not None
                 known = new[task.key] = task
             accepted.append((known, _other_work(known, task) or self._offers.block_warning(known)))
@@ -313,6 +317,8 @@ class Submission(Service):
             self._admit(options, list(new.values()), now)
         self._count_subtasks(draft, len(new), now)
         for task in new.values():
+            if options.if_busy == "cancel":
+                supersede(self._tasks, task, now, out)
             self._tasks.add(task, now, out)
             if _tries_project(task):
                 out.notify(CheckSubmitted(task))
@@ -486,6 +492,8 @@ class Submission(Service):
             task.input, task.raw = item.data or b"", item.data is not None or not item.input_json
         if parent is not None:
             task.key = subtask_key(parent, task.key)
+        if task.key.startswith(SESSION_PREFIX):
+            raise Refused(FailureKind.USAGE, f"keys that start with {SESSION_PREFIX!r} are reserved")
         task.comparison = draft.comparison and replace(draft.comparison)
         self._take_command(task)
         task.describe()
@@ -510,6 +518,7 @@ class Submission(Service):
         if first.terms != NO_TERMS and (older := self._store.older_successor()):
             why = f"this task's options require {needed_for(Feature.USERS)} on every node that could take it over"
             raise Refused(FailureKind.USAGE, Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}"))
+        check_session(self._store, self._tasks.sessions, tasks, options.if_busy)
         if first.continues:
             self._find_conversation(first, now)
         _check_conversation_limit(first)
@@ -616,7 +625,12 @@ def subtask_key(parent: Task, key: str) -> str:
 
 
 def _terms(options: TaskOptions) -> Terms:
-    terms = Terms(user=options.user or "", schema=options.schema or "")
+    terms = Terms(
+        user=options.user or "",
+        session=options.session or "",
+        session_prefix=options.session_prefix,
+        schema=options.schema or "",
+    )
     return NO_TERMS if terms == NO_TERMS else terms
 
 
@@ -746,14 +760,25 @@ def _comparison(draft: Task, options: TaskOptions) -> Comparison | None:
     return Comparison(best_of=options.best_of, types=types)
 
 
+def _difference(known: Task, asked: Task) -> str:
+    """Return how two tasks with the same key differ, or "" if they request the same work."""
+    differences = {
+        "a different type or input": known.digest != asked.digest,
+        "different files": known.files_known and known.files != asked.files,
+        "a different user": known.terms.user != asked.terms.user,
+        "a different session": known.terms.session != asked.terms.session,
+    }
+    return next((what for what, differs in differences.items() if differs), "")
+
+
+def _check_same_work(known: Task, asked: Task) -> None:
+    if differs := _difference(known, asked):
+        why = f"task {known.id[:8]} has the same key but {differs}: use a different key to submit a new task"
+        raise Refused(FailureKind.REJECTED, Coded(Code.KEY_REUSED, why))
+
+
 def _other_work(known: Task, asked: Task) -> str:
-    if known.digest != asked.digest:
-        differs = "a different type or input"
-    elif known.files_known and known.files != asked.files:
-        differs = "different files"
-    elif known.terms.user != asked.terms.user:
-        differs = "a different user"
-    else:
+    if not (differs := _difference(known, asked)):
         return ""
     why = f"returning the existing task {known.id[:8]}, which has the same key but {differs}"
     return Coded(Code.KEY_REUSED, f"{why}. Use a different --key to submit a new task")

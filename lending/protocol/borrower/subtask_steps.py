@@ -42,7 +42,7 @@ from zenmesh.common.nesting import check_value_depth
 
 OPTIONS = frozenset(
     {"type", "swarms", "retries", "deadline_s", "max_tokens", "max_usd", "subtask_depth", "traceparent", "tracestate"}
-    | {"schema"}
+    | {"schema", "session"}
 )
 START_OPTIONS = frozenset({"detach", "delay_s"})
 ID_BYTES = 34  # as JSON
@@ -193,7 +193,7 @@ class SubtaskSteps:
 
 def call_key(store: TaskStore, task: Task, name: str, arguments: str) -> str:
     """Return the key with which the call `name` submits its subtask. Raises StoreError."""
-    key = f"{task.step_prefix}{arguments}:{name}"
+    key = f"{task.input_prefix}{arguments}:{name}"  # a retry from another session state must not repeat the subtask
     while store.effect(task.key, task.step_prefix + (undone := _undone_name(key))) is not None:
         key = undone
     return key

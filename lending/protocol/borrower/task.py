@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from lending.protocol.agent_io import After, Chat, Check, Project
 from lending.protocol.agent_options import AgentOptions
-from lending.protocol.archive_io import STEP_PREFIX
+from lending.protocol.archive_io import STEP_PREFIX, session_key
 from lending.protocol.borrower.attempt import Attempt
 from lending.protocol.borrower.terms import NO_TERMS, Terms
 from lending.protocol.borrower.views.best_of import BestOf
@@ -44,6 +44,7 @@ from zenmesh.common.old_sentences import frozen, recognise
 MAX_ATTEMPTS = 20  # the maximum number of attempts that a task records
 SUMMARY = 200  # characters
 CLEANUP_S = 300  # the time limit of one attempt at a cleanup task
+STOP_MS = 6000  # a lender kills a cancelled agent within this time
 YEAR_S = 366 * 24 * 3600
 REPLACED = Coded(
     Code.QUEEN_REPLACED, "another node took over as queen, and goes on with this task if she has a copy: ask there"
@@ -379,6 +380,16 @@ class Task(Struct, array_like=True, kw_only=True):
         return "" if self.terms.start is None else self.terms.start.by
 
     @property
+    def session_key(self) -> str:
+        """Identifies the task's session. It is empty if the task has none."""
+        return self.terms.session and session_key(self.type, self.terms.session, self.terms.caller)
+
+    @property
+    def awaits_session(self) -> bool:
+        """True if the task has a session, and has not been given its turn."""
+        return bool(self.terms.session) and not self.terms.turn
+
+    @property
     def rank(self) -> tuple[int, int]:
         """The task's sort key in the queue."""
         return -self.priority, self.number
@@ -536,7 +547,12 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def step_prefix(self) -> str:
-        """The start of the keys of the task's steps. It differs between tasks with different input."""
+        """The start of the keys of the task's steps. It differs with the task's input and its session's state."""
+        return f"{self.input_prefix}{self.terms.start_state.hex()}:" if self.terms.session else self.input_prefix
+
+    @property
+    def input_prefix(self) -> str:
+        """Like `step_prefix`, but the same for every state of the session."""
         return f"{STEP_PREFIX}{sha256(cbor.encode([self.digest, self.files, list(self.after)]))[:8].hex()}:"
 
     @property
@@ -597,6 +613,7 @@ class Task(Struct, array_like=True, kw_only=True):
             follows=self.change.bases[-MAX_FOLLOWS:] if is_follow_up else (),
             cleanup=bool(self.cleans_up),
             user=self.terms.user,
+            session=self.terms.session,
             schema=bytes.fromhex(self.terms.schema),
         )
 

@@ -48,6 +48,7 @@ from lending.protocol.borrower.offers import ReceivedOffers, Requirements
 from lending.protocol.borrower.orders import TaskOrders
 from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.queue import Group, Queue, requirements_of
+from lending.protocol.borrower.sessions.turns import SessionTurns
 from lending.protocol.borrower.started_limits import divide_limits
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
@@ -115,6 +116,7 @@ class Tasks(Service):
         self.questions = OpenQuestions()
         self.attendance = AttachedClients()
         self.budgets = TaskBudgets(store)
+        self.sessions = SessionTurns(context, store, self._start_turn)
         self._obstacles = Obstacles(context, direct, borrowing, store, offers)
         self._orders = TaskOrders(context, direct, store, offers, self.attendance)
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
@@ -144,6 +146,7 @@ class Tasks(Service):
         A running task continues if its lender confirms the run within one lease period.
         """
         wall_ms = self._context.wall_ms(now)
+        self.sessions.begin(now, out)
         for task in self._store.all_active():
             if task.state is TaskState.RUNNING:
                 self._adopt(task, now, out)
@@ -284,6 +287,10 @@ class Tasks(Service):
         self._enqueue(task, now)
         self._save(task, now, out)
 
+    def _start_turn(self, task: Task, now: Instant, out: Outbox) -> None:
+        self.unblock(task, now, out)
+        self._context.timers.set("woken tasks", now + 1, self.may_begin)
+
     def _enqueue(self, task: Task, now: Instant, delay: int = 0, *, picky: bool = True) -> None:
         def again(then: Instant, out: Outbox) -> None:
             self._enqueue(task, then, picky=delay > 0)
@@ -296,6 +303,8 @@ class Tasks(Service):
             self.delays.hold(task, now)
             return
         if task.blocked or task.comparison or task.is_suspended:
+            return
+        if task.awaits_session and (delay <= 0 or task.cleans_up) and not self.sessions.join(task, now):
             return
         if task.budget.is_all_reserved:
             self._await_count(task, now)
@@ -832,6 +841,7 @@ class Tasks(Service):
         if task.subtasks:
             divide_limits(self._store, task, now, out)
         self.delays.discard(task)
+        self.sessions.before_end(task, state, now, out)
         had_open_attempt = self._may_be_running(task)
         self._keep_progress(task, state)
         if error:
@@ -845,6 +855,7 @@ class Tasks(Service):
         if had_open_attempt:
             self._measure_attempt(task)
         self._store.save(task, now)
+        self.sessions.after_end(task, now, out)
         self.budgets.count_attempt(task, NO_USAGE, now)
         self.budgets.charge(task, NO_USAGE, now, out)
         if task.remarks and self.on_end is not None:

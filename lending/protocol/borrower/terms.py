@@ -31,6 +31,12 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     caller: bytes = b""  # at the owner of a hosted agent: the ID of the swarm whose request the task serves
     starts_ms: Natural = 0  # when its delay ends; 0 once it has
     start: Start | None = None
+    session: str = ""  # the name of its session
+    session_prefix: str | None = None  # its subtasks may use the sessions whose names start with this
+    outer_session: str = ""  # the session of its nearest ancestor that has one, whose name its subtasks may use too
+    place: int = 0  # its position in its session's line; 0 until it has joined
+    turn: int = 0  # counts the tasks that the session has started, up to this one; 0 until it may start
+    start_state: bytes = b""  # the digest of the session's state that it starts from
 
 
 NO_TERMS = Terms()

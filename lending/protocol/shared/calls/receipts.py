@@ -15,6 +15,7 @@ from msgspec import Struct, msgpack
 from lending.protocol.borrower.answers import Refused
 from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.borrower.reruns import TaskRetry
+from lending.protocol.borrower.sessions.service import RemoveSession
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.commands import (
     MAX_WAIT_S,
@@ -35,7 +36,7 @@ from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded, plain
 
-CHANGES = TaskSubmit, TaskSubmitMany, TaskStop, CancelBatch, TaskAnswer, TaskRetry, TaskRemove
+CHANGES = TaskSubmit, TaskSubmitMany, TaskStop, CancelBatch, TaskAnswer, TaskRetry, TaskRemove, RemoveSession
 REPEAT_WITHIN = seconds(30)  # a caller repeats a call for this long, plus the time that the operation itself may wait
 KEEP = 2 * REPEAT_WITHIN
 SWEEP_EVERY = seconds(20)
@@ -98,7 +99,7 @@ class Receipts(Service):
         outcome, result = next((reply.outcome for reply in replies), None), b""
         if isinstance(outcome, Failure):
             return
-        if outcome is not None and isinstance(operation, CancelBatch | TaskRetry):
+        if outcome is not None and isinstance(operation, CancelBatch | TaskRetry | RemoveSession):
             result = msgspec.json.encode(dict(outcome.result), enc_hook=plain)
         self._until[call] = now + seconds(operation.patience_s()) + KEEP
         self._save(Receipt(call, result), out)

@@ -201,7 +201,12 @@ def test_every_operation_that_changes_a_task_gets_a_receipt():
     reads = "find input tree wait-many list output events show wait stream logs"
     refused = "say standby check review"
     others = {name for name, kind in SERVICE_OPERATIONS.items() if is_shareable(name) and kind not in CHANGES}
-    assert others == {"question/list", *(f"task/{name}" for name in f"{reads} {refused}".split())}
+    assert others == {
+        "question/list",
+        "session/list",
+        "session/show",
+        *(f"task/{name}" for name in f"{reads} {refused}".split()),
+    }
 
 
 def test_a_wait_continues_at_the_next_leader():

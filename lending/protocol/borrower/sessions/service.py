@@ -1,0 +1,162 @@
+"""The operations on sessions, and the step through which a worker reads and replaces its session's state."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Annotated
+
+from msgspec import Meta, Raw
+
+from lending.protocol.agent_io import StepResult
+from lending.protocol.archive_io import session_key, session_prefix, split_session_key
+from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.durable_steps import StepLimit, Steps
+from lending.protocol.borrower.reports import is_json
+from lending.protocol.borrower.sessions.records import Head
+from lending.protocol.borrower.sessions.turns import SessionTurns
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Task
+from lending.protocol.commands import SessionName, Type
+from lending.protocol.large_steps import parse_reference
+from lending.protocol.messages import User
+from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
+from mesh.protocol.commands import FailureKind, ServiceOperation, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.names import NOBODY, swarm_named, unique_name
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.outbox import Outbox
+from wire.ids import SwarmId
+from wire.time import Instant
+from zenmesh import results
+from zenmesh.agent_contract import SESSION_STATE, SESSION_STATE_TOO_LARGE
+from zenmesh.codes import Code, Coded
+
+_STATE_MISSING = "this node does not have the session's state, because it took over before its copy was complete"
+_STATE_CHANGED = "the session's state is no longer the one that this task started from"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _OnSession(ServiceOperation):
+    type: Type
+    """The agent type."""
+    name: SessionName
+    """The session's name."""
+    caller: str | None = None
+    """At the owner of a hosted agent: the swarm whose session it is."""
+
+
+@operation("session/show")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShowSession(_OnSession):
+    """Return a session with its state. A session that does not exist has no state and no tasks."""
+
+
+@operation("session/rm")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemoveSession(_OnSession):
+    """Delete a session's state, but not its tasks. Fails if the session has unfinished tasks."""
+
+
+@operation("session/list")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListSessions(ServiceOperation):
+    """List sessions without their state, ordered by type and name."""
+
+    type: Type | None = None
+    """Only list the sessions of this agent type."""
+    prefix: User = ""
+    """With `type`: only list the sessions whose names start with this text."""
+    limit: Annotated[int, Meta(ge=1, le=1000)] = 100
+    """The maximum number of sessions to return."""
+    after: Annotated[str, Meta(max_length=512)] | None = None
+    """The `next` cursor of the previous response."""
+
+
+class Sessions(Service):
+    """Has no records of its own. See `records.py`."""
+
+    def __init__(
+        self, context: Context, store: TaskStore, turns: SessionTurns, answers: Answers, steps: Steps
+    ) -> None:
+        self._context = context
+        self._store = store
+        self._turns = turns
+        self._answers = answers
+        self._steps = steps
+        steps.on_session_state = self._answer_step
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {
+            ShowSession: refusable(self._show),
+            RemoveSession: refusable(self._remove),
+            ListSessions: refusable(self._list),
+        }
+
+    def _answer_step(self, task: Task, request: StepRequest, count: int, now: Instant, out: Outbox) -> StepAnswer:
+        """Answer the run that holds `task`. `count` is as in `StepAnswer`. Raises StoreError."""
+        answer = partial(StepAnswer, request.run, request.number, count=count)
+        if not task.terms.turn:
+            return answer(error="the task has no session")
+        if request.result is not None:
+            if parse_reference(state := request.result.value):
+                return answer(error=SESSION_STATE_TOO_LARGE)
+            if not is_json(state):
+                return answer(error="the session's state is not valid JSON")
+            self._turns.offer_state(task, state)
+            return answer()
+        if task.cleans_up and (stored := self._steps.get(task, SESSION_STATE)) is not None:
+            return answer(stored)
+        if (start := self._turns.read_state(task)) is None:
+            return answer(error=_STATE_CHANGED if task.cleans_up else _STATE_MISSING)
+        if task.cleans_up:  # if the cleanup fails, its retry must replay from this state after later turns
+            with suppress(StepLimit):
+                self._steps.put(task, SESSION_STATE, StepResult(start, kind="session"), now, out)
+        return answer(StoredStep(StepResult(start, kind="session"), count, 0))
+
+    def _show(self, request_id: int, asked: ShowSession, now: Instant, out: Outbox) -> None:
+        head = self._turns.records.read_head(key := self._key(asked))
+        if (state := self._turns.records.read_state(key, head)) is None:
+            raise Refused(FailureKind.FAILED, f"{_STATE_MISSING}: remove the session with `zenmesh session rm`")
+        self._answers.reply(request_id, {**self._row(key, head), "state": Raw(state)}, now, out)
+
+    def _remove(self, request_id: int, asked: RemoveSession, now: Instant, out: Outbox) -> None:
+        if self._context.backup() is not None:
+            why = "NotLeader: this node is a backup: remove the session on the queen's node"
+            raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
+        if tasks := self._turns.open_tasks(key := self._key(asked)):
+            why = f"the session {asked.name!r} is busy with {tasks[0].label}: cancel its tasks, or wait for them"
+            raise Refused(FailureKind.REJECTED, Coded(Code.SESSION_BUSY, why))
+        self._answers.reply(request_id, results.RemovedSession(removed=self._turns.remove(key, now, out)), now, out)
+
+    def _list(self, request_id: int, asked: ListSessions, now: Instant, out: Outbox) -> None:
+        if asked.prefix and asked.type is None:
+            raise Refused(FailureKind.USAGE, "a prefix requires an agent type")
+        prefix, after = session_prefix(asked.type, asked.prefix), asked.after or ""
+        busy = (key for key in self._turns.busy_keys() if key.startswith(prefix) and key > after)
+        keys = sorted({*busy, *self._store.session_keys(prefix, after, asked.limit + 1)})
+        rows = (self._row(key, self._turns.records.read_head(key)) for key in keys[: asked.limit])
+        found = [row for row in rows if row["last_task"] or row["tasks"]]  # the others were removed
+        cursor = keys[asked.limit - 1] if len(keys) > asked.limit else None
+        self._answers.reply(request_id, results.SessionList(sessions=found, next=cursor), now, out)
+
+    def _key(self, asked: _OnSession) -> str:
+        caller = b"" if asked.caller is None else swarm_named(self._context.chain, asked.caller)
+        if caller == NOBODY:
+            raise Refused(FailureKind.USAGE, f"no member is named {asked.caller!r}: see `zenmesh members`")
+        return session_key(asked.type, asked.name, caller)
+
+    def _row(self, key: str, head: Head) -> results.SessionInfo:
+        type_, name, caller = split_session_key(key)
+        return {
+            "type": type_,
+            "name": name,
+            "caller": unique_name(self._context.chain, SwarmId(caller)) if caller else None,
+            "shared": self._store.is_shared,
+            "tasks": [task.id for task in self._turns.open_tasks(key)],
+            "last_task": head.task or None,
+            "updated_ms": head.updated_ms if head.task else None,
+            "state_bytes": head.size,
+        }

@@ -1,0 +1,84 @@
+"""`Task.session`: the state that the tasks of a session share.
+
+The state is read before the function starts. If the function has changed it, it is sent before the result, and the
+borrower commits both together.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from zenmesh.agent.context import TaskContext
+from zenmesh.agent.errors import Failed, Interrupted
+from zenmesh.agent.step_requests import MAX_SMALL, size_of
+from zenmesh.agent.values import to_json
+from zenmesh.agent.waiting import Runner
+from zenmesh.agent_contract import SESSION_STATE, SESSION_STATE_TOO_LARGE
+
+_NO_SESSION = "this task has no session: submit it with --session (in Python: session=)"
+_IN_STEP = "a session's state cannot be set inside a step, which a replay would skip: set it from the step's result"
+
+
+class TaskSession:
+    """The session of a task. It is false if the task was submitted without one."""
+
+    def __init__(self, context: TaskContext, name: str | None) -> None:
+        self.name = name
+        """The session's name, or `None`."""
+        self._context = context
+        self._state: Any = None
+        self._start: str | None = None  # the state as JSON, once it has been read
+        context.replay.is_strict |= name is not None
+
+    def __bool__(self) -> bool:
+        return self.name is not None
+
+    @property
+    def state(self) -> Any:
+        """The JSON data that the session's last successful task left, or `None`.
+
+        Assign to it or change it in place, outside of steps. The new state is stored only if this task succeeds, so
+        every attempt starts from the same state. It is limited to 1 MiB.
+        """
+        if self.name is None:
+            raise Failed(_NO_SESSION, retry=False)
+        return self._state
+
+    @state.setter
+    def state(self, value: object) -> None:
+        if self.name is None:
+            raise Failed(_NO_SESSION, retry=False)
+        if self._context.replay.current_key:
+            raise Failed(_IN_STEP, retry=False)
+        self._state = value
+
+    @property
+    def _is_unread(self) -> bool:
+        return self.name is not None and self._start is None
+
+    async def _read(self, runner: Runner) -> None:
+        self._context.replay.when_loaded(lambda: None)  # a strict task needs its history, so read both concurrently
+        self._state = (await self._context.requests.request("get_step", SESSION_STATE, runner))["value"]
+        self._start = json.dumps(self._state)
+
+    async def _send(self, runner: Runner) -> None:
+        """Send the state to the borrower, if the function has changed it."""
+        if self._start is None or self._context.replay.is_cleanup:
+            return
+        try:
+            value = to_json(self._state, allow_masks=False)
+            size = size_of(value)
+        except (TypeError, ValueError) as error:
+            raise Failed(f"the session's state cannot be stored: {error}", retry=False) from None
+        if json.dumps(value) == self._start:
+            return
+        if size > MAX_SMALL:
+            raise Failed(SESSION_STATE_TOO_LARGE, retry=False)
+        attempt = self._context.attempt
+        reply = self._context.requests.start("put_step", SESSION_STATE, value=value, kind="session")
+        await runner.wait(attempt.changes, lambda: reply.answer is not None or attempt.is_dismissed)
+        if reply.answer is None:
+            raise Interrupted
+        if "error" in reply.answer:
+            raise Failed(reply.answer["error"])

@@ -1,0 +1,37 @@
+"""Reads and lists the sessions of tasks. `session.py` is unrelated: it holds a client's connection."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+from zenmesh.client.session import Session, without_none
+
+if TYPE_CHECKING:
+    from zenmesh.results import SessionInfo
+
+_PAGE = 500
+
+
+class SessionSnapshot(NamedTuple):
+    """A session, as it was when `Client.session` read it."""
+
+    state: Any
+    """The state that the last successful task left, as JSON data. None if there is none."""
+    info: SessionInfo
+    """The session's other fields, such as the IDs of its unfinished `tasks`."""
+
+
+def read_session(connection: Session, **fields: object) -> SessionSnapshot:
+    row = connection.retry("session/show", without_none(**fields))
+    return SessionSnapshot(row.pop("state"), cast("SessionInfo", row))
+
+
+def list_sessions(connection: Session, **fields: object) -> Iterator[SessionInfo]:
+    request = without_none(**fields, limit=_PAGE)
+    while True:
+        page = connection.retry("session/list", request)
+        yield from page["sessions"]
+        if page["next"] is None:
+            return
+        request["after"] = page["next"]
