@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import textwrap
 from typing import Any
 
@@ -55,8 +56,15 @@ def show_schemas(agents: Result) -> None:
             say(f"could not fetch the schema of {offer['type']} from {offer['swarm']}")
 
 
-def summarize(root: dict[str, Any]) -> str:
-    """Return a JSON Schema as one line, such as `{id: integer, tags?: [string]}`. The schema may be malformed."""
+def summarize(root: dict[str, Any], *, is_complete: bool = False) -> str:
+    """Return a JSON Schema as one line, such as `{id: integer, tags?: [string]}`. The schema may be malformed.
+
+    Long lists of fields or values are truncated, unless `is_complete` is set.
+    """
+    most, clip = (sys.maxsize, str) if is_complete else (_MAX_ITEMS, _clip)
+
+    def join(separator: str, parts: list[str]) -> str:
+        return clip(separator.join([*parts[:most], *["..."] * (len(parts) > most)]))
 
     def describe(schema: object, depth: int) -> str:
         if not isinstance(schema, dict):
@@ -68,27 +76,27 @@ def summarize(root: dict[str, Any]) -> str:
             is_enum = isinstance(target, dict) and "enum" in target
             return describe(target, depth + 1) if target and (not depth or is_enum) and depth <= _MAX_DEPTH else name
         if isinstance(values := [schema["const"]] if "const" in schema else schema.get("enum"), list):
-            return _join(" | ", [json.dumps(value, ensure_ascii=False) for value in values[: _MAX_ITEMS + 1]])
+            return join(" | ", [json.dumps(value, ensure_ascii=False) for value in values[: most + 1]])
         if depth > _MAX_DEPTH:
             return "..."
         if isinstance(members := schema.get("anyOf") or schema.get("oneOf"), list):
-            return _join(" | ", [describe(member, depth + 1) for member in members[: _MAX_ITEMS + 1]])
+            return join(" | ", [describe(member, depth + 1) for member in members[: most + 1]])
         if isinstance(fields := schema.get("properties"), dict):
             required = schema["required"] if isinstance(schema.get("required"), list) else []
             named = [
                 f"{name}{'' if name in required else '?'}: {describe(field, depth + 1)}"
-                for name, field in list(fields.items())[: _MAX_ITEMS + 1]
+                for name, field in list(fields.items())[: most + 1]
             ]
-            return f"{{{_join(', ', named)}}}"
+            return f"{{{join(', ', named)}}}"
+        if is_complete and isinstance(items := schema.get("prefixItems"), list):
+            return f"({', '.join(describe(item, depth + 1) for item in items)})"
         if schema.get("type") == "array":
             return f"[{describe(schema.get('items'), depth + 1)}]"
+        if is_complete and isinstance(entries := schema.get("additionalProperties"), dict):
+            return f"{{string: {describe(entries, depth + 1)}}}"
         return str(schema.get("format") or schema.get("type") or "any")
 
-    return _clip(" ".join(describe(root, 0).split()))
-
-
-def _join(separator: str, parts: list[str]) -> str:
-    return _clip(separator.join([*parts[:_MAX_ITEMS], *["..."] * (len(parts) > _MAX_ITEMS)]))
+    return clip(" ".join(describe(root, 0).split()))
 
 
 def _clip(text: str) -> str:

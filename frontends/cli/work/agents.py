@@ -10,6 +10,7 @@ import typer
 from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from frontends.cli.work.agent_documentation import fetch_documentation, show_documentation
 from frontends.cli.work.agent_rows import merge_repeats
 from frontends.cli.work.agent_schemas import fetch_schemas, show_schemas
 from frontends.cli.work.all_agents import show_all_agents, show_policy
@@ -37,9 +38,17 @@ def agents(
             "--all", help="Show the agents of all members, including offline ones, and who has leased them."
         ),
     ] = False,
+    type_: Annotated[
+        str | None, typer.Argument(metavar="[TYPE]", help="Show the full documentation of this agent type.")
+    ] = None,
 ) -> None:
     """List your own agents and those that you can borrow."""
+    if type_ is not None and everyone:
+        raise UsageError("--all cannot be used with TYPE")
     node = node_of(home, credentials)
+    if type_ is not None:
+        print_result(fetch_documentation(node, type_), as_json, show_documentation)
+        return
     result = node.call("agents")
     if everyone:
         result["federation"] = {"members": node.all_agents()}
