@@ -567,7 +567,7 @@ class Daemon:
         """
         assert self._loop is not None, "the node loop must be running to serve API requests"
         if isinstance(operation, ReloadAgents):
-            reloaded = await self._pools.reload(operation.deploy)
+            reloaded = await self._pools.reload(operation.deploy, self._loop.execute, force=operation.force)
             self._record_settings()
             return reloaded
         if isinstance(operation, ReloadRelays):

@@ -18,6 +18,7 @@ from msgspec import Struct
 from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.releases.deployment import Deployment, settings_of
 from bootstrap.daemon.releases.early_start import start_early
+from bootstrap.daemon.releases.schema_check import Execute, SchemaCheck
 from bootstrap.daemon.releases.startup import scratch_agent
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import function_of
@@ -29,7 +30,7 @@ from lending.agents.context import Report
 from lending.agents.pool import Agents
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.refused import allow_command
-from lending.protocol.agent_io import AgentReady, Engine, Pool
+from lending.protocol.agent_io import AgentReady, Engine, Pool, SchemaDeployed
 from lending.protocol.check_io import CHECKER, CheckerStarted, StartChecker
 from lending.protocol.notify_io import NotifyConfigured
 from lending.ray.agent import RayAgent
@@ -162,12 +163,15 @@ class Pools:
         checker = replace(BUILT_IN, images_mib=limit_of(pools))
         return (*pools, checker) if self._checks and all(pool.type != CHECKER for pool in pools) else pools
 
-    async def reload(self, deploy: Sequence[str] | None = None) -> Outcome:
+    async def reload(
+        self, deploy: Sequence[str] | None = None, execute: Execute | None = None, *, force: bool = False
+    ) -> Outcome:
         """Apply the pools in the current config.toml, and deploy the edited code of the agent types in `deploy`.
 
         By default, the code of all types is deployed. If the file is invalid or new code fails to start, nothing
-        changes.
+        changes. `execute` sends a request to the node, and `force` overrides a refusal by `SchemaCheck`.
         """
+        schemas = SchemaCheck(execute, force=force)
         number = self._reloads = self._reloads + 1
 
         def is_cancelled() -> bool:
@@ -185,7 +189,9 @@ class Pools:
                     message = f"reload cancelled, because agents would lose their sandbox: {sandbox.problem}"
                     return Failure(kind=FailureKind.FAILED, message=message)
                 early = partial(start_early, self.agents, sandbox, lambda: number != self._reloads)
-                deployment = Deployment(self._releases, sandbox, self.agents.pools, is_cancelled, early)
+                deployment = Deployment(
+                    self._releases, sandbox, self.agents.pools, is_cancelled, early, schemas.check
+                )
                 try:
                     pools = await trio.to_thread.run_sync(deployment.deploy, pools, deploy)
                 except ZenmeshError:
@@ -199,6 +205,8 @@ class Pools:
             old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
             self._allow_slots(pools)
             self.agents.change(pools, sandbox, self._config.blocked)
+            for type_, schema in schemas.schemas.items():
+                self._report(SchemaDeployed(type=type_, schema=schema))
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
         kept = [(old[name], pool) for name, pool in new.items() if name in old]
@@ -213,6 +221,8 @@ class Pools:
         wanted = {name for pool in pools if pool.type in (deploy or ()) for name in pool.environment}
         if unset := sorted(wanted.difference(os.environ)):
             result["unset_variables"] = unset
+        if schemas.warnings:
+            result["schema_warnings"] = schemas.warnings
         if own_files.have_changed():
             result["needs_restart"] = True
         return Success(result=result)

@@ -386,6 +386,8 @@ class ReloadAgents(ServiceOperation):
 
     deploy: tuple[str, ...] | None = None
     """The agent types whose edited code is deployed. If null, the code of all types is deployed."""
+    force: bool = False
+    """Deploy a hosted agent even if its new schema does not fit the input of an unfinished task."""
 
     def patience_s(self) -> float:
         return RELOAD_S

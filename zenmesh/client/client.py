@@ -558,6 +558,7 @@ class Client:
         closed: bool | None = None,
         read: StrPath | Sequence[StrPath] | None = None,
         env: str | Sequence[str] | None = None,
+        force: bool = False,
         **settings: object,
     ) -> dict[str, Any]:
         """Lend agents of the given `type`, like `zenmesh lend`, and return the same result as `zenmesh lend --json`.
@@ -575,6 +576,7 @@ class Client:
         - `closed`: whether to run the agents in the closed sandbox. Defaults to True, except in a `LocalFederation`.
         - `read`: additional paths that the sandbox exposes.
         - `env`: the names of the node's environment variables to pass to the agents.
+        - `force`: deploy a hosted agent even if its new schema does not fit the input of an unfinished task.
         - `settings`: any other fields of a pool in config.toml, such as `cost` or `max_duration_s`. A pool that
           uses a model gets a daily quota for each borrower, and a warning reports it unless you pass `usd_per_day` or
           `tokens_per_day`.
@@ -587,7 +589,7 @@ class Client:
         settings |= without_none(**{name: lending.as_list(value) for name, value in lists.items()})
         settings |= without_none(command=worker and lending.command_of(worker), count=count, closed=closed)
         settings |= without_none(concurrency=concurrency)
-        lent = lending.change_pool(self._home, self._helper, type, settings)
+        lent = lending.change_pool(self._home, self._helper, type, settings, force=force)
         for warning in (*warnings_in(lent), *lending.environment_warnings(self._helper, lent["pool"])):
             self._session.warn(warning)
         return lent

@@ -17,7 +17,7 @@ Worker = str | Callable[..., object] | Agent | Sequence[str]
 
 
 def change_pool(
-    home: Path | None, helper: Helper | None, type: str, settings: Mapping[str, object] | None
+    home: Path | None, helper: Helper | None, type: str, settings: Mapping[str, object] | None, *, force: bool = False
 ) -> dict[str, Any]:
     """Add or update a pool, or remove it if `settings` is None.
 
@@ -27,11 +27,11 @@ def change_pool(
         raise UsageError("lending edits the node's config.toml, so the client must be connected to a local node")
     if helper is None:
         with closing(Helper()) as helper:
-            return change_pool(home, helper, type, settings)
+            return change_pool(home, helper, type, settings, force=force)
     if settings is None:
         return helper.call("stop_lending", home=home, type_=type)
     search = [os.path.abspath(directory) for directory in sys.path]
-    return helper.call("lend", home=home, type_=type, given=settings, cwd=os.getcwd(), search=search)
+    return helper.call("lend", home=home, type_=type, given=settings, cwd=os.getcwd(), search=search, force=force)
 
 
 def environment_warnings(helper: Helper | None, pool: Mapping[str, Any]) -> Iterator[str]:

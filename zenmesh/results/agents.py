@@ -172,6 +172,8 @@ class Reloaded(TypedDict):
     """The agent types whose code was edited. Each of their workers restarts after its current task."""
     unset_variables: NotRequired[list[str]]
     """The environment variables that the pools named in `deploy` pass to their agents, but the node does not have."""
+    schema_warnings: NotRequired[list[str]]
+    """A warning for each new schema that does not fit the input of one of this node's unfinished tasks."""
 
 
 class Unblocked(TypedDict):

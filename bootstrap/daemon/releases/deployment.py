@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 
-from bootstrap.daemon.releases.startup import Outcome, startup_problem
+from bootstrap.daemon.releases.startup import Outcome, declared_concurrency, declared_schema, startup_problem
 from bootstrap.daemon.releases.store import Release, ReleaseStore
 from bootstrap.daemon.worker_code import code_version, function_of
 from bootstrap.home.config import concurrency_conflict
@@ -22,7 +22,8 @@ class Deployment:
     """One change of the code that a node's pools run. All methods block.
 
     `running` lists the pools that are serving. When `is_cancelled` returns True, the current test fails.
-    `start_early` is tried first for a new pool: see `early_start.py`.
+    `start_early` is tried first for a new pool: see `early_start.py`. `check_schema` receives the schema of each
+    tested pool, and may raise ZenmeshError.
     """
 
     def __init__(
@@ -32,7 +33,9 @@ class Deployment:
         running: Sequence[Pool] = (),
         is_cancelled: Callable[[], bool] = lambda: False,
         start_early: Callable[[Pool], Outcome | None] = lambda pool: None,
+        check_schema: Callable[[Pool, bytes], None] = lambda pool, schema: None,
     ) -> None:
+        self._check_schema = check_schema
         self._start_early = start_early
         self._store = store
         self._sandbox = sandbox
@@ -105,24 +108,26 @@ class Deployment:
         """Start one of the pool's agents, and return the pool with the concurrency that its function declares."""
         if pool.engine is not Engine.LOCAL:
             return pool
-        problem, declared = (pool.type not in self._running and self._start_early(pool)) or self._start_apart(pool)
+        outcome = (pool.type not in self._running and self._start_early(pool)) or self._start_apart(pool)
         if self._is_cancelled():
             raise UsageError(
                 f"{pool.type} was not deployed, because another reload started while it was being tested"
             )
-        if problem:
+        if problem := outcome.problem:
             function, _ = function_of(pool.command)
             what = f"failed to import {function}" if function else "the program failed to start"
             hint = "If it needs an environment variable, including one from a .env file, add --env NAME"
             if pool.confined:
                 hint += ". If it needs more files, add --read PATH"
             raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}. {hint}")
-        return self._with_concurrency(pool, declared)
+        pool = self._with_concurrency(pool, outcome.concurrency)
+        self._check_schema(pool, outcome.schema)
+        return pool
 
     def _start_apart(self, pool: Pool) -> Outcome:
-        declared: list[int] = []
-        problem = startup_problem(pool, self._sandbox, self._is_cancelled, declared.append)
-        return Outcome(problem, max(declared, default=0))
+        outputs: list[str] = []
+        problem = startup_problem(pool, self._sandbox, self._is_cancelled, outputs.append)
+        return Outcome(problem, declared_concurrency("".join(outputs)), declared_schema("".join(outputs)))
 
     def _with_concurrency(self, pool: Pool, declared: int) -> Pool:
         unchanged, release = f"{pool.type} was not deployed, and nothing was changed", self._releases.get(pool.type)

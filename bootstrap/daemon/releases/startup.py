@@ -15,12 +15,14 @@ from itertools import dropwhile
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
 import trio
 
 from bootstrap.home.config import MAX_AGENTS
 from lending.agents.context import AgentContext, Host, PoolContext, first_error
 from lending.agents.run.lines import RELEASE_LOAD_S
 from lending.protocol.agent_io import Pool
+from lending.protocol.schemas import parse_schema
 from lending.sandbox.processes import Process
 from lending.sandbox.sandbox import Sandbox
 from lending.storage.chunks import ChunkStore
@@ -43,6 +45,7 @@ class Outcome(NamedTuple):
 
     problem: str  # empty if the agent became ready
     concurrency: int  # as it has declared; 0 if it cannot share its process
+    schema: bytes = b""  # as in `AgentReady`
 
 
 def not_ready() -> str:
@@ -71,11 +74,11 @@ def startup_problem(
     pool: Pool,
     sandbox: Sandbox,
     is_cancelled: Callable[[], bool],
-    on_ready: Callable[[int], None] = lambda concurrency: None,
+    on_ready: Callable[[str], None] = lambda output: None,
 ) -> str:
     """Start one of a pool's agents. Return "" if it becomes ready, or else the reason why it did not. This blocks.
 
-    `on_ready` receives the concurrency that the agent declares, which is 0 if the agent cannot share its process.
+    `on_ready` receives the agent's output, which contains its `ready` message.
     """
     try:
         with scratch_agent(pool, sandbox) as context:
@@ -90,7 +93,7 @@ def startup_problem(
         raise
 
 
-async def _start(context: AgentContext, is_cancelled: Callable[[], bool], on_ready: Callable[[int], None]) -> str:
+async def _start(context: AgentContext, is_cancelled: Callable[[], bool], on_ready: Callable[[str], None]) -> str:
     async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
         stack.push_async_callback(context.host.launcher.close)
         if context.shared.gateway is not None:  # it provides the CA certificates
@@ -102,7 +105,7 @@ async def _start(context: AgentContext, is_cancelled: Callable[[], bool], on_rea
     return problem
 
 
-async def _watch(process: Process, is_cancelled: Callable[[], bool], on_ready: Callable[[int], None]) -> str:
+async def _watch(process: Process, is_cancelled: Callable[[], bool], on_ready: Callable[[str], None]) -> str:
     problem, output, errors = not_ready(), b"", b""
 
     async def read_output() -> None:
@@ -134,7 +137,7 @@ async def _watch(process: Process, is_cancelled: Callable[[], bool], on_ready: C
         problem = problem and (ended.failure or _reason(errors.decode(errors="replace")) or str(ended))
         nursery.cancel_scope.cancel()
     if not problem:
-        on_ready(declared_concurrency(output.decode(errors="replace")))
+        on_ready(output.decode(errors="replace"))
     return problem
 
 
@@ -145,6 +148,16 @@ def declared_concurrency(output: str) -> int:
             concurrency = json.loads(line[line.find("{") :]).get("concurrency")
             return concurrency if type(concurrency) is int and 0 < concurrency <= MAX_AGENTS else 0
     return 0
+
+
+def declared_schema(output: str) -> bytes:
+    """Return the schema in an agent's `ready` message exactly as it was sent, or b"" if there is no valid one."""
+    for line in filter(READY.search, output.split("\n")):
+        with suppress(ValueError, RecursionError, msgspec.MsgspecError):
+            fields = msgspec.json.decode(line[line.find("{") :], type=dict[str, msgspec.Raw])
+            parse_schema(text := bytes(fields.get("schema", b"null")))
+            return text
+    return b""
 
 
 def _reason(errors: str) -> str:

@@ -80,7 +80,9 @@ class Operations:
         save_options(found, settings)
         return {"needs_restart": is_outdated}
 
-    def lend(self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str]) -> Lent:
+    def lend(
+        self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str], force: bool = False
+    ) -> Lent:
         """Add or update a pool. This is equivalent to running `zenmesh lend` in the directory `cwd`."""
         from chaos.live.local import problems_of, wait_for_pool
         from frontends.cli.asking import home_of
@@ -92,7 +94,9 @@ class Operations:
             given["readable"] = list(map(_absolute, given["readable"]))
         is_local = self._cluster is not None
         problems = set() if self._cluster is None else problems_of(self._cluster, Path(home).name, type_)
-        pool, lent = change_pool(home_of(home), type_, given, python=(sys.executable, search), trusted=is_local)
+        pool, lent = change_pool(
+            home_of(home), type_, given, python=(sys.executable, search), trusted=is_local, force=force
+        )
         if self._cluster is not None:
             wait_for_pool(self._cluster, Path(home).name, pool, problems)
         return lent

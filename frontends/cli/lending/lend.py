@@ -40,6 +40,11 @@ def _option(spelled: str, text: str) -> Any:
     return typer.Option(name, metavar=value or None, help=text, show_default=False)
 
 
+_Force = Annotated[
+    bool, typer.Option("--force", help="Deploy a hosted agent even if its schema does not fit an unfinished task.")
+]
+
+
 def lend(
     type_: Annotated[
         str, typer.Argument(metavar="TYPE", help="The agent type that borrowers request, such as coder.")
@@ -202,6 +207,7 @@ def lend(
     concurrency: Annotated[
         Number, _option("--concurrency N", "Run up to N tasks in each process. A Python function must be async.")
     ] = None,
+    force: _Force = False,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -282,6 +288,7 @@ def lend(
                 add=add or (),
                 remove=remove or (),
                 more=Lack(tuple(add_host or ()), tuple(add_tool or ())),
+                force=force,
             )
         problem = _try_hard_work(home_of(home), pool, lent) if try_ else ""
         if not (problem and as_json):
@@ -292,7 +299,7 @@ def lend(
             _offer_trial(home_of(home), pool)
 
 
-def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
+def reload(home: HomeOption = None, as_json: JsonOption = False, force: _Force = False) -> None:
     """Reload the agent settings from config.toml.
 
     Running tasks continue. Workers whose code has changed are restarted after their current task. If new code fails
@@ -302,7 +309,7 @@ def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from frontends.cli.lending.reloading import reload_pools
 
     with notice_if_slow(_TESTING):
-        reloaded = reload_pools(home)
+        reloaded = reload_pools(home, force=force)
     print_result(reloaded, as_json, _show_reloaded)
 
 
@@ -421,3 +428,5 @@ def _show_reloaded(result: Result) -> None:
         console.say(restart_notice(result["code_changed"]))
     elif not changes:
         console.say("no changes to the agents")
+    for warning in result.get("schema_warnings", ()):
+        warn(warning)

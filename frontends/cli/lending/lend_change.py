@@ -104,6 +104,7 @@ def change_pool(
     more: Lack | None = None,
     python: tuple[str, Sequence[str]] | None = None,
     trusted: bool = False,
+    force: bool = False,
 ) -> tuple[Pool, Lent]:
     """Add a pool, or update an existing pool's borrowers and the fields in `given`.
 
@@ -111,7 +112,7 @@ def change_pool(
 
     `python` is the interpreter and module search path for a `module:function` command, and defaults to those of the
     user's shell. `trusted` means that all borrowers are the user's own programs, so a new pool defaults to an open
-    sandbox.
+    sandbox. `force` deploys a hosted agent even if its new schema does not fit an unfinished task.
     """
     if names_function(command := given.get("command", ())):
         if given.get("mode", "lines") != "lines":
@@ -186,7 +187,9 @@ def change_pool(
         trial = _trial(home, config, pool) if with_trial else None
         edited_types: list[str] = []
         unset: list[str] = []
-        running = save_and_reload(home, file, edited_types.extend, [type_] if deploys else [], unset.extend)
+        running = save_and_reload(
+            home, file, edited_types.extend, [type_] if deploys else [], unset.extend, warnings.extend, force=force
+        )
     if unset and not trusted:  # a local federation has its own warning, and cannot be restarted
         warnings.append(
             f"agents will not receive {', '.join(unset)}, which the node's environment lacks: restart the node with"
@@ -384,17 +387,22 @@ def save_and_reload(
     on_edited: Callable[[list[str]], None] | None = None,
     deploy: Sequence[str] = (),
     on_unset: Callable[[list[str]], None] | None = None,
+    on_warnings: Callable[[list[str]], None] = lambda warnings: None,
+    *,
+    force: bool = False,
 ) -> bool:
     """Save the config file, reload the node, and deploy the code of the agent types in `deploy`.
 
     Return False if no node is running. If the reload or the deployment fails, the previous file is restored. If the
     code of some agent types has changed, `on_edited` is called with those types. Without that callback, a notice is
     printed. `on_unset` is called with the environment variables that the deployed types need and the node lacks.
+    `on_warnings` is called with the warnings about their schemas.
     """
     file.save()
     try:
         try:
-            reloaded = reload_pools(str(home.path), deploy)
+            reloaded = reload_pools(str(home.path), deploy, force=force)
+            on_warnings(reloaded.get("schema_warnings", []))
             types = reloaded.get("code_changed")
             if on_unset:
                 on_unset(reloaded.get("unset_variables", []))

@@ -374,7 +374,7 @@ def test_block_applies_to_every_pool_and_leaves_no_trace(home):
 
 
 def test_node_without_block_support_is_reported_as_too_old(home, monkeypatch):
-    def refuse(*_):
+    def refuse(*_, **__):
         message = "blocked = ['bob']: no such field; known are swarm, project"
         bytes_of(400, json.dumps({"error": {"code": 2, "message": message, "retry_after_s": None}}).encode())
 

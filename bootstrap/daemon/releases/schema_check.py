@@ -1,0 +1,46 @@
+"""Check a release's schema against the node's unfinished tasks, before the release serves."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import cast
+
+import trio
+
+from lending.protocol.agent_io import Pool
+from lending.protocol.directory.unfinished_inputs import GetUnfinished, Unfinished
+from mesh.protocol.commands import Failure, Outcome
+from wire.errors import UsageError
+from zenmesh.codes import Code, Coded
+
+MAX_NAMED = 3  # tasks in one message
+
+Execute = Callable[[GetUnfinished], Awaitable[Outcome]]
+
+
+class SchemaCheck:
+    """Collects the schemas and warnings of one deployment."""
+
+    def __init__(self, execute: Execute | None, *, force: bool) -> None:
+        self._execute = execute
+        self._force = force
+        self.schemas: dict[str, bytes] = {}  # by agent type
+        self.warnings: list[str] = []
+
+    def check(self, pool: Pool, schema: bytes) -> None:
+        """Raise UsageError if a hosted agent's release would break a task. Call this in a trio worker thread."""
+        self.schemas[pool.type] = schema
+        if self._execute is None:
+            return
+        refusal = f"{pool.type} was not deployed, and nothing was changed"
+        outcome = trio.from_thread.run(self._execute, GetUnfinished(type=pool.type))
+        if isinstance(outcome, Failure):
+            raise UsageError(f"{refusal}: {outcome.message}")
+        if not (broken := list(cast("Unfinished", outcome.result["unfinished"]).broken_by(schema))):
+            return
+        named = [f"{id_[:8]}: {why}" for id_, why in broken[:MAX_NAMED]] + ["..."] * (len(broken) > MAX_NAMED)
+        tasks = f"{len(broken):,} unfinished task{'s' * (len(broken) > 1)} ({'; '.join(named)})"
+        if pool.hosted and not self._force:
+            remedy = "Finish or cancel them, make the change compatible, or use --force (in Python: force=True)"
+            raise UsageError(Coded(Code.SCHEMA_MISMATCH, f"{refusal}: its new schema does not fit {tasks}. {remedy}"))
+        self.warnings.append(f"the new schema of {pool.type} does not fit {tasks}")
