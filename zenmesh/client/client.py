@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, Unpack, cast
 import zenmesh.client.finding as finding
 import zenmesh.client.listing as listing
 from zenmesh.client.batch import Batch
+from zenmesh.client.last_task import find_last_task
 from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Subscription, publish
 from zenmesh.client.packing_ahead import PackingAhead
@@ -259,15 +260,17 @@ class Client:
     def task(self, id: str | None = None, *, key: str | None = None, shared: bool | None = None) -> Task:
         """Return the task with the given ID or ID prefix, or the newest task with the given `key`.
 
-        The ID "last" selects the latest turn submitted from the current directory. Raises `UsageError` if there is
-        no such task. This node's own tasks are searched before the fleet's, unless `shared` is set for a key.
+        The ID "last" selects the latest turn or `zenmesh task submit` in the current directory. Raises `UsageError`
+        if there is no such task.
+
+        This node's own tasks are searched before the fleet's, unless `shared` is set for a key.
         """
         if (id is None) == (key is None):
             raise UsageError("specify either a task ID or a key")
         if key is not None:
             id = self._session.retry("task/find", {"key": key, "shared": shared})["id"]
         if id == listing.LAST:
-            id = listing.last_in(self._session, None)["last_turn"]["id"]
+            id = find_last_task(self._session)
         return Task(self._session, self._session.retry("task/show", {"task": id}))
 
     def tasks(

@@ -38,6 +38,7 @@ from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
 from zenmesh.client.batch import MAX_KEY
+from zenmesh.client.last_task import remember_submission
 from zenmesh.client.listing import turn_to_continue
 from zenmesh.client.restrictions import user_settings, with_defaults
 from zenmesh.client.session import session_of, without_none
@@ -185,6 +186,7 @@ def submit(
         task = node.submit(
             types, value, data=data, key=key, continues=before, project=project, rerun=not no_rerun, **options
         )
+        remember_submission(task.id)
         bar.hide()
         if task.info.get("comparison") and options["repo"]:
             from frontends.cli.work.checker import warn_of_checker

@@ -56,6 +56,24 @@ def test_directory_task_reports_sent_and_deleted_files(cli: Machine, repo: Path,
     assert (task["result"].split(), task["deleted"]) == (["app.py"], ["unused.py"])
 
 
+def test_last_is_the_newest_submission_from_this_directory(
+    cli: Machine, alpha: Home, repo: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(repo)
+    assert "no task was submitted from" in cli("task", "wait", "last").error(2)
+    with zenmesh.connect(alpha.directory) as node:
+        turn = node.submit("coder", text="one", repo=repo)
+        plain = cli.json("task", "submit", "--type", "count", "--text", "two words")["id"]
+        node.submit("count", text="from another program")
+        assert cli.json("task", "wait", "last")["id"] == plain
+        assert (cli.json("task", "rm", "last")["removed"], cli.json("task", "wait", "last")["id"]) == (1, turn.id)
+        cli.json("task", "submit", "--type", "count", "--text", "older")
+        later = node.submit(text="two", continues="last")
+        assert cli.json("task", "wait", "last")["id"] == later.id
+    monkeypatch.chdir(tmp_path)
+    assert "no task was submitted from" in cli("task", "wait", "last").error(2)
+
+
 def test_raw_bytes_go_through_pipes(alpha: Home) -> None:
     data = gzip.compress(b"report")
     assert piped(alpha, "submit", "--type", "cat", "--input-file", "-", "--raw", stdin=data) == data

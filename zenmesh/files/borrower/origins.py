@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import tempfile
-import time
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -19,9 +17,12 @@ from pathlib import Path
 import msgspec
 
 from zenmesh.common.structs import prepare
+from zenmesh.common.user_state import KEPT_S as KEPT_S
+from zenmesh.common.user_state import name_of as name_of
+from zenmesh.common.user_state import remove_old as remove_old
+from zenmesh.common.user_state import state_directory as state_directory
+from zenmesh.common.user_state import write_note as write_note
 from zenmesh.files.git.rules import Rules
-
-KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files
 
 
 @dataclass
@@ -169,39 +170,6 @@ def digest_of(rules: Rules) -> bytes:
     """
     lasting = {name: value for name, value in asdict(rules).items() if name != "withheld"}
     return sha256(json.dumps(lasting).encode()).digest()[:16]
-
-
-def name_of(directory: Path) -> bytes:
-    """Return the hash of a directory's real path, as stored in `Root.origin`."""
-    return sha256(os.fsencode(directory)).digest()[:16]
-
-
-def write_note(place: Path, data: bytes) -> None:
-    """Atomically write `data` to the file `place`, and delete expired files in its directory. Errors are ignored."""
-    with suppress(OSError):
-        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        handle, temporary = tempfile.mkstemp(dir=place.parent)
-        try:
-            with open(handle, "wb") as file:
-                file.write(data)
-            os.replace(temporary, place)
-        finally:
-            Path(temporary).unlink(missing_ok=True)
-        remove_old(place.parent.iterdir())
-
-
-def remove_old(notes: Iterable[Path]) -> None:
-    """Remove the files in `notes` that are older than `KEPT_S`, skipping any that cannot be removed."""
-    with suppress(OSError):  # `notes` may still be listing a directory
-        for note in notes:
-            with suppress(OSError):
-                if note.stat().st_mtime < time.time() - KEPT_S:
-                    note.unlink()
-
-
-def state_directory() -> Path:
-    """Return zenmesh's state directory for the current user."""
-    return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "zenmesh")
 
 
 def _left_out(top: Path) -> Path:
