@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 MAX_WRITE = 256 << 10  # bytes of JSON in one value of a stream
@@ -9,9 +10,13 @@ MAX_STREAM = 1 << 20  # bytes of JSON in one attempt, including a newline after 
 MAX_STEPS = 10_000  # per task
 MAX_STEP_BYTES = 128 << 20  # of all the results of a task
 MAX_PAGES = 50_000  # of a task's history, which has a size limit of its own
-MAX_WAITS = 32  # the open questions and named sleeps of one task
+MAX_WAITS = 32  # the open questions and named sleeps of one task, including its waits for messages
 TOO_MANY_WAITS = f"a task can have at most {MAX_WAITS} open questions and named sleeps"
 SESSION_STATE_TOO_LARGE = "the session's state exceeds the limit of 1 MiB as JSON: shorten it, or store it elsewhere"
+MAX_MESSAGE = 256 << 10  # bytes of JSON
+MAX_MESSAGES = 5_000  # per task. Each also counts as a step
+MESSAGE_NAME = r"^[^\x00-\x1f\x7f-\x9f]{1,100}\Z"
+INVALID_MESSAGE_NAME = "the name of a message must have 1 to 100 characters, and no control characters"
 CALL_RESULT_TOO_LARGE = "its result exceeds the limit of 1 MiB for `task.call`"
 
 MAX_DELAY_S = 366 * 24 * 3600  # of a started task
@@ -21,6 +26,7 @@ MAX_DELAY_S = 366 * 24 * 3600  # of a started task
 _RESERVED = "\x1fzenmesh:"
 TIMER = f"{_RESERVED}timer:"  # starts the name of a question that only waits for its timeout
 SESSION_STATE = f"{_RESERVED}session"  # reads the session's state, or offers the state to commit with the result
+MESSAGE = f"{TIMER}\x1fmessage:"  # starts the name of a message. A wait for one is a timer without a timeout
 HISTORY = f"{_RESERVED}history:"  # starts the name of a page of the task's history
 HAS_HANDLERS = f"{HISTORY}handlers"  # the worker has registered a cancellation handler
 CANCELLED = f"{HISTORY}cancelled"  # the borrower has started a task that runs those handlers
@@ -28,6 +34,22 @@ CANCELLED = f"{HISTORY}cancelled"  # the borrower has started a task that runs t
 
 def page_name(number: int) -> str:
     return f"{HISTORY}{number}"
+
+
+def message_step(name: str, position: int) -> str:
+    """Return the name of the step that holds a message. `position` counts the task's messages with this name."""
+    return f"{MESSAGE}{position}:{name}"
+
+
+def parse_message_step(step: str) -> tuple[str, int] | None:
+    """The inverse of `message_step`. Return None for any other step."""
+    found = re.fullmatch(rf"{MESSAGE}([0-9]{{1,9}}):([^\x00-\x1f]+)", step) if step.startswith(MESSAGE) else None
+    return None if found is None else (found[2], int(found[1]))
+
+
+def receipt_step(name: str, position: int) -> str:
+    """Return the name of the step with which a worker reports that it has received or skipped a message."""
+    return f"{HISTORY}receipt:{position}:{name}"
 
 
 def is_reserved(name: str) -> bool:

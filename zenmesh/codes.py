@@ -42,6 +42,7 @@ class Code(StrEnum):
     SESSION_BUSY = auto()
     CONFLICT = auto()
     BRANCH_TAKEN = auto()
+    TASK_ENDED = auto()
 
     # why a task ended
     RUN_FAILED = auto()
@@ -94,6 +95,7 @@ class Code(StrEnum):
     BLOCKED_LENDER = auto()
     UNCHECKED = auto()
     CLEANUP_STARTED = auto()
+    MESSAGES_UNRECEIVED = auto()
 
     # client warnings
     LEFT_OUT = auto()
@@ -147,6 +149,7 @@ class Code(StrEnum):
     WAITS_FOR_REVIEW = auto()
     WAITS_FOR_ANSWER = auto()
     WAITS_FOR_SESSION = auto()
+    WAITS_FOR_MESSAGE = auto()
     SLEEPING = auto()
     DELAYED = auto()
     SUSPENDED = auto()

@@ -97,6 +97,8 @@ COMMANDS = _Commands(
         "task say": "work.task_talk.say",
         "task answer": "work.task_talk.answer",
         "task questions": "work.task_talk.questions",
+        "task send": "work.task_messages.send",
+        "task messages": "work.task_messages.messages",
         "task input": "work.task_reruns.input_",
         "task retry": "work.task_reruns.retry",
         "task cancel": "work.tasks.cancel",

@@ -41,6 +41,11 @@ def is_sleeping(task: Mapping[str, Any]) -> bool:
     return task.get("reason_code") in (Code.SLEEPING, Code.DELAYED)
 
 
+def is_resting(task: Mapping[str, Any]) -> bool:
+    """Return True if a task is sleeping or waiting for a message, and so needs neither an agent nor the user."""
+    return task.get("reason_code") in (Code.SLEEPING, Code.WAITS_FOR_MESSAGE)
+
+
 def reason_text(task: Mapping[str, Any]) -> str | None:
     """Return a task's `reason`, with the local time at which a sleep or a delay ends."""
     if is_sleeping(task) and (until_ms := task.get("starts_ms") or task.get("wakes_ms")):

@@ -26,6 +26,7 @@ from lending.protocol.borrower.coding.steering import Steering
 from lending.protocol.borrower.conversations.listing import ConversationList
 from lending.protocol.borrower.conversations.rewinding import Rewinding
 from lending.protocol.borrower.durable_steps import Steps
+from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.negotiation.orders import BookingOrders
 from lending.protocol.borrower.negotiation.waiting import WaitingTasks
 from lending.protocol.borrower.notifications import Notifications
@@ -186,6 +187,7 @@ def borrower_services(
     reports = Reports(context, direct, files, ledger, store, tasks)
     steps = Steps(context, direct, store)
     questions = DurableQuestions(context, store, tasks, answers, steps)
+    mailboxes = Mailboxes(store, tasks, answers, steps, questions)
     steering.answer_durable = questions.answer
     deadlocks = Deadlocks(context, offers, tasks)
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
@@ -234,6 +236,7 @@ def borrower_services(
         calls,
         steps,
         questions,
+        mailboxes,
         Cleanups(context, store, tasks, steps),
         Sessions(context, store, tasks.sessions, answers, steps),
         Reruns(context, store, tasks, answers, submission),

@@ -120,6 +120,7 @@ class Feature(StrEnum):
     USERS = "users", "0.10", "`--user`"
     SESSIONS = "sessions", "0.10", "sessions"
     SCHEMA_CHECKS = "schema-checks", "0.10", "`--schema`, and checking a moved task against its agent's schema"
+    TASK_MESSAGES = "task-messages", "0.10", "`task.receive` and `zenmesh task send`"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -225,6 +225,8 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "task submit": (Delivered, Preview),
     "chat": (Delivered,),
     "task questions": (OpenQuestions,),
+    "task send": (results.TaskInfo,),
+    "task messages": (results.MessageList,),
     **dict.fromkeys(("task wait", "task say", "task answer"), (Delivered,)),
     "task show": (results.TaskWithTree,),
     **dict.fromkeys(("task check", "project check"), (results.TaskInfo,)),

@@ -25,7 +25,7 @@ library, and the node makes it importable for every agent. docs/reference/stabil
 """
 
 from zenmesh.agent.cancellation import CancelHandler
-from zenmesh.agent.errors import AnswerTimeout, Failed, Interrupted, InvalidInput, UnknownOutcome
+from zenmesh.agent.errors import AnswerTimeout, Failed, Interrupted, InvalidInput, MessageTimeout, UnknownOutcome
 from zenmesh.agent.runner import Agent, agent
 from zenmesh.agent.session import TaskSession
 from zenmesh.agent.task import Task
@@ -37,6 +37,7 @@ __all__ = [
     "Failed",
     "Interrupted",
     "InvalidInput",
+    "MessageTimeout",
     "Task",
     "TaskSession",
     "UnknownOutcome",

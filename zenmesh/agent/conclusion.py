@@ -63,6 +63,7 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
         await context.replay.await_loaded(runner)  # the function may have skipped all its steps
     attempt.end()
     await runner.wait(attempt.changes, lambda: not attempt.granted)
+    await runner.wait(attempt.changes, lambda: not task._inbox.unconfirmed or attempt.is_dismissed)
     try:
         if attempt.failure is None:
             value = context.suspension.accept_result(outcome())

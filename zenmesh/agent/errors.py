@@ -51,6 +51,10 @@ class AnswerTimeout(Failed, TimeoutError):
     """Nobody answered a question from `task.ask` within its timeout."""
 
 
+class MessageTimeout(Failed, TimeoutError):
+    """No message arrived within the timeout of `task.receive`."""
+
+
 def is_group(error: BaseException) -> bool:
     return any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)  # or its backport
 

@@ -51,6 +51,12 @@ async def ask(
     raise timeout
 
 
+def describe_type(annotation: Any) -> dict[str, Any]:
+    """Return the JSON Schema against which the borrower checks an answer or a message."""
+    is_plain = isinstance(annotation, type) and annotation in _PLAIN
+    return {"type": _PLAIN[annotation]} if is_plain else json_schema(annotation, mark_decimals=True)
+
+
 class _Question:
     """One question. If an answer is invalid, it is asked again as another step."""
 
@@ -69,8 +75,7 @@ class _Question:
         self._runner = runner
         self._text = text
         self._type = answer_type
-        is_plain = isinstance(answer_type, type) and answer_type in _PLAIN
-        schema = {"type": _PLAIN[answer_type]} if is_plain else json_schema(answer_type, mark_decimals=True)
+        schema = describe_type(answer_type)
         self._fields = {"text": text, "schema": schema, "timeout_s": limit, "to": to}
         self._arguments = _hash(_identity(text, to))
         self._later_steps = (f"{name} #{number}" for number in itertools.count(2))

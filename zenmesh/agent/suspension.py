@@ -26,7 +26,7 @@ ENCLOSING_STEPS: ContextVar[tuple[str, ...]] = ContextVar("zenmesh_steps", defau
 @dataclass(frozen=True, eq=False)
 class _Waiting:
     kind: Kind
-    name: str  # a question's name, or a subtask's ID
+    name: str | None  # a question's name, or a subtask's ID. None: it can end only after another wait
     within: tuple[str, ...]
 
 
@@ -47,6 +47,12 @@ class Suspension:
         self._blocked: Counter[str] = Counter()  # by step: how many waits it encloses
         self._quiet_since = 0.0
 
+    @property
+    def steps(self) -> frozenset[str]:
+        """The names of the steps that are in progress."""
+        with self._attempt.changes:
+            return frozenset(self._working)
+
     @contextmanager
     def working(self, name: str) -> Iterator[None]:
         """Prevent suspension while the step `name` is in progress, unless the step is itself waiting."""
@@ -61,7 +67,7 @@ class Suspension:
                 self._quiet_since = time.monotonic()
 
     @contextmanager
-    def waiting(self, kind: Kind, name: str) -> Iterator[None]:
+    def waiting(self, kind: Kind, name: str | None) -> Iterator[None]:
         """Mark the enclosing steps as waiting for a question or a subtask, whose end must resume the task."""
         waiting = _Waiting(kind, name, ENCLOSING_STEPS.get())
         with self._attempt.changes:
@@ -93,7 +99,8 @@ class Suspension:
             if not attempt.is_stopping and self._is_idle():
                 self.awaited = {"questions": [], "subtasks": []}
                 for waiting in self._waiting:
-                    self.awaited[waiting.kind].append(waiting.name)
+                    if waiting.name is not None:
+                        self.awaited[waiting.kind].append(waiting.name)
                 attempt.interrupt()
         if self.awaited is None:
             return

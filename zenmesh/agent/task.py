@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import json
 import os
-import threading
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -18,8 +17,10 @@ from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.context import TaskContext
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.hooks import Hooks
+from zenmesh.agent.messages import Inbox
 from zenmesh.agent.once import refuse_generator
 from zenmesh.agent.questions import ask
+from zenmesh.agent.saved_state import SavedState
 from zenmesh.agent.session import TaskSession
 from zenmesh.agent.starts import run_start
 from zenmesh.agent.step_signatures import INFER
@@ -30,7 +31,6 @@ from zenmesh.agent.waiting import Runner, resolve_awaitable, run_blocking
 from zenmesh.agent_contract import is_reserved
 from zenmesh.tracing.spans import span
 
-SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
 _MAX_KEY = 256  # characters in the key of a once-only action
 _MAX_KEY_BYTES = 900  # in UTF-8; the request to the borrower must fit in 1 KiB
 _MAX_TIMEOUT_S = 24 * 3600
@@ -70,10 +70,12 @@ class Task:
         self._trace: dict[str, Any] = message.get("trace") or {}
         self._socket: str | None = message.get("socket") or os.environ.get("ZENMESH_SOCKET")
         self._after_file: str | None = message.get("after") or os.environ.get("ZENMESH_AFTER")
+        self._saved_state = SavedState(self.state, self._idempotency_key)
         self._attempt = Attempt(node, self.id)
         has_state = resumed and next(self.state.glob("*"), None) is not None
         self._context = TaskContext(self._attempt, message, hooks or Hooks(), has_state=has_state)
         self._handlers = CancelHandlers(self._context)
+        self._inbox = Inbox(self._context)
         self.session = TaskSession(self._context, message.get("session"))
         """The task's session, with its `name` and `state`. It is false if the task has none."""
 
@@ -93,21 +95,18 @@ class Task:
     def saved(self) -> Any:
         """The last value passed to `save` in this task or in an earlier turn of its conversation.
 
-        `None` if there is none.
+        `None` if there is none. Once you have read it, `receive` continues after the messages that the task had
+        received before that `save`.
         """
-        try:
-            return json.loads((self.state / SAVED_FILE).read_bytes())
-        except FileNotFoundError:
-            return None
+        self._inbox.skip_to(self._saved_state.read_counts())
+        return self._saved_state.read()
 
     def save(self, value: object) -> None:
         """Atomically replace the saved value, which must be JSON-serializable.
 
         Like `check`, this raises `Interrupted` if the task must stop.
         """
-        partial = self.state / f"{SAVED_FILE}.{threading.get_ident()}"
-        partial.write_text(json.dumps(value))
-        partial.replace(self.state / SAVED_FILE)
+        self._saved_state.write(json.dumps(value), self._inbox.counts())
         self._context.replay.note_save()
         self.check()
 
@@ -540,6 +539,35 @@ class Task:
     ) -> Any:
         """Like `ask`, but without blocking the event loop. A suspension cancels the function's current `await`."""
         return await ask(self._context, text, answer_type, name, timeout, to, ASYNC_RUNNER)
+
+    def receive(self, name: str, *, message_type: Any = Any, timeout: float | None = None) -> Any:
+        """Return the next message that a client has sent to this task with `send`, waiting for one if necessary.
+
+        Each message is received once, in the order in which those with its name were stored. A wait suspends the
+        task, like `ask`. A call that times out or is cancelled leaves its message for the next call.
+
+        Args:
+            name: The name that the sender uses, 1 to 100 characters. It can be received any number of times.
+            message_type: The type of the message, like the `answer_type` of `ask`. A message that does not match it
+                is refused, or skipped with a warning if it was sent before the wait began.
+            timeout: How many seconds to wait, from when this call was first made. By default there is no limit.
+
+        Raises:
+            MessageTimeout: No message arrived within `timeout`.
+            Failed: A limit was exceeded, or a node is too old.
+            ValueError: An argument is invalid, or the caller is inside a step.
+        """
+        return run_blocking(self._inbox.receive(name, message_type, timeout, blocking_runner("receive")))
+
+    async def receive_async(
+        self,
+        name: str,
+        *,
+        message_type: Any = Any,
+        timeout: float | None = None,  # noqa: ASYNC109  the borrower enforces it, also while the task is suspended
+    ) -> Any:
+        """Like `receive`, but without blocking the event loop. It can race against steps and named sleeps."""
+        return await self._inbox.receive(name, message_type, timeout, ASYNC_RUNNER)
 
     @property
     def suspended(self) -> bool:

@@ -173,6 +173,8 @@ class AsyncTask(_Wrapper[Task]):
     typed_events = _iterate(Task.typed_events)
     say = _call(_async_task(Task.say))
     answer = _call(_async_task(Task.answer))
+    send = _call(Task.send)
+    messages = _call(Task.messages)
     questions = _call(Task.questions)
     wait_for_question = _call(Task.wait_for_question)
     review = _call(_async_task(Task.review))

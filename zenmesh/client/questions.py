@@ -26,11 +26,11 @@ def open_questions(session: Session, task: str | None = None, shared: bool | Non
         fields["after"] = page["next"]
 
 
-def json_answer(value: object) -> object:
-    """Convert a typed answer to JSON data. Raises UsageError."""
+def json_answer(value: object, what: str = "answer") -> object:
+    """Convert a typed answer or message to JSON data. Raises UsageError."""
     from zenmesh.agent.values import to_json
 
     try:
         return to_json(value, allow_masks=False)
     except (TypeError, ValueError) as error:
-        raise UsageError(f"cannot encode the answer as JSON: {error}") from None
+        raise UsageError(f"cannot encode the {what} as JSON: {error}") from None

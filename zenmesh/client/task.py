@@ -16,6 +16,7 @@ from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.stream import Stream
 from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
 from zenmesh.client.target import StrPath
+from zenmesh.client.task_messages import list_messages
 from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.client.typed_values import check_result_type, load_result
 from zenmesh.codes import OF_FILES, Code, Coded, Serious, prefixed
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from zenmesh.files import Branch, Change
     from zenmesh.files.borrower.branch import Describe
     from zenmesh.files.trees.store import Chunks
-    from zenmesh.results import OpenQuestion, TaskEvent, TaskInfo, TaskTree
+    from zenmesh.results import OpenQuestion, TaskEvent, TaskInfo, TaskMessage, TaskTree
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
 UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
@@ -255,6 +256,7 @@ class Task:
         text: str | None = None,
         approve: bool | None = None,
         value: object = NO_VALUE,
+        key: str | None = None,
     ) -> Task:
         """Answer the agent's question, and return the turn that receives the answer.
 
@@ -264,20 +266,39 @@ class Task:
 
         To answer a question from a worker's `task.ask`, pass the answer as `value`, for example a `bool` or a
         pydantic model. An answer of the wrong type raises `UsageError`, and the question stays open. The first valid
-        answer is final: a different one raises `Rejected`. If several questions are open, `id` is required.
+        answer is final: repeating it succeeds, and a different one raises `Rejected`. If several questions are open,
+        `id` is required. An answer with an idempotency `key` never answers a second question, even without an `id`.
 
         Your own node may also ask for permission, for example to let the agent request a change. To approve such a
         request, you must specify its `id`.
         """
         if not isinstance(id, str | None):
             raise UsageError("the first argument is the question's ID: pass the answer as `value`")
-        if id is None and (question := self.refresh().get("question")) and not question["id"].startswith(CONSENT):
+        question = self.refresh().get("question") if id is None else None
+        if question and not question["id"].startswith((CONSENT, DURABLE) if key else CONSENT):
             id = question["id"]  # a retried request must not answer the next question
             if id.startswith(DURABLE) and len(self.questions()) > 1:
                 raise UsageError(f"task {self.id[:8]} has several open questions: specify `id`")
         by_field = answers and {name: as_list(one) for name, one in answers.items()}
-        fields = without_none(id=id, answers=by_field, text=text, approve=approve, key=new_key())
+        fields = without_none(id=id, answers=by_field, text=text, approve=approve, key=key or new_key())
         return self._steer("task/answer", fields if value is NO_VALUE else {**fields, "value": json_answer(value)})
+
+    def send(self, name: str, value: object = None, *, key: str | None = None) -> None:
+        """Store a message for this task, which its worker takes with `task.receive(name)`, now or later.
+
+        `value` is JSON data, a pydantic model or a dataclass. The call returns once the node has persisted it.
+        Repeating a `key` stores nothing, even after the task has ended.
+
+        Raises `Rejected` if the task has ended, has too many messages, or has a different message with this `key`.
+        Raises `UsageError` if the message is too large, or if the worker is waiting for another type.
+        """
+        fields = {"task": self.id, "name": name, "value": json_answer(value, "message"), "key": key or new_key()}
+        if (row := self._session.retry("task/send", fields))["state"] not in ENDED:  # it would lack the result
+            self._update(row)
+
+    def messages(self) -> list[TaskMessage]:
+        """Return the messages that were sent to this task, oldest first, and whether it has received each."""
+        return list(list_messages(self._session, self.id))
 
     def tree(self) -> TaskTree:
         """Return the task's attempts, steps, questions and subtasks, with their times, lenders, releases and costs.

@@ -25,6 +25,8 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/check": (tasks.TaskInfo,),
     "question/list": (tasks.QuestionList,),
     "task/answer": (tasks.TaskInfo,),
+    "task/send": (tasks.TaskInfo,),
+    "task/messages": (task_data.MessageList,),
     "task/cancel": (tasks.TaskInfo,),
     "task/cancel-batch": (task_data.CancelledBatch,),
     "task/list": (tasks.TaskList,),

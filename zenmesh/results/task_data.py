@@ -2,7 +2,7 @@
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-from zenmesh.results.tasks import TaskEvent, TaskInfo
+from zenmesh.results.tasks import MessageState, TaskEvent, TaskInfo
 
 
 class TaskOutput(TypedDict):
@@ -16,6 +16,32 @@ class TaskOutput(TypedDict):
     """For large output, the root hash of a directory that contains the file `output`; otherwise null."""
     warnings: list[str]
     """Warnings to show to the user."""
+
+
+class TaskMessage(TypedDict):
+    """A message that was sent to a task."""
+
+    name: str
+    """The name that the worker passes to `task.receive`."""
+    value: Any
+    """The message."""
+    key: str | None
+    """Its idempotency key; null if it has none."""
+    sent_ms: int
+    """When it was stored."""
+    state: MessageState
+    """Whether the worker has received it. An invalid message was skipped, because it has the wrong type."""
+    error: str | None
+    """Why it is invalid; otherwise null."""
+
+
+class MessageList(TypedDict):
+    """A page of a task's messages."""
+
+    messages: list[TaskMessage]
+    """The messages, oldest first."""
+    next: int | None
+    """The cursor to pass as `after` for the next page; null on the last page."""
 
 
 class TaskInput(TypedDict):

@@ -4,7 +4,8 @@ from typing import Any, Literal, NotRequired, TypedDict
 
 from zenmesh.results.common import Id, Priority, ReviewState, TaskState
 
-EntryKind = Literal["task", "attempt", "step", "once", "question"]
+EntryKind = Literal["task", "attempt", "step", "once", "question", "message"]
+MessageState = Literal["unreceived", "received", "invalid"]
 CleanupState = Literal["pending", "done", "failed", "abandoned"]
 EntryState = Literal[
     "queued",
@@ -18,6 +19,9 @@ EntryState = Literal[
     "lost",
     "unfinished",
     "timed_out",
+    "unreceived",
+    "received",
+    "invalid",
 ]
 
 
@@ -494,7 +498,7 @@ class TaskInfo(TypedDict):
 
 
 class TreeEntry(TypedDict):
-    """A task, an attempt, a step, a once-only action or a question in a task's tree."""
+    """A task, an attempt, a step, a once-only action, a question or a message in a task's tree."""
 
     kind: EntryKind
     """What the entry describes."""

@@ -28,9 +28,9 @@ from zenmesh.agent.errors import InvalidInput, exit_as_failure, unwrap_group
 from zenmesh.agent.event_loop import run_cancellable, run_until_complete
 from zenmesh.agent.failures import advice_for, ends_process
 from zenmesh.agent.hooks import Hooks
+from zenmesh.agent.saved_state import SAVED_FILE
 from zenmesh.agent.step_requests import MAX_SMALL, size_of
 from zenmesh.agent.step_results import split_value
-from zenmesh.agent.task import SAVED_FILE
 from zenmesh.agent.variables import setting
 from zenmesh.agent.waiting import Changes, Runner, running_trio
 from zenmesh.agent_contract import CALL_RESULT_TOO_LARGE, HAS_HANDLERS, HISTORY, Tally, is_reserved, page_name
@@ -43,6 +43,7 @@ from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
 from zenmesh.testing.fake_agents import call_fake, describe_fake
 from zenmesh.testing.process_state import as_on_a_node
+from zenmesh.testing.scripted_messages import Messages
 from zenmesh.testing.step_order import StepOrder
 from zenmesh.testing.waits import Answers, Waits
 
@@ -170,6 +171,7 @@ class Submission:
     caller: str = "test"
     user: str | None = None
     answers: Answers = ()
+    messages: Messages = field(default_factory=dict)
     retries: int = 0
     order: int | None = None  # seeds the order in which concurrent steps finish
 
@@ -204,7 +206,7 @@ class Execution:
         self.possible_crashes: list[Crash] = []
         self.permits: dict[str, str] = {}  # the borrower's record of each once-only action: "unknown" or "done"
         self.steps: dict[tuple[bool, str], dict[str, Any]] = {}  # the borrower's steps, by `once` and name
-        self.waits = Waits(submission.answers, submission.max_steps, partial(self.store, False))
+        self.waits = Waits(submission.answers, submission.messages, submission.max_steps, partial(self.store, False))
         self.run.questions = self.waits.asked
         self.skipped: list[str] = []  # the once-only steps that an attempt has skipped
         self.completed: set[str] = set()  # the actions that have returned
@@ -231,6 +233,7 @@ class Execution:
         if all(item == StreamRestart() for item in self.run.stream):  # no attempt wrote anything
             self.run.stream.clear()
         self.run.slept_s += self.waits.clock_s
+        self.run.warnings += self.waits.messages.list_warnings()
         return self.run
 
     def should_crash(self, reached: Crash) -> bool:
@@ -270,7 +273,7 @@ class Execution:
             sent = {f"dir/{name}": _file(content) for name, content in self.submission.files.items()}
             _write_tree(Path(directory), {**sent, **checkpoint})
             node = _SimulatedNode(self, Path(directory), resumed=bool(checkpoint))
-            self.run.resumed_from = node.task.saved
+            self.run.resumed_from = node.task._saved_state.read()
             if notify := on_attempt.get(None):
                 notify(node.task)
             pause()  # raises if an asynchronous caller was cancelled

@@ -1,4 +1,4 @@
-"""Decides what ends the wait of a suspended worker in a test: a scripted answer, a timeout or a named sleep."""
+"""Decides what ends the wait of a suspended worker in a test: an answer, a message, a timeout or a named sleep."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from typing import Any, NamedTuple
 
 from zenmesh.agent.questions import INVALID_NOTE
 from zenmesh.agent.values import to_json
-from zenmesh.agent_contract import MAX_WAITS, TIMER, TOO_MANY_WAITS
+from zenmesh.agent_contract import MAX_WAITS, MESSAGE, TIMER, TOO_MANY_WAITS
 from zenmesh.common.waiting import resolve
 from zenmesh.errors import TaskCancelled
+from zenmesh.testing.scripted_messages import NO_MESSAGE, Messages, ScriptedMessages
 
 Answers = Sequence[object] | Mapping[str, object] | Callable[[str], object]
 Step = dict[str, Any]
@@ -29,10 +30,13 @@ class _Open(NamedTuple):
 class Waits:
     """The open questions and named sleeps of one task. `store` receives the name and the step of each that ends."""
 
-    def __init__(self, answers: Answers, max_steps: int, store: Callable[[str, Step], None]) -> None:
+    def __init__(
+        self, answers: Answers, messages: Messages, max_steps: int, store: Callable[[str, Step], None]
+    ) -> None:
         self.clock_s = 0.0  # the time that the task has spent suspended
         self.asked: list[str] = []  # the text of each question that `answers` was consulted for
         self.is_cancelled = False
+        self.messages = ScriptedMessages(messages)
         self._answers = answers
         self._max_steps = max_steps
         self._store = store
@@ -53,7 +57,10 @@ class Waits:
         has_timer = any(one.startswith(TIMER) for one in self._open)
         if self._lookups[name] == 1:
             return ""
-        if name.startswith(TIMER):
+        if name.startswith(MESSAGE):
+            if self._lookups[name] >= _PATIENT_LOOKUPS:
+                self._deliver(name)
+        elif name.startswith(TIMER):
             if time.monotonic() >= self._open[name].really_due:
                 self._expire(name)
         elif not has_timer and self._has_no_answer(name):
@@ -80,13 +87,27 @@ class Waits:
         timers = [name for name in self._open if name.startswith(TIMER)]
         questions = [name for name in self._open if name not in timers]
         unanswered = [name for name in questions if self._has_no_answer(name, has_timer=bool(timers))]
+        delivered = [name for name in timers if self._deliver(name)]
         if not timers:
             for name in unanswered:
                 self._expire(name)
-        elif unanswered == questions:
+        elif unanswered == questions and not delivered:
             first = min(self._open, key=lambda name: self._open[name].due_s)
+            if self._open[first].due_s == float("inf"):
+                awaited_name = self._open[timers[0]].lookup["question"]["text"]
+                raise AssertionError(
+                    f"the worker is waiting for the message {awaited_name!r}, but `messages` has none"
+                )
             self.clock_s = max(self.clock_s, self._open[first].due_s)
             self._expire(first)
+
+    def _deliver(self, name: str) -> bool:
+        """Apply the next scripted message to a wait. Return False if there is none."""
+        if (message := self.messages.take(name)) is TaskCancelled:
+            self.is_cancelled = True
+        elif message is not NO_MESSAGE:
+            self._close(name, to_json(message), failed=False)
+        return message is not NO_MESSAGE
 
     def _has_no_answer(self, name: str, *, has_timer: bool = False) -> bool:
         """Apply the scripted answer to a question. Return True if the script says that nobody answers in time."""
@@ -116,6 +137,8 @@ class Waits:
         return self._answers[len(self.asked)] if len(self.asked) < len(self._answers) else _NO_ANSWER
 
     def _expire(self, name: str) -> None:
+        for wait in self._open:
+            self.messages.pass_timeout(wait)
         self._close(name, None, failed=not name.startswith(TIMER))
 
     def _close(self, name: str, value: object, *, failed: bool) -> None:

@@ -20,6 +20,7 @@ from zenmesh.errors import UsageError
 from zenmesh.function_agent import load
 from zenmesh.testing.attempts import Allowed, Crash, Execution, Submission, WorkerRun, on_attempt
 from zenmesh.testing.fake_agents import check_fakes
+from zenmesh.testing.scripted_messages import Messages
 from zenmesh.testing.waits import Answers
 
 MAX_STEPS = 5_000
@@ -64,6 +65,7 @@ def run_worker(
     user: str | None = None,
     agents: Mapping[str, Callable[[Any], object]] | None = None,
     answers: Answers = (),
+    messages: Messages | None = None,
     retries: int = 0,
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
@@ -89,11 +91,13 @@ def run_worker(
         answers: The answers to `task.ask`: a list in the order of asking, a dictionary by text or name, or a function
             of the text. `TimeoutError` lets a question time out, or lose its race against a named sleep.
             `zenmesh.TaskCancelled` cancels the task. The worker is suspended before each answer.
+        messages: The messages for `task.receive`: a list for each name. Each arrives when the worker is waiting for
+            it. `TimeoutError` lets a timeout or a named sleep end first, as does the end of the list.
         retries: How many times to retry the task if the worker raises an exception.
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    return Execution(replace(submission, user=user, retries=retries)).execute()
+    return Execution(replace(submission, user=user, messages=messages or {}, retries=retries)).execute()
 
 
 def run_with_crashes(
@@ -112,6 +116,7 @@ def run_with_crashes(
     user: str | None = None,
     agents: Mapping[str, Callable[[Any], object]] | None = None,
     answers: Answers = (),
+    messages: Messages | None = None,
     retries: int = 0,
     orders: int = 0,
 ) -> list[WorkerRun]:
@@ -141,7 +146,10 @@ def run_with_crashes(
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
     test = _CrashTest(reset, check)
     seeds = (None, *range(orders))
-    references = [test.run_reference(replace(submission, user=user, retries=retries, order=seed)) for seed in seeds]
+    references = [
+        test.run_reference(replace(submission, user=user, messages=messages or {}, retries=retries, order=seed))
+        for seed in seeds
+    ]
     has_one_outcome = all(_outcome(one.run) == _outcome(references[0].run) for one in references)
     for reference in references:
         test.run_crashes(reference, submission.allow, reference.run if has_one_outcome else None)

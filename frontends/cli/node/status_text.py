@@ -20,7 +20,7 @@ from frontends.cli.node.health_text import (
 )
 from frontends.cli.work.waiting import waiting_lines
 from frontends.text.offers import free_text
-from frontends.text.task_states import cleanup_text, is_sleeping
+from frontends.text.task_states import cleanup_text, is_resting
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
 from zenmesh.codes import Code
@@ -120,7 +120,7 @@ def attention(status: Result, activity: Activity) -> list[str]:
     unready = [row for row in activity.agents if field_code(row, "problem") != Code.AGENT_RESTARTING]
     problems = Counter((row["type"], row["problem"]) for row in unready if row.get("problem"))
     # Questions are listed separately.
-    queued = [task for task in activity.queued if not (task.get("question") or is_sleeping(task))][-MAX_WAITING:]
+    queued = [task for task in activity.queued if not (task.get("question") or is_resting(task))][-MAX_WAITING:]
     # Listed first, as it may cause the other problems.
     disk = [warning for warning in warnings_in(status) if warning.code == Code.SLOW_DISK]
     return [

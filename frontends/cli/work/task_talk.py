@@ -19,7 +19,7 @@ from frontends.text.times import ago
 from frontends.text.turns import question_lines
 from wire.text import shortened
 from zenmesh import Client, Rejected, Task, UsageError
-from zenmesh.common.consent import CONSENT
+from zenmesh.common.consent import CONSENT, DURABLE
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
@@ -89,7 +89,7 @@ def answer(
     last = _last_turn(node, task)
     question, text = open_question(last, named or None), None if text is None else typed_text(text)
     is_given = bool(text or field or approve or reject)
-    if named and question is None:
+    if named and question is None and not (is_given and named.startswith(DURABLE)):  # it may be a repetition
         raise Rejected(f"that question is no longer open in task {last.id[:8]}")
     if question and "schema" in question and is_given and not named and len(last.questions()) > 1:
         raise UsageError(
@@ -114,7 +114,9 @@ def answer(
             f"this answer requires --question with the question's ID:\n{asked}\n{how_to_answer(last.info)}"
         )
     verdict = approve if approve or reject else None
-    turn = last.answer(question["id"] if question else None, answers=answers or None, text=text, approve=verdict)
+    turn = last.answer(
+        question["id"] if question else named or None, answers=answers or None, text=text, approve=verdict
+    )
     if wait:
         return deliver_turns(node, turn, as_json)
     short, what = (

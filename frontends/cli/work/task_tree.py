@@ -100,7 +100,7 @@ def _duration(entry: TreeEntry) -> str:
 
 
 def _note(entry: TreeEntry, error_of_task: str) -> str:
-    """Return where an attempt ran, a question's answer or a task's error. An error is shown only once."""
+    """Return where an attempt ran, an answer, a message or a task's error. An error is shown only once."""
     error = entry["error"] or ""
     if entry["kind"] == "attempt":
         release = f", release {entry['release']}" if entry["release"] else ""
@@ -108,6 +108,8 @@ def _note(entry: TreeEntry, error_of_task: str) -> str:
         return f"{entry['agent']} on {entry['swarm']}{release}{cause}"
     if entry["kind"] == "question" and entry["result"]:
         return f"answer: {_brief(entry['result'], MAX_NOTE)}"
+    if entry["kind"] == "message":
+        return _brief(error or entry["result"] or "", MAX_NOTE)
     return _brief(error, MAX_NOTE) if entry["depth"] else ""
 
 

@@ -48,7 +48,11 @@ export async function task({ id, memo, redraw }) {
                 ? notice("idle", "Sleeping until", new Date(task.wakes_ms).toLocaleString())
                 : task.starts_ms
                   ? notice("idle", "Delayed until", new Date(task.starts_ms).toLocaleString())
-                  : notice("warn", "Waiting:", task.reason ?? "looking for an agent")),
+                  : notice(
+                      task.reason_code === "waits_for_message" ? "idle" : "warn",
+                      "Waiting:",
+                      task.reason ?? "looking for an agent",
+                  )),
         task.expected_ms > 0 &&
             notice("warn", "An agent will be free by", new Date(task.expected_ms).toLocaleString()),
         task.cleanup_state ? cleanupNotice(task) : task.retried_as && rerunNotice(task),

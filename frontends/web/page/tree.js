@@ -4,8 +4,13 @@ import { h } from "./dom.js";
 import { clock, cost, duration, number, percent, plain, shortId, visible } from "./format.js";
 import { card, muted, tone } from "./widgets.js";
 
-const TONES = { waiting: "queued", suspended: "queued", lost: "queued", unfinished: "queued", timed_out: "failed" };
-const OPEN = ["queued", "running", "waiting", "suspended"];
+const TONES = {
+    ...Object.fromEntries(["waiting", "suspended", "lost", "unfinished", "unreceived"].map((one) => [one, "queued"])),
+    received: "done",
+    timed_out: "failed",
+    invalid: "failed",
+};
+const OPEN = ["queued", "running", "waiting", "suspended", "unreceived"];
 const LAST_OFFSET = 0.99; // so that a short bar at the end stays visible
 
 export function treeCard(tree) {
@@ -37,7 +42,7 @@ export function treeCard(tree) {
         ];
         const note = (selector, text) => h("div.detail", { style: indent }, h(selector, {}, visible(text)));
         const key = `${entry.task} ${kind} ${entry.name} ${started_ms}`;
-        if (entry.result !== null && kind !== "question" && kind !== "task") {
+        if (entry.result !== null && !["question", "message", "task"].includes(kind)) {
             const details = h("details", {}, h("summary.entry", {}, cells), note("code", entry.result));
             return h("li", { key, "data-kind": kind }, details);
         }
@@ -46,6 +51,7 @@ export function treeCard(tree) {
             { key, "data-kind": kind },
             h("div.entry", {}, cells),
             kind === "question" && entry.result !== null && note("small.muted", `Answer: ${entry.result}`),
+            kind === "message" && entry.result !== null && note("small.muted", entry.result),
             entry.error && !isRepeated && note("small.problem", entry.error),
         );
     };

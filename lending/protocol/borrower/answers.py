@@ -123,7 +123,7 @@ class Answers:
         shows_files = task.files or task.result_files or task.output_files or task.checkpoint
         kept = task.roots if shows_files and self._store.has_files(task, now) else []
         reason = None if task.ended else self.reason(task)
-        sleeps = [one.expires_ms for one in self._tasks.questions.of(task.id) if one.is_timer]
+        sleeps = [one.expires_ms for one in self._tasks.questions.of(task.id) if one.is_timer and one.expires_ms]
         rerun = None
         with suppress(StoreError):  # a task in memory is shown even if the archive is damaged
             rerun = rerun_of(self._store, task)
@@ -230,6 +230,10 @@ class Answers:
         if task.is_suspended:
             if self._tasks.questions.answerable(task.id):
                 return Coded(Code.WAITS_FOR_ANSWER, "it waits for an answer")
+            if names := [
+                repr(escaped(one.text[:100])) for one in self._tasks.questions.of(task.id) if one.awaits_message
+            ]:
+                return Coded(Code.WAITS_FOR_MESSAGE, f"it waits for the message {' or '.join(names)}")
             if self._tasks.questions.of(task.id):
                 return Coded(Code.SLEEPING, "it is sleeping")
             return Coded(Code.WAITS_FOR_TASK, "it waits for a subtask")

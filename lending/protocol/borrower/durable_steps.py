@@ -37,7 +37,7 @@ from wire.errors import CorruptLog, StoreError, ZenmeshError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
-from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, SESSION_STATE, TIMER, Tally
+from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, MESSAGE, SESSION_STATE, TIMER, Tally
 
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
 
@@ -75,7 +75,7 @@ class Steps(Service):
 
     def get(self, task: Task, name: str) -> StoredStep | None:
         """Return the task's step `name`, or None if it has not been stored. Raises StoreError."""
-        effect = self._store.effect(task.key, task.step_prefix + name)
+        effect = self._store.effect(task.key, task.step_key(name))
         stored = None if effect is None else effect.step
         return stored if stored and self._parts.is_complete(task, stored.result, once=False) else None
 
@@ -95,7 +95,7 @@ class Steps(Service):
     ) -> StoredStep:
         """Persist a step unless it already exists, and return the stored step. Raises StepLimit and StoreError."""
         if (stored := self.get(task, name)) is None:
-            effect = Effect(task_key=task.key, key=task.step_prefix + name, run=task.run, number=0, question=question)
+            effect = Effect(task_key=task.key, key=task.step_key(name), run=task.run, number=0, question=question)
             stored = self._save(task, effect, result, now, out)
             self._tally(task).repeatable += 1
         return stored
@@ -143,6 +143,10 @@ class Steps(Service):
             return StepAnswer(request.run, request.number, error=PARTS_MISSING)
         if request.result is not None and request.result.kind == "ask":  # a later attempt would trust it
             return StepAnswer(request.run, request.number, error="only the borrower can answer a question")
+        if request.name.startswith(MESSAGE) and (
+            request.result or (request.question and request.question.timeout_ms)
+        ):
+            return StepAnswer(request.run, request.number, error="only the borrower can store a message")
         if request.once:
             stored = self._complete_effect(task, peer, request, holds_task, now, out)
         elif request.name == HAS_HANDLERS and request.result is not None and task.run == request.run:
@@ -232,7 +236,7 @@ class Steps(Service):
             sizes, prefix = self._store.effect_sizes(task.key), task.step_prefix
             parts = [sizes.pop(key) for key in list(sizes) if is_part(key, prefix)]
             pages = [sizes.pop(key) for key in list(sizes) if key.startswith(prefix + HISTORY)]
-            steps = [size for key, size in sizes.items() if key.startswith(prefix)]
+            steps = [size for key, size in sizes.items() if key.startswith((prefix, task.step_key(MESSAGE)))]
             effects = [size for key, size in sizes.items() if not key.startswith(STEP_PREFIX)]
             size = sum(steps) + sum(effects) + sum(parts)
             tally = Tally(len(steps) + len(pages), len(steps) + len(effects), size, len(pages), sum(pages))

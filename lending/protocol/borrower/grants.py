@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from lending.protocol.agent_io import Before
+from lending.protocol.archive_io import STEP_PREFIX
 from lending.protocol.borrower.attempt import task_of
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Effect, Holder, Task
@@ -67,6 +68,8 @@ class Grants:
         If another run still holds the grant, an agent that polls is told to wait. An agent that does not poll gets no
         answer yet.
         """
+        if request.key.startswith(STEP_PREFIX):  # its result would be taken for a step that only this node may store
+            return
         asking = Holder(request.run, request.number, peer, request.timeout_ms, request.sent_ms)
         effect = self._store.effect(task.key, request.key)
         if effect is None:

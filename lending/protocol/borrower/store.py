@@ -54,7 +54,7 @@ from wire import cbor
 from wire.errors import CorruptLog, StoreError
 from wire.time import Instant, seconds
 from wire.types import MIB
-from zenmesh.agent_contract import page_name
+from zenmesh.agent_contract import MESSAGE, page_name
 from zenmesh.codes import Code, Coded
 
 SAVE_WITHIN = seconds(0.05)  # the longest delay before saving a change that has not been reported
@@ -369,12 +369,13 @@ class TaskStore(Service):
     def step_features(self, task: Task) -> list[Feature]:
         """Return the features that a lender needs to read the repeatable steps that earlier attempts have stored."""
         with suppress(StoreError):
-            if task.attempts or task.reuses_key:
+            if task.may_have_steps:
                 prefix, keys = task.step_prefix, self.effect_sizes(task.key)
                 used = {
                     Feature.STEPS: any(key.startswith(prefix) or is_part(key, prefix) for key in keys),
                     Feature.LARGE_STEPS: any(is_part(key, prefix) for key in keys),
                     Feature.REPLAY: prefix + page_name(0) in keys,
+                    Feature.TASK_MESSAGES: any(key.startswith(task.step_key(MESSAGE)) for key in keys),
                 }
                 return [feature for feature, is_used in used.items() if is_used]
         return []
@@ -400,7 +401,7 @@ class TaskStore(Service):
 
     def archived_effects(self, task: Task) -> list[tuple[RecordKind, bytes]]:
         with suppress(StoreError):
-            if self._archive is not None and (task.attempts or task.reuses_key):
+            if self._archive is not None and task.may_have_steps:
                 return [(RecordKind.EFFECT, record) for record in self._archive.effects(task.key)]
         return []
 
@@ -598,7 +599,7 @@ class TaskStore(Service):
             remove=searches,
             erase=erase,
             busy_keys=(
-                *(task.key for task in self.all_active() if task.reuses_key or task.attempts),
+                *(task.key for task in self.all_active() if task.may_have_steps),
                 *(task.session_key for task in self.all_active() if task.terms.session),
                 *self.copied_keys(),
             ),

@@ -38,6 +38,7 @@ from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.ids import sha256
+from zenmesh.agent_contract import MESSAGE
 from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.old_sentences import frozen, recognise
 
@@ -546,9 +547,18 @@ class Task(Struct, array_like=True, kw_only=True):
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 
     @property
+    def may_have_steps(self) -> bool:
+        """Whether any steps, messages or once-only effects may be stored under the task's key."""
+        return bool(self.attempts) or self.reuses_key or self.terms.has_messages
+
+    @property
     def step_prefix(self) -> str:
         """The start of the keys of the task's steps. It differs with the task's input and its session's state."""
         return f"{self.input_prefix}{self.terms.start_state.hex()}:" if self.terms.session else self.input_prefix
+
+    def step_key(self, name: str) -> str:
+        """Return the key of a step's record. A message can arrive before the session's state is known."""
+        return (self.input_prefix if name.startswith(MESSAGE) else self.step_prefix) + name
 
     @property
     def input_prefix(self) -> str:

@@ -120,6 +120,7 @@ class Tasks(Service):
         self._obstacles = Obstacles(context, direct, borrowing, store, offers)
         self._orders = TaskOrders(context, direct, store, offers, self.attendance)
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
+        self.before_end: Callable[[Task], None] = lambda task: None  # may add warnings
         self.on_add: Callable[[Task], None] = lambda task: None  # runs before a new task is stored
         # QUEUED tasks whose last run may still be active at an unreachable lender.
         self._cut_off: dict[str, Task] = {}
@@ -844,6 +845,7 @@ class Tasks(Service):
         self.sessions.before_end(task, state, now, out)
         had_open_attempt = self._may_be_running(task)
         self._keep_progress(task, state)
+        self.before_end(task)
         if error:
             self._step(task, state, out, why=logged[:SUMMARY], **identify_error(error))
         else:

@@ -37,6 +37,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     place: int = 0  # its position in its session's line; 0 until it has joined
     turn: int = 0  # counts the tasks that the session has started, up to this one; 0 until it may start
     start_state: bytes = b""  # the digest of the session's state that it starts from
+    has_messages: bool = False  # not a setting: a client has sent it a message, perhaps before its first attempt
 
 
 NO_TERMS = Terms()

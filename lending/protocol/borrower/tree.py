@@ -19,6 +19,7 @@ import msgspec
 from lending.protocol.archive_io import STEP_PREFIX, Search
 from lending.protocol.borrower.answers import Answers
 from lending.protocol.borrower.attempt import task_of
+from lending.protocol.borrower.mailbox.records import message_in, read_receipt
 from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.step_errors import find_errors
 from lending.protocol.borrower.store import TaskStore
@@ -29,6 +30,7 @@ from lending.protocol.borrower.tree_entries import (
     attempt_entry,
     effect_entry,
     mark_failed,
+    message_entry,
     question_entry,
     spending,
     step_name,
@@ -42,7 +44,7 @@ from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 from wire.types import MIB
 from zenmesh import results
-from zenmesh.agent_contract import HISTORY, page_name
+from zenmesh.agent_contract import HISTORY, MESSAGE, page_name
 from zenmesh.common.old_sentences import names_task
 from zenmesh.results import TreeEntry
 
@@ -145,8 +147,8 @@ class _Builder:
 
     def _read_effects(self, task: Task) -> list[Effect]:
         effects, prefix = [], task.step_prefix
-        for key, size in self._store.effect_sizes(task.key).items() if task.attempts or task.reuses_key else ():
-            if key.startswith(STEP_PREFIX) and not key.startswith(prefix):
+        for key, size in self._store.effect_sizes(task.key).items() if task.may_have_steps else ():
+            if key.startswith(STEP_PREFIX) and not key.startswith((prefix, task.step_key(MESSAGE))):
                 continue  # it belongs to a task with other input
             if key.startswith(prefix + HISTORY):
                 continue
@@ -167,6 +169,11 @@ class _Builder:
         """
         branches, unfinished = [], {}
         for effect in self._read_effects(task):
+            if (message := message_in(task, effect)) is not None:
+                if not task.ended or message.sent_ms <= task.ended_ms:  # otherwise, it was sent to a retry
+                    receipt = read_receipt(self._store, task, message.name, message.position)
+                    branches.append(_Branch([message_entry(task, message, receipt)]))
+                continue
             runs = (effect.holder or effect).run, effect.run
             run = next((run for run in runs if task_of(run) == task.id), "")
             if not (run or _is_inherited(task, effect)):

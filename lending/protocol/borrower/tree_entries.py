@@ -8,6 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from lending.protocol.agent_io import StepResult
+from lending.protocol.borrower.mailbox.records import Message, Receipt
 from lending.protocol.borrower.questions.index import AskedQuestion
 from lending.protocol.borrower.task import SUMMARY, Effect, Task
 from lending.protocol.commands import TaskState
@@ -74,9 +75,14 @@ def _attempt_state(task: Task, index: int) -> EntryState:
 
 
 def question_entry(question: AskedQuestion) -> TreeEntry:
-    return _entry(
-        "step" if question.is_timer else "question", question.task, question.text, "waiting", question.asked_ms, None
-    )
+    kind: EntryKind = "message" if question.awaits_message else "step" if question.is_timer else "question"
+    return _entry(kind, question.task, question.text, "waiting", question.asked_ms, None)
+
+
+def message_entry(task: Task, message: Message, receipt: Receipt) -> TreeEntry:
+    """Format a message, which lasts from when it was sent until it was received."""
+    entry = _entry("message", task.id, message.name, receipt.state, message.sent_ms, receipt.at_ms or task.ended_ms)
+    return {**entry, "result": _preview(StepResult(message.value)), "error": _text(receipt.error) or None}
 
 
 def effect_entry(task: Task, effect: Effect, run: str) -> TreeEntry:

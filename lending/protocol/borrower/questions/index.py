@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from msgspec import Struct
 
 from mesh.protocol.messages import Natural
-from zenmesh.agent_contract import TIMER
+from zenmesh.agent_contract import MESSAGE, TIMER
 
 
 class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
@@ -29,8 +29,12 @@ class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
 
     @property
     def is_timer(self) -> bool:
-        """Whether it is a named sleep, which nobody sees or answers, and whose timeout is its result."""
+        """Whether nobody sees or answers it: a named sleep, whose timeout is its result, or a wait for a message."""
         return self.name.startswith(TIMER)
+
+    @property
+    def awaits_message(self) -> bool:
+        return self.name.startswith(MESSAGE)
 
     @property
     def size(self) -> int:

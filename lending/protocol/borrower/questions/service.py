@@ -8,7 +8,8 @@ the first answer is final, and every later attempt receives it.
 A question is also shown on the task's ancestors, and can be answered through them, because a client usually knows
 only the task that it submitted.
 
-A named sleep is a question that is never shown, and whose timeout is a successful result.
+A named sleep is a question that is never shown, and whose timeout is a successful result. A wait for a message is not
+shown either, and ends when `mailbox/service.py` has stored its step.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from lending.protocol.borrower.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.notices import TaskAsks, TaskEnded, TaskSuspended
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
 from lending.protocol.borrower.questions.index import AskedQuestion
+from lending.protocol.borrower.questions.outcomes import Outcome, QuestionOutcomes, digest_json
 from lending.protocol.borrower.questions.rows import listed_question, question_event
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import SUMMARY, Task
@@ -48,6 +50,7 @@ from wire.time import MILLISECOND, Instant, seconds
 from wire.types import KIB, MIB
 from zenmesh import results
 from zenmesh.agent_contract import MAX_WAITS, TOO_MANY_WAITS
+from zenmesh.codes import Code, Coded
 from zenmesh.common.consent import DURABLE
 
 MAX_OPEN = 50_000
@@ -55,7 +58,7 @@ MAX_OPEN_BYTES = 64 * MIB
 MAX_ANSWER = 256 * KIB  # as JSON
 MAX_DURATION_MS = 1 << 40  # of a step
 KEPT_TEXT = 1000  # characters of a question that are stored with its answer
-MAX_CLOSED = 1000  # closed questions are remembered, so that a client can safely repeat its answer
+MAX_CLOSED = 1000  # closed questions in memory, for an older node that takes over. See also `outcomes.py`
 CHECK_CLOCK = seconds(600)  # the monotonic clock may stop while the machine sleeps
 RETRY_AFTER = seconds(5)
 
@@ -90,6 +93,7 @@ class DurableQuestions(Service):
         self._steps = steps
         self._open = tasks.questions
         self._closed: dict[str, AskedQuestion] = {}
+        self._outcomes = QuestionOutcomes(context, store)
         self._number = 0
         self._announced: set[str] = set()  # tasks that cause no further notification until the user has answered
         steps.on_question = self._ask
@@ -111,8 +115,11 @@ class DurableQuestions(Service):
     def begin(self, now: Instant, out: Outbox) -> None:
         """Restart the timeouts, and finish the changes that a crash has interrupted between two records."""
         for question in list(self._open):
-            if self._store.active(question.task) is None:
+            if (task := self._store.active(question.task)) is None:
                 self._close(question, _WITHDRAWN, "", now, out)
+            elif question.awaits_message:
+                with suppress(StoreError):
+                    self.end_wait(task, question.name, now, out)
             else:
                 self._plan_expiry(question, now)
         active = self._store.all_active()
@@ -194,13 +201,38 @@ class DurableQuestions(Service):
 
     # closing
 
+    def end_wait(self, task: Task, name: str, now: Instant, out: Outbox) -> None:
+        """Resume a task if it is waiting for the message `name`, and that is stored. Raises StoreError."""
+        if (wait := self._open.named(task.id, name)) is not None and (stored := self._steps.get(task, name)):
+            self._conclude(wait, stored.result.value, now, out)
+
+    def _remember(
+        self, question: AskedQuestion, why: str, reply: bytes, answer: bytes | None, now: Instant, out: Outbox
+    ) -> None:
+        outcome = Outcome(id=question.id, closed=why, reply=reply)
+        if answer is not None:
+            outcome = replace(outcome, schema=question.schema, digest=digest_json(answer))
+        for id_ in (question.task, *question.callers):
+            with suppress(StoreError):  # only an ended task is read from the archive
+                if (task := self._store.get(id_)) is not None:
+                    self._outcomes.save(task, outcome, now, out)
+
     def _close(
-        self, question: AskedQuestion, why: str, shown: str, now: Instant, out: Outbox, reply: bytes = b""
+        self,
+        question: AskedQuestion,
+        why: str,
+        shown: str,
+        now: Instant,
+        out: Outbox,
+        reply: bytes = b"",
+        answer: bytes | None = None,
     ) -> None:
         self._context.timers.cancel(("expire question", question.id))
         closed = AskedQuestion(id=question.id, task=question.task, callers=question.callers, closed=why, reply=reply)
         if question.is_timer:
             closed = replace(closed, name=question.name)
+        else:
+            self._remember(question, why, reply, answer, now, out)
         self._save(closed, now, out)
         self._show(question, shown, now, out)
         for caller in filter(None, map(self._store.active, question.callers)):
@@ -233,7 +265,7 @@ class DurableQuestions(Service):
         if stored is None:
             self._close(question, _EXPIRED, "timed out", now, out)
         else:
-            self._close(question, _ANSWERED, stored[: 4 * SUMMARY].decode(errors="ignore"), now, out, reply)
+            self._close(question, _ANSWERED, stored[: 4 * SUMMARY].decode(errors="ignore"), now, out, reply, stored)
 
     def _plan_expiry(self, question: AskedQuestion, now: Instant, latest: Instant | None = None) -> None:
         """Set the timeout's timer. `latest` ends the question even if the wall clock has been set back."""
@@ -287,41 +319,66 @@ class DurableQuestions(Service):
 
     def answer(self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> bool:
         """Handle `task/answer` if it refers to a durable question, and otherwise return False. Raises Refused."""
-        found = [one for one in self._open.answerable(task.id) if operation.id in (None, one.id)]
-        if not (operation.id.startswith(DURABLE) if operation.id else found and not self._store.question(task)):
-            if not (operation.id or task.plan or task.next_turn or self._store.question(task)):
-                self._refuse_if_closed(task)
+        bound = self._outcomes.question_for(task, operation.key) if operation.key else ""
+        if bound and operation.id not in (None, bound):
+            why = f"the key {operation.key!r} was already used to answer a different question of task {task.id[:8]}"
+            raise Refused(FailureKind.REJECTED, Coded(Code.KEY_REUSED, why))
+        id_ = bound or operation.id
+        if not (id_.startswith(DURABLE) if id_ else not self._store.question(task)):
             return False
+        found = [one for one in self._open.answerable(task.id) if id_ in (None, one.id)]
         if len(found) > 1:
             why = f"task {task.id[:8]} has {len(found)} open questions: specify the ID of the one to answer"
             raise Refused(FailureKind.USAGE, why)
-        given = operation.value.decode(errors="replace"), operation.answers, operation.text, operation.approve
-        reply = sha256(msgspec.json.encode(given))[:16]
         if found:
-            value = _value_of(found[0], operation)
+            id_, value = found[0].id, _value_of(found[0].schema, operation)
+            self._bind(task, operation.key, id_, now, out)  # first, so that no crash can leave the key free
             stored = self._settle(found[0], None if self._is_due(found[0], now) else value, now, out)
-            self._conclude(found[0], stored, now, out, reply if stored == value else b"")
-        closed = self._closed.get(found[0].id if found else operation.id or "")
-        if closed is None or task.id not in (closed.task, *closed.callers):
+            self._conclude(found[0], stored, now, out, _hash_reply(operation) if stored == value else b"")
+        elif id_ is None and (task.plan or task.next_turn):
+            return False
+        if (outcome := self._find_outcome(task, id_)) is None:
+            if id_ is None:
+                return False
             raise Refused(FailureKind.REJECTED, f"that question is no longer open in task {task.id[:8]}")
-        if closed.reply != reply:
-            raise Refused(FailureKind.REJECTED, f"this question {closed.closed}")
+        if not _repeats(operation, outcome):
+            subject = "this question" if id_ else f"task {task.id[:8]} has no open question: its last one"
+            raise Refused(FailureKind.REJECTED, f"{subject} {outcome.closed}")
+        self._bind(task, operation.key, outcome.id, now, out)
         return True
 
-    def _refuse_if_closed(self, task: Task) -> None:
-        """Raise Refused with the outcome of the task's last question, if it has asked any."""
-        last = next((one for one in reversed(self._closed.values()) if task.id in (one.task, *one.callers)), None)
-        if last is not None:
-            outcome = "has already been answered" if last.closed == _ANSWERED else last.closed
-            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has no open question: its last one {outcome}")
+    def _bind(self, task: Task, key: str | None, id_: str, now: Instant, out: Outbox) -> None:
+        if key and not self._outcomes.question_for(task, key):
+            self._outcomes.bind(task, key, id_, now, out)
+
+    def _find_outcome(self, task: Task, id_: str | None) -> Outcome | None:
+        """Return how a question has ended, or else the task's last one. An older node has stored no `Outcome`."""
+        closed = (one for one in reversed(self._closed.values()) if task.id in (one.task, *one.callers))
+        if (recent := next((one for one in closed if id_ in (None, one.id)), None)) is None:
+            return self._outcomes.find(task, id_)
+        return self._outcomes.find(task, recent.id) or Outcome(id=recent.id, closed=recent.closed, reply=recent.reply)
 
 
-def _value_of(question: AskedQuestion, operation: TaskAnswer) -> bytes:
+def _hash_reply(operation: TaskAnswer) -> bytes:
+    given = operation.value.decode(errors="replace"), operation.answers, operation.text, operation.approve
+    return sha256(msgspec.json.encode(given))[:16]
+
+
+def _repeats(operation: TaskAnswer, outcome: Outcome) -> bool:
+    """Return True if a request gives the answer that a question already has, in any spelling."""
+    if outcome.reply == _hash_reply(operation):
+        return True
+    with suppress(Refused):
+        return bool(outcome.digest) and digest_json(_value_of(outcome.schema, operation)) == outcome.digest
+    return False
+
+
+def _value_of(schema: bytes, operation: TaskAnswer) -> bytes:
     """Return the answer as JSON. Raises Refused if it does not have the type that the question asks for."""
     forms = bool(operation.value), bool(operation.answers), operation.text is not None, operation.approve is not None
     if sum(forms) != 1:
         raise Refused(FailureKind.USAGE, "specify the answer in exactly one way: as a value, as text, or by field")
-    form = Form(question.schema)
+    form = Form(schema)
     answers = {name: (one,) if isinstance(one, str) else one for name, one in (operation.answers or {}).items()}
     try:
         if operation.value:

@@ -13,6 +13,7 @@ import msgspec
 from msgspec import Struct, msgpack
 
 from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.borrower.reruns import TaskRetry
 from lending.protocol.borrower.sessions.service import RemoveSession
@@ -36,7 +37,17 @@ from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded, plain
 
-CHANGES = TaskSubmit, TaskSubmitMany, TaskStop, CancelBatch, TaskAnswer, TaskRetry, TaskRemove, RemoveSession
+CHANGES = (
+    TaskSubmit,
+    TaskSubmitMany,
+    TaskStop,
+    CancelBatch,
+    TaskAnswer,
+    TaskSend,
+    TaskRetry,
+    TaskRemove,
+    RemoveSession,
+)
 REPEAT_WITHIN = seconds(30)  # a caller repeats a call for this long, plus the time that the operation itself may wait
 KEEP = 2 * REPEAT_WITHIN
 SWEEP_EVERY = seconds(20)
@@ -113,7 +124,7 @@ class Receipts(Service):
                     why = "the submission was accepted, but its task has since been removed"
                     raise Refused(FailureKind.USAGE, Coded(Code.UNKNOWN_TASK, why))
                 return replace(operation, rerun=False)
-            case TaskStop(task=task) | TaskAnswer(task=task):
+            case TaskStop(task=task) | TaskAnswer(task=task) | TaskSend(task=task):
                 return TaskShow(task=task, peek=True)
             case TaskRemove() if receipt.removal is not None:
                 return ResumeRemoval(progress=receipt.removal)

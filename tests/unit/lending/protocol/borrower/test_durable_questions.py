@@ -117,8 +117,8 @@ def test_an_answer_that_crosses_the_suspension_resumes_the_task(world) -> None:
     sim.world.run_until(lambda: agents.runs and agents.runs[0].ended)
     assert ask(sim, "alpha", TaskAnswer(task=task["id"], text="7"))["state"] == "RUNNING"
     assert (wait(sim, task)["state"], len(agents.runs)) == ("DONE", 2)
-    again = refused(sim, "alpha", TaskAnswer(task=task["id"], text="7"))
-    assert again.message.endswith("no open question: its last one has already been answered")
+    again = refused(sim, "alpha", TaskAnswer(task=task["id"], text="8"))
+    assert again.message.endswith("no open question: its last one has already been answered differently")
 
 
 def test_a_timeout_is_counted_across_a_restart_and_is_final(world) -> None:

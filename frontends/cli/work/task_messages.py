@@ -1,0 +1,78 @@
+"""`task send` and `task messages`: the messages that a worker takes with `task.receive`."""
+
+from __future__ import annotations
+
+import json
+from typing import Annotated
+
+import typer
+
+from frontends.cli import console
+from frontends.cli.asking import node_of, print_result, typed_text
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work import task_options as shared
+from frontends.cli.work.memories import parsed
+from frontends.text.times import ago
+from wire.text import shortened
+from zenmesh import UsageError
+
+MAX_SHOWN = 60  # characters of a message or its error
+
+
+def send(
+    name: Annotated[str, typer.Option("--name", metavar="NAME", help="The name that the worker is receiving.")],
+    task: shared.OptionalTaskArgument = None,
+    text: Annotated[
+        str | None, typer.Option("--text", metavar="TEXT", help="Send this text. Use - to read standard input.")
+    ] = None,
+    input_: Annotated[
+        str | None, typer.Option("--input", metavar="JSON", help="Send this JSON. Use - to read standard input.")
+    ] = None,
+    message_key: Annotated[
+        str | None,
+        typer.Option("--message-key", metavar="K", help="Do not store the message again if this key was used."),
+    ] = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    key: shared.KeyOption = None,
+    is_shared: shared.SharedOption = False,
+) -> None:
+    """Store a message for a task, whose worker takes it with `task.receive`."""
+    if text is not None and input_ is not None:
+        raise UsageError("--text cannot be used with --input")
+    value: object = None if text is None else typed_text(text)
+    if input_ is not None:
+        value = parsed(typed_text(input_), "--input", "use --text to send plain text")
+    found = node_of(home, credentials).task(task, key=key, shared=is_shared or None)
+    found.send(name, value, key=message_key)
+    print_result(found.info, as_json, lambda _: console.say(f"the message is stored for task {found.id[:8]}"))
+
+
+def messages(
+    task: shared.OptionalTaskArgument = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    key: shared.KeyOption = None,
+    is_shared: shared.SharedOption = False,
+) -> None:
+    """List the messages that were sent to a task, and whether it has received them."""
+    found = node_of(home, credentials).task(task, key=key, shared=is_shared or None).messages()
+
+    def show(_: object) -> None:
+        rows = [
+            (
+                one["name"],
+                ago(one["sent_ms"]),
+                shortened(": ".join(filter(None, (one["state"], one["error"]))), MAX_SHOWN),
+                shortened(json.dumps(one["value"], ensure_ascii=False), MAX_SHOWN),
+            )
+            for one in found
+        ]
+        if rows:
+            console.table(("name", "sent", "state", "message"), rows)
+        else:
+            console.say("no messages were sent to this task")
+
+    print_result({"messages": found, "next": None}, as_json, show)

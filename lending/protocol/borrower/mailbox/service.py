@@ -1,0 +1,196 @@
+"""Stores the messages that clients send to this node's tasks.
+
+    task/send ──► the step for that name's next position ──► the worker looks it up ──► it stores a receipt
+
+A message is a step that only this node can write. It is therefore replicated, archived, inherited by a retry and
+erased like any step. Nothing is ever taken out: the worker counts the messages that its function has received, and
+waits for the next position like for an answer (see `zenmesh/agent/messages.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from lending.protocol.agent_io import StepResult
+from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.durable_steps import StepLimit, Steps
+from lending.protocol.borrower.failures import rerun_of
+from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
+from lending.protocol.borrower.mailbox.records import Message, Receipt, list_places, message_in, read_receipt
+from lending.protocol.borrower.notices import TaskEnded
+from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
+from lending.protocol.borrower.questions.outcomes import digest_json
+from lending.protocol.borrower.questions.service import DurableQuestions
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.task_events import escaped
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.features import Feature, needed_for
+from mesh.protocol.outbox import Outbox
+from wire.errors import StoreError
+from wire.time import Instant
+from wire.types import KIB, MIB
+from zenmesh import results
+from zenmesh.agent_contract import MAX_MESSAGE, MAX_MESSAGES, message_step
+from zenmesh.codes import Code, Coded
+
+MAX_BYTES = 32 * MIB  # of all the messages of a task
+MAX_INDEXED = 200  # tasks; a dropped index is read again
+PAGE_BYTES = 4 * MIB
+
+
+class _Indexed(NamedTuple):
+    name: str
+    position: int
+    key: str
+    size: int
+
+
+class Mailboxes(Service):
+    """Handles `task/send` and `task/messages`. Its public methods raise StoreError."""
+
+    def __init__(
+        self, store: TaskStore, tasks: Tasks, answers: Answers, steps: Steps, questions: DurableQuestions
+    ) -> None:
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+        self._steps = steps
+        self._questions = questions
+        self._indexes: dict[str, list[_Indexed]] = {}  # by active task, oldest message first
+        tasks.before_end = self._warn_of_unreceived
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {TaskSend: refusable(self._send), ListMessages: refusable(self._list)}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {TaskEnded: self._on_ended}
+
+    def read(self, task: Task, after: int = 0) -> Iterator[Message]:
+        """Yield a task's messages, oldest first, without the first `after`."""
+        for one in self._index(task)[after:]:
+            if (message := self._read_one(task, one.name, one.position)) is not None:
+                yield message
+
+    def receipt(self, task: Task, message: Message) -> Receipt:
+        return read_receipt(self._store, task, message.name, message.position)
+
+    def put(self, task: Task, name: str, value: bytes, key: str, now: Instant, out: Outbox) -> None:
+        """Store a message of valid JSON, unless its key is known. The key may be empty. Raises Refused."""
+        index = self._index(task)
+        if key and (known := next((one for one in index if one.key == key), None)) is not None:
+            stored = self._read_one(task, known.name, known.position)
+            if stored is None or (stored.name, digest_json(stored.value)) != (name, digest_json(value)):
+                why = f"task {task.id[:8]} already has a different message with the key {key!r}"
+                raise Refused(FailureKind.REJECTED, Coded(Code.KEY_REUSED, why))
+            return
+        self._check_room(task, index, len(value))
+        position = sum(one.name == name for one in index)
+        step = message_step(name, position)
+        self._check_type(task, step, value)
+        if not task.terms.has_messages:
+            task.terms = replace(task.terms, has_messages=True)
+            self._store.save(task, now)
+        try:
+            self._steps.put(task, step, StepResult(value, f"{len(index):09}", "ask"), now, out, key)
+        except StepLimit as error:
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} cannot store the message: {error}") from None
+        index.append(_Indexed(name, position, key, len(value)))
+        self._tasks.regroup(task, now)  # it now needs a lender that supports messages
+        self._questions.end_wait(task, step, now, out)
+        self._tasks.changed(task, now, out)
+
+    def _index(self, task: Task) -> list[_Indexed]:
+        if (index := self._indexes.pop(task.id, None)) is None:
+            found = filter(None, (self._read_one(task, *place) for place in list_places(self._store, task)))
+            ordered = sorted((one.order, _Indexed(one.name, one.position, one.key, len(one.value))) for one in found)
+            index = [one for _, one in ordered]
+        if not task.ended:
+            self._indexes[task.id] = index
+        if len(self._indexes) > MAX_INDEXED:
+            del self._indexes[next(iter(self._indexes))]
+        return index
+
+    def _read_one(self, task: Task, name: str, position: int) -> Message | None:
+        return message_in(task, self._store.effect(task.key, task.step_key(message_step(name, position))))
+
+    def _check_room(self, task: Task, index: list[_Indexed], size: int) -> None:
+        short = task.id[:8]
+        if task.ended:
+            rerun = rerun_of(self._store, task)
+            advice = f". It was run again as task {rerun.id[:8]}" if rerun and not rerun.cleans_up else ""
+            why = f"task {short} has already ended ({task.state}), so it cannot receive the message{advice}"
+            raise Refused(FailureKind.REJECTED, Coded(Code.TASK_ENDED, why))
+        if task.cleans_up:
+            why = f"task {task.cleans_up[:8]} was cancelled, so it cannot receive the message"
+            raise Refused(FailureKind.REJECTED, Coded(Code.TASK_ENDED, why))
+        if older := self._store.older_successor():
+            why = f"messages require {needed_for(Feature.TASK_MESSAGES)} on every node that could take over the task"
+            raise Refused(FailureKind.USAGE, Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}"))
+        if len(index) >= MAX_MESSAGES or sum(one.size for one in index) + size > MAX_BYTES:
+            limit = f"{MAX_MESSAGES:,} messages, or {MAX_BYTES // MIB} MiB"
+            raise Refused(FailureKind.REJECTED, f"task {short} has reached its limit of {limit}: start a new task")
+
+    def _check_type(self, task: Task, step: str, value: bytes) -> None:
+        """Refuse a message that the waiting worker would skip. The type of an early message is not known yet."""
+        if (wait := self._tasks.questions.named(task.id, step)) is not None:
+            try:
+                Form(wait.schema).checked(decode_json(value))
+            except InvalidAnswer as error:
+                raise Refused(FailureKind.USAGE, f"invalid message: {escaped(str(error))[:500]}") from None
+
+    def _warn_of_unreceived(self, task: Task) -> None:
+        if task.cleans_up or not (task.terms.has_messages or task.reuses_key):
+            return
+        with suppress(StoreError):  # the node warns about a damaged archive
+            receipts = (read_receipt(self._store, task, *place) for place in list_places(self._store, task))
+            if count := sum(receipt.state != "received" for receipt in receipts):
+                what = f"{count:,} message{'s' * (count != 1)}"
+                advice = f"see `zenmesh task messages {task.id[:8]}`"
+                task.warn(Code.MESSAGES_UNRECEIVED, f"the task has ended without receiving {what}: {advice}")
+
+    def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
+        self._indexes.pop(notice.task.id, None)
+
+    # commands
+
+    def _send(self, request_id: int, operation: TaskSend, now: Instant, out: Outbox) -> None:
+        task = self._answers.find(operation.task)
+        if len(operation.value) > MAX_MESSAGE:
+            why = f"the message exceeds the limit of {MAX_MESSAGE // KIB} KiB"
+            raise Refused(FailureKind.USAGE, Coded(Code.MESSAGE_TOO_LARGE, why))
+        try:
+            decode_json(operation.value)
+        except ValueError as error:
+            raise Refused(FailureKind.USAGE, f"invalid message: {escaped(str(error))[:500]}") from None
+        self.put(task, operation.name, operation.value, operation.key or "", now, out)
+        self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
+
+    def _list(self, request_id: int, operation: ListMessages, now: Instant, out: Outbox) -> None:
+        task, after, room = self._answers.find(operation.task), operation.after or 0, PAGE_BYTES
+        page: results.MessageList = {"messages": [], "next": None}
+        for number, message in enumerate(self.read(task, after), after):
+            if len(page["messages"]) == operation.limit or (room := room - len(message.value)) < 0:
+                page["next"] = number
+                break
+            page["messages"].append(_row(message, self.receipt(task, message)))
+        self._answers.reply(request_id, page, now, out)
+
+
+def _row(message: Message, receipt: Receipt) -> results.TaskMessage:
+    return {
+        "name": message.name,
+        "value": msgspec.Raw(message.value),
+        "key": message.key or None,
+        "sent_ms": message.sent_ms,
+        "state": receipt.state,
+        "error": escaped(receipt.error) or None,
+    }

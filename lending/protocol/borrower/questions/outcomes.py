@@ -1,0 +1,76 @@
+"""Remembers how each question of a task has ended, and which question each idempotency key was meant for.
+
+A client can therefore repeat an answer for as long as the task is stored. The records are kept beside the task's
+steps, so they are replicated, inherited by a retry and erased with them. They are outside its `step_prefix`, so a
+lender cannot address them, and they do not count towards its limits.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec import Struct
+
+from lending.protocol.agent_io import StepResult
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.step_messages import StoredStep
+from mesh.protocol.core.context import Context
+from mesh.protocol.outbox import Outbox
+from wire.ids import sha256
+from wire.time import Instant
+
+_LAST = "last"  # instead of a question's ID
+
+
+class Outcome(Struct, frozen=True, array_like=True, kw_only=True):
+    """How a question has ended."""
+
+    id: str
+    closed: str  # as in `AskedQuestion`
+    reply: bytes = b""  # the same
+    schema: bytes = b""  # only if it was answered
+    digest: bytes = b""  # of the answer
+
+
+def digest_json(text: bytes) -> bytes:
+    """Return a hash of valid JSON that ignores whitespace and the order of properties."""
+    return sha256(msgspec.json.encode(msgspec.json.decode(text), order="sorted"))[:16]
+
+
+class QuestionOutcomes:
+    """The methods that read raise StoreError."""
+
+    def __init__(self, context: Context, store: TaskStore) -> None:
+        self._context = context
+        self._store = store
+
+    def find(self, task: Task, id_: str | None) -> Outcome | None:
+        """Return the outcome of a question of the task or its subtasks. Without an ID, return the latest."""
+        if id_ is None:
+            id_ = self._read(task, f"question:{_LAST}").decode()
+        record = self._read(task, f"question:{id_}")
+        return msgspec.json.decode(record, type=Outcome) if record else None
+
+    def save(self, task: Task, outcome: Outcome, now: Instant, out: Outbox) -> None:
+        self._write(task, f"question:{outcome.id}", msgspec.json.encode(outcome), now, out)
+        self._write(task, f"question:{_LAST}", outcome.id.encode(), now, out)
+
+    def question_for(self, task: Task, key: str) -> str:
+        """Return the ID of the question that a key is bound to, or ""."""
+        return self._read(task, f"key:{key}").decode()
+
+    def bind(self, task: Task, key: str, id_: str, now: Instant, out: Outbox) -> None:
+        self._write(task, f"key:{key}", id_.encode(), now, out)
+
+    def _read(self, task: Task, name: str) -> bytes:
+        effect = self._store.effect(task.key, _record_key(task, name))
+        return effect.step.result.value if effect and effect.step else b""
+
+    def _write(self, task: Task, name: str, value: bytes, now: Instant, out: Outbox) -> None:
+        step = StoredStep(StepResult(value, kind="outcome"), 0, self._context.wall_ms(now))
+        effect = Effect(task_key=task.key, key=_record_key(task, name), run="", number=0, done=True, step=step)
+        self._store.save_effect(effect, now, out)
+
+
+def _record_key(task: Task, name: str) -> str:
+    return f"{task.input_prefix.removesuffix(':')}/{sha256(name.encode())[:16].hex()}"

@@ -1,0 +1,61 @@
+"""Saves how many messages a task has received, together with each value of `Task.save`.
+
+An attempt that resumes from saved state skips the calls of `receive` before the save, so it cannot count them itself.
+Two files cannot be replaced atomically. The counts are therefore written first, for both the old and the new value,
+each with that value's hash.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from pathlib import Path
+from typing import Any
+
+from zenmesh.agent.messages import Counts
+from zenmesh.agent.step_signatures import hash_arguments
+
+SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
+_COUNTS_FILE = "zenmesh-received.json"
+
+
+class SavedState:
+    """The files of `Task.save`. `owner` identifies the task, because a conversation's next turn inherits them."""
+
+    def __init__(self, directory: Path, owner: str) -> None:
+        self._directory = directory
+        self._owner = owner
+        self._lock = threading.Lock()
+
+    def read(self) -> Any:
+        """Return the saved value, or None."""
+        try:
+            return json.loads((self._directory / SAVED_FILE).read_bytes())
+        except FileNotFoundError:
+            return None
+
+    def read_counts(self) -> Counts:
+        """Return the counts that belong to the saved value."""
+        return next(iter(self._read_current().values()), {})
+
+    def write(self, text: str, counts: Counts) -> None:
+        with self._lock:
+            if counts:
+                self._replace(_COUNTS_FILE, json.dumps({**self._read_current(), self._hash(text): counts}))
+            self._replace(SAVED_FILE, text)
+
+    def _read_current(self) -> dict[str, Counts]:
+        try:
+            by_hash = json.loads((self._directory / _COUNTS_FILE).read_bytes())
+            current = self._hash((self._directory / SAVED_FILE).read_text())
+        except FileNotFoundError:
+            return {}
+        return {current: by_hash[current]} if current in by_hash else {}
+
+    def _hash(self, text: str) -> str:
+        return hash_arguments((self._owner, text))
+
+    def _replace(self, name: str, text: str) -> None:
+        partial = self._directory / f"{name}.{threading.get_ident()}"
+        partial.write_text(text)
+        partial.replace(self._directory / name)
