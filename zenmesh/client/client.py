@@ -39,6 +39,7 @@ from zenmesh.client.submission import (
 )
 from zenmesh.client.target import StrPath, home_named, is_home, open_transport
 from zenmesh.client.task import ENDED, Task, printable
+from zenmesh.client.task_sessions import SessionSnapshot, list_sessions, read_session
 from zenmesh.client.transport import Transport
 from zenmesh.client.typed_values import check_result_type
 from zenmesh.codes import Code, Coded
@@ -331,6 +332,31 @@ class Client:
         `client.task(question["task"]).answer(question["id"], value=...)`.
         """
         yield from open_questions(self._session, shared=shared)
+
+    def session(
+        self, type: str, name: str, *, caller: str | None = None, shared: bool | None = None
+    ) -> SessionSnapshot:
+        """Return the current `state` and `info` of a session. The state of an unknown session is None.
+
+        With `shared`, read a session of the fleet's shared tasks. At the owner of a hosted agent, `caller` selects the
+        swarm whose session it is.
+        """
+        return read_session(self._session, type=type, name=name, caller=caller, shared=shared)
+
+    def sessions(
+        self, type: str | None = None, *, prefix: str | None = None, shared: bool | None = None
+    ) -> Generator[results.SessionInfo]:
+        """Yield all sessions, or those of one `type` whose names start with `prefix`, without their state."""
+        yield from list_sessions(self._session, type=type, prefix=prefix, shared=shared)
+
+    def remove_session(self, type: str, name: str, *, caller: str | None = None, shared: bool | None = None) -> bool:
+        """Delete a session's state, but not its tasks. Return False if the session did not exist.
+
+        Raises `Rejected` if the session has unfinished tasks.
+        """
+        return bool(
+            self.call("session/rm", without_none(type=type, name=name, caller=caller, shared=shared))["removed"]
+        )
 
     def conversations(self, *, directory: StrPath | None = None) -> Generator[results.ConversationInfo]:
         """Yield all conversations, or only those about `directory`, starting with the most recently active."""

@@ -33,9 +33,18 @@ _OWN_CONNECTIONS = 8  # a synchronous client multiplexes its long polls once it 
 _RETRY_S = 0.2
 _MAX_DIGITS = 4300  # Python's limit for parsing an integer
 _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the final second is polled at this interval
-_KEPT_BY_SWITCH = ("task/", "conversation/", "plan/", "review/")  # their data survives a switch of federations
+_KEPT_BY_SWITCH = (
+    "task/",
+    "session/",
+    "conversation/",
+    "plan/",
+    "review/",
+)  # their data survives a switch of federations
 _TASK_IDS = ("task", "tasks", "parent")
 _NEWER_FIELDS = {
+    "session": "sessions",
+    "session_prefix": "sessions",
+    "strict_key": "--strict-key",
     "shared": "shared tasks",
     "rerun": "--no-rerun",
     "waiting": "--waiting (waiting=True in Python)",
