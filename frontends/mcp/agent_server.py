@@ -25,7 +25,7 @@ from frontends.mcp.following import Context, Follower, Reply, RequestState, erro
 from frontends.mcp.pending_calls import PendingCall, PendingCalls
 from frontends.mcp.tools import MAX_WAIT_S
 from frontends.text.task_states import cleanup_text
-from zenmesh import AsyncClient, AsyncTask, Client, TaskFailed, UsageError, ZenmeshError
+from zenmesh import AsyncClient, AsyncTask, Client, Rejected, TaskFailed, UsageError, ZenmeshError
 from zenmesh.client.target import home_named, is_home
 from zenmesh.codes import Code
 from zenmesh.common.quoting import quoted
@@ -197,9 +197,11 @@ class AgentServer:
             return await self._node.submit(
                 tool.type, key=call.key, rerun=False, **tool.submit_arguments(arguments), **self._options
             )
-        except UsageError:
+        except UsageError as error:
             if call.is_new:  # the node has refused the task
                 call.finish()
+            if error.error_code == Code.SCHEMA_MISMATCH:
+                raise Rejected(f"{error}. Restart this MCP server to load the agent's new schema") from None
             raise
 
     async def _find_task(self, task_id: str) -> tuple[AsyncTask, PendingCall]:

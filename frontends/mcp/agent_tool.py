@@ -41,7 +41,7 @@ class AgentTool:
         value = input_from_arguments(self._schema["input"], arguments)
         if self._schema["hash"] is None and isinstance(value, str):  # a program or a coding agent reads plain text
             return {"text": value}
-        return {"input": value}
+        return {"input": value, "schema": self._schema["hash"]}
 
     def structure_result(self, result: object) -> object:
         """Return a task's result in the form that the tool's output schema describes."""

@@ -18,6 +18,13 @@ pytestmark = [pytest.mark.processes, pytest.mark.history]
 WORKER = """
 import os
 
+def double(task, number: int) -> int:
+    return 2 * number
+
+async def use_tool(task):
+    from zenmesh.contrib._remote import RemoteAgent
+    return await (await RemoteAgent.fetch("double", None, None, {})).call({"input": 21})
+
 def work(task):
     if task.input == "large":
         return len(task.step("image", lambda: "x" * 2_000_000))
@@ -57,4 +64,9 @@ def test_steps_work_in_both_directions_with_an_old_node(
                 stored = [entry["result"].strip('"') for entry in entries if entry["kind"] in ("step", "once")]
                 assert result == ["echo", True, *stored]
                 assert refusals[lender.name] in node.submit(lender.name, "large").wait(TURN_S)["error"]
+        for name in "double", "use_tool":
+            typed(new, "lend", name, "--open", "--", f"stepping:{name}")
+            old.wait_offered(name)
+        with zenmesh.connect(old.directory) as node:  # it cannot require a schema for a remote tool's call
+            assert node.submit("use_tool", subtask_depth=1).result(TURN_S) == "42"
         assert "offence" not in old.log_path.read_text() + new.log_path.read_text()

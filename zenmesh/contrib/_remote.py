@@ -7,20 +7,22 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import anyio
 
-from zenmesh.agent import Task
+from zenmesh.agent import Failed, Task
 from zenmesh.agent.current import CURRENT_TASK, FAKE_SCHEMAS
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
-from zenmesh.codes import Code
+from zenmesh.codes import Code, Coded
 from zenmesh.common.tool_schemas import input_from_arguments, tool_name, tool_parameters
 from zenmesh.contrib._steps import run_step
-from zenmesh.errors import TaskFailed, UsageError, ZenmeshError
+from zenmesh.errors import Rejected, TaskFailed, UsageError, ZenmeshError
 
 _CANCEL_S = 5.0  # how long a cancelled call tries to cancel its task
+_SCHEMA_UNSUPPORTED = "unknown option 'schema'"  # from a borrower with version 0.9
 
 
 class InvalidArguments(Exception):
@@ -34,6 +36,7 @@ class RemoteAgent:
     type: str
     description: str
     input_schema: dict[str, Any] | None  # None if the agent is untyped
+    schema_hash: str | None  # of the schema that the agent must have
     options: Mapping[str, Any]  # for `Task.call`, or for `submit` if there is a client
     client: AsyncClient | None
 
@@ -42,19 +45,18 @@ class RemoteAgent:
         cls, type: str, description: str | None, client: Client | AsyncClient | None, options: Mapping[str, Any]
     ) -> RemoteAgent:
         """Fetch the agent's schema. In a task, this is a step, so that every attempt offers the same tool."""
-        to = options.get("to") or []
-        lender = to if isinstance(to, str) else to[0] if len(to) == 1 else None
         if client is None:
             _current_task()
-            schema = await run_step(f"schema:{type}", lender, lambda: _fetch_schema(type, lender))
         else:
             _check_outside_task()
             if "key" in options:
                 raise UsageError("a remote tool accepts no `key`, because all its calls would return the same task")
             client = _as_async(client)
-            schema = await client.schema(type, to=lender)
+        lender = _only_lender(options)
+        schema = await run_step(f"schema:{type}", lender, lambda: _fetch_schema(type, lender, client))
         description = schema["description"] if description is None else description
-        return cls(type, description, schema["input"], options, client)
+        # 0.9 stored no `required_hash`. Its tasks accept any schema, because lenders then remembered none.
+        return cls(type, description, schema["input"], schema.get("required_hash"), options, client)
 
     @property
     def name(self) -> str:
@@ -71,20 +73,50 @@ class RemoteAgent:
             raise InvalidArguments("the arguments must be a JSON object that matches the tool's schema")
         value = input_from_arguments(self.input_schema, arguments)
         try:
-            if self.client is None:
-                result = await _current_task().call(self.type, value, **self.options)
-            else:
-                result = await self._submit_and_wait(self.client, value)
+            result = await self._run_with_schema(value)
         except TaskFailed as error:
             if error.error_code == Code.INVALID_INPUT:
                 raise InvalidArguments(str(error)) from error
             raise
         return result if isinstance(result, str) else json.dumps(result, ensure_ascii=False)
 
-    async def _submit_and_wait(self, client: AsyncClient, value: object) -> object:
-        """Run the agent as a task of the client's node. As with `Task.call`, cancelling this cancels the task."""
+    async def _run_with_schema(self, value: object) -> object:
+        """Run the agent on a lender that reads the input as the model was told.
+
+        Only a refused submission is repeated. A task that was accepted may have had effects, even if it then failed.
+        """
+        lender, required = _only_lender(self.options), self.schema_hash
+        while True:
+            try:
+                return await self._run(value, {"schema": required, **self.options})
+            except (Failed, Rejected) as error:
+                if required is None or "schema" in self.options:
+                    raise
+                if _SCHEMA_UNSUPPORTED in str(error):
+                    required = None
+                elif required in str(error):  # the refusal of a call has no code, but it names the missing schema
+                    find = partial(self._find_equivalent, required)
+                    required = await run_step(f"new schema:{self.type}", (lender, required), find)
+                else:
+                    raise
+
+    async def _find_equivalent(self, missing_hash: str) -> str:
+        """Return the hash of the agent's current schema, if its input is the same. Raises Rejected otherwise.
+
+        For example, a new machine does not know that its schema differs from an earlier one only in the docstring.
+        """
+        current = await _fetch_schema(self.type, _only_lender(self.options), self.client)
+        if current["input"] != self.input_schema or current["hash"] in (None, missing_hash):
+            why = f"no agent of type {self.type} accepts the input that the model was shown (schema {missing_hash})"
+            raise Rejected(Coded(Code.SCHEMA_MISMATCH, f"{why}: roll the agent back, or start a new run"))
+        return str(current["hash"])
+
+    async def _run(self, value: object, options: Mapping[str, Any]) -> object:
+        """Run the agent as a subtask, or as a task of the client's node. Cancelling this cancels that task."""
+        if self.client is None:
+            return await _current_task().call(self.type, value, **options)
         _check_outside_task()
-        task = await client.submit(self.type, value, **self.options)
+        task = await self.client.submit(self.type, value, **options)
         try:
             return await task.result()
         except anyio.get_cancelled_exc_class():
@@ -101,7 +133,15 @@ def _as_async(client: Client | AsyncClient) -> AsyncClient:
     return wrapper
 
 
-async def _fetch_schema(type: str, lender: str | None) -> Mapping[str, object]:
+def _only_lender(options: Mapping[str, Any]) -> str | None:
+    to = options.get("to") or []
+    return to if isinstance(to, str) else to[0] if len(to) == 1 else None
+
+
+async def _fetch_schema(type: str, lender: str | None, client: AsyncClient | None) -> Mapping[str, object]:
+    if client is not None:
+        schema = await client.schema(type, to=lender)
+        return {**schema, "required_hash": schema["hash"]}
     if (describe_fake := FAKE_SCHEMAS.get()) is not None:
         return describe_fake(type)
     if (socket := _current_task()._socket) and not os.path.exists(socket):  # noqa: ASYNC240
@@ -110,7 +150,7 @@ async def _fetch_schema(type: str, lender: str | None) -> Mapping[str, object]:
             " (in Python: subtask_depth=1)"
         )
     async with AsyncClient() as node:
-        return await node.schema(type, to=lender)
+        return await _fetch_schema(type, lender, node)
 
 
 def _current_task() -> Task:

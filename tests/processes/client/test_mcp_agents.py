@@ -7,7 +7,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -81,14 +81,16 @@ def shop(mesh: zenmesh.LocalFederation, tmp_path: Path, monkeypatch: pytest.Monk
 
 
 @asynccontextmanager
-async def connect(node: zenmesh.Client, mode: str, user: Any = None) -> AsyncIterator[Any]:
+async def connect(
+    node: zenmesh.Client, mode: str, user: Any = None, agents: Sequence[str] = ("refund", "ship", "relay")
+) -> AsyncIterator[Any]:
     """Start a new server in this process, and connect to it through JSON-RPC, as over standard input and output."""
     from mcp import Client  # slow to import, and every worker collects this file
     from mcp.client._memory import InMemoryTransport
 
     from frontends.mcp.agent_server import make_agent_server
 
-    server = make_agent_server(str(node._home), None, Path.cwd(), ["refund", "ship", "relay"], subtask_depth=1).server
+    server = make_agent_server(str(node._home), None, Path.cwd(), agents, subtask_depth=1).server
     with anyio.fail_after(120):
         async with Client(InMemoryTransport(server), mode=mode, elicitation_callback=user) as client:
             yield client
@@ -136,6 +138,7 @@ def test_the_official_client_calls_typed_tools_through_the_command(shop: zenmesh
             assert tools["refund"].output_schema["required"] == ["task", "answers"]
             result = await client.call_tool("refund", {"number": 1, "questions": 1})
             assert result.structured_content["answers"] == [False]
+            assert shop.task(result.structured_content["task"]).info["schema"] == shop.schema("refund")["hash"]
             assert json.dumps(result.structured_content) in result.content[0].text
             assert (await client.call_tool("upper_case", {"input": "ab"})).structured_content == {"result": "AB"}
             assert "number: Input should be" in failure(await client.call_tool("refund", {"number": "one"}))
@@ -303,6 +306,20 @@ def test_the_server_exits_quietly_with_its_client_and_the_task_survives(
     if is_typed:
         (tmp_path / "gate").touch()
         assert shop.task(next(shop.tasks())["id"]).result(60)["answers"] == []
+
+
+def test_a_tool_does_not_run_an_agent_whose_input_has_changed(
+    mesh: zenmesh.LocalFederation, shop: zenmesh.Client
+) -> None:
+    mesh["shop"].lend("changing", "mcp_workers:relay")
+
+    async def session() -> None:
+        async with connect(shop, "auto", agents=["changing"]) as client:
+            shop.lend("changing", "mcp_workers:ship")
+            assert shop.submit("changing", []).result(60) == []
+            assert "Restart this MCP server" in failure(await client.call_tool("changing", {"input": []}))
+
+    anyio.run(session)
 
 
 def test_an_unknown_agent_is_reported_at_startup(shop: zenmesh.Client) -> None:
