@@ -30,6 +30,7 @@ from chaos.canaries.lending import (
 )
 from chaos.canaries.limits import NothingReserved, TurnForgetsLenders
 from chaos.canaries.liveness import LostWakeUp
+from chaos.canaries.mailboxes import MessageKeyForgotten
 from chaos.canaries.memory import UnboundedBuffer
 from chaos.canaries.messages import SilentGap
 from chaos.canaries.moving import HandoffBeforeFsync, OldEpochAccepted, StaleChunk, StartedBeforeHandoff
@@ -79,6 +80,7 @@ from chaos.scenarios.actions import (
     Propose,
     Publish,
     Say,
+    Send,
     Silence,
     Start,
     Step,
@@ -528,6 +530,18 @@ CANARIES: dict[str, Canary] = {
                 Ask(at_ms=4_000, host="s1", after_ms=4_000),
                 Crash(at_ms=8_050, host="s1"),
                 Start(at_ms=9_000, host="s1"),
+            ),
+            plain=True,
+        ),
+        Canary(
+            name="message-key-forgotten",
+            what="a borrower stores a repeated message again after it has restarted",
+            rules=MessageKeyForgotten,
+            agents=True,
+            plot=(
+                Send(at_ms=4_000, host="s1", every_ms=4_000),
+                Crash(at_ms=9_000, host="s1"),
+                Start(at_ms=10_000, host="s1"),
             ),
             plain=True,
         ),

@@ -52,6 +52,7 @@ from chaos.checkers.effects import ChargedOnce
 from chaos.checkers.fenced import Fenced
 from chaos.checkers.lending import Finished, Lent
 from chaos.checkers.limits import Budgeted, Confined
+from chaos.checkers.mailboxes import ReceivedOnce
 from chaos.checkers.membership import OneChain
 from chaos.checkers.messages import Delivered
 from chaos.checkers.minority import MinorityRefuses
@@ -112,6 +113,7 @@ ALL: tuple[type[Checker], ...] = (
     Budgeted,
     PaidOnce,
     AnswersFinal,
+    ReceivedOnce,
     Continued,
     Heard,
     Reviewed,

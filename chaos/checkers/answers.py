@@ -14,6 +14,7 @@ from chaos.checkers.succession import was_replaced
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from chaos.workloads.approvals import NAME
+from chaos.workloads.mailboxes import is_for_receiver
 from lending.protocol.agent_io import AnswerStep, StepResult
 from lending.protocol.borrower.durable_steps import Steps
 from lending.protocol.borrower.store import TaskStore
@@ -43,18 +44,20 @@ class AnswersFinal(Checker):
             case Reply(request_id=request, outcome=Success()) if request in self._given.of(process):
                 given = self._given.of(process).pop(request)
                 yield from self._compare(world, process.host, given.task, given.value.decode(), "acknowledged")
+            case Instruct(order=AnswerStep() as answer) if is_for_receiver(answer):
+                return
             case Instruct(order=AnswerStep(run=run, result=StepResult(kind="ask") as result)) if process.host.honest:
                 if (borrower := honest_borrower(world, run)) is not None:
                     yield from self._compare(world, borrower, task_in(run), _text(result), "delivered")
 
     def _compare(self, world: World, borrower: Host, task: str, outcome: str, verb: str) -> Iterator[str]:
         _, first = self._outcomes.setdefault(task, (borrower, outcome))
-        if outcome != first and _is_bound(world, borrower):
+        if outcome != first and is_bound(world, borrower):
             yield f"{outcome} was {verb} as the answer in task {task[:8]}, but the answer had already been {first}"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for id_, (borrower, outcome) in self._outcomes.items():
-            if borrower in core and borrower.process is not None and _is_bound(world, borrower):
+            if borrower in core and borrower.process is not None and is_bound(world, borrower):
                 services = borrower.process.node.services
                 task = services.find(TaskStore).get(id_)
                 stored = task and services.find(Steps).outcome(task, NAME)
@@ -62,7 +65,7 @@ class AnswersFinal(Checker):
                     yield f"{borrower.name} has lost the answer {outcome} in task {id_[:8]}"
 
 
-def _is_bound(world: World, borrower: Host) -> bool:
+def is_bound(world: World, borrower: Host) -> bool:
     return is_sound(world, borrower) and not was_replaced(world, borrower)
 
 

@@ -32,6 +32,7 @@ from chaos.scenarios.actions import (
     Pause,
     Pay,
     Remove,
+    Send,
     Start,
     Stop,
     Task,
@@ -45,12 +46,14 @@ from chaos.simulator.host import Host
 from chaos.simulator.observation import leader, lender, obstacle
 from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND, World
+from chaos.workloads import mailboxes
 from chaos.workloads.bookings import BOOKING
 from chaos.workloads.conversations import CONVERSING
 from chaos.workloads.governance import GOVERNANCE_ACTIONS
 from chaos.workloads.messages import MESSAGING
 from chaos.workloads.reviews import REVIEWING
 from chaos.workloads.workers import POOL
+from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import MoveAgent, TaskAnswer, TaskItem, TaskSubmit, TaskSubmitMany
@@ -279,6 +282,23 @@ def _task(world: World, action: Task) -> None:
         world.ask_for(action, host, submit)
 
 
+def _send(world: World, action: Send) -> None:
+    given, seen = msgspec.json.encode(action), set[str]()
+
+    def send(number: int) -> None:
+        """Send a new message and repeat the one before it, even if the task has ended."""
+        if (host := world.hosts.get(action.host)) is None or host.process is None:
+            return
+        seen.update(one.id for one in host.process.node.services.find(TaskStore).all_active() if one.input == given)
+        for id_ in sorted(seen):
+            for one in range(max(0, number - 1), min(number + 1, action.count)):
+                world.ask(host, TaskSend(task=id_, name=mailboxes.NAME, value=b"%d" % one, key=f"event-{one}"))
+
+    _task(world, action)
+    for number in range(action.count + 1):
+        world.later((1 + number * action.every_ms) * MILLISECOND, partial(send, number))
+
+
 def _ask(world: World, action: Ask) -> None:
     given, seen = msgspec.json.encode(action), set[tuple[str, str]]()
 
@@ -344,6 +364,7 @@ ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
     Batch: _batch,
     Pay: _task,
     Ask: _ask,
+    Send: _send,
     Workflow: _task,
     Move: _move,
     **CONVERSING,

@@ -324,6 +324,14 @@ class Ask(Task, frozen=True, kw_only=True, tag="ask"):
     timeout_ms: Millis = 20_000  # of the question; 0: none
 
 
+class Send(Task, frozen=True, kw_only=True, tag="send"):
+    """A user submits a task whose agent calls `task.receive` in a loop, and sends each message twice with one key."""
+
+    count: Annotated[int, Meta(ge=1, le=100)] = 4
+    every_ms: Millis = 2_000  # between two messages. The first is sent immediately
+    listens_ms: Millis = 15_000  # how long the agent receives messages
+
+
 class Workflow(Task, frozen=True, kw_only=True, tag="workflow"):
     """A user submits a task whose agent stores each of its steps with `task.step`. The last step is once-only."""
 
@@ -510,6 +518,7 @@ AnyAction = (
     | Batch
     | Pay
     | Ask
+    | Send
     | Workflow
     | Turn
     | Say

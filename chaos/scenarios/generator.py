@@ -36,6 +36,7 @@ from chaos.scenarios.actions import (
     Remove,
     Roam,
     Say,
+    Send,
     Silence,
     Start,
     Stop,
@@ -222,6 +223,22 @@ def with_answers(scenario: Scenario) -> Scenario:
         for _ in range(scenario.faults_s // 2)
     ]
     return replace(scenario, actions=tuple(sorted([*scenario.actions, *asks], key=lambda action: action.at_ms)))
+
+
+def with_mailboxes(scenario: Scenario) -> Scenario:
+    """Extend a generated scenario, which must have agents, with tasks that call `task.receive`."""
+    rng = Rng(scenario.seed).split("mailboxes")
+    sends = [
+        Send(
+            at_ms=rng.randbelow(scenario.faults_s * 1_000),
+            host=rng.choice(list(scenario.hosts)),
+            count=1 + rng.randbelow(6),
+            every_ms=1 + rng.randbelow(rng.choice([300, 2_000, 6_000])),
+            listens_ms=1 + rng.randbelow(20_000),
+        )
+        for _ in range(scenario.faults_s // 3)
+    ]
+    return replace(scenario, actions=tuple(sorted([*scenario.actions, *sends], key=lambda action: action.at_ms)))
 
 
 def with_questions(scenario: Scenario) -> Scenario:

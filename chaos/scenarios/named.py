@@ -29,6 +29,7 @@ from chaos.scenarios.generator import (
     tasks,
     users,
     with_answers,
+    with_mailboxes,
     with_questions,
 )
 from chaos.scenarios.governance_schedule import questions
@@ -43,6 +44,7 @@ TASKS_PER_S = 1_000 / 60
 BUSY_AGENTS = 10  # of each swarm under high load
 PROJECTS = "projects"
 ANSWERS = "answers"
+MAILBOXES = "mailboxes"
 _MOST_CUT_OFF = 2
 
 Story = Callable[[Rng, list[str], int], list[AnyAction]]  # takes a generator, the hosts and the length in ms
@@ -133,6 +135,10 @@ def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
 
 def _answers(seed: int, count: int, faults_s: int) -> Scenario:
     return with_answers(generate(seed, count, faults_s=faults_s, agents=True))
+
+
+def _mailboxes(seed: int, count: int, faults_s: int) -> Scenario:
+    return with_mailboxes(generate(seed, count, faults_s=faults_s, agents=True))
 
 
 def _projects(seed: int, count: int, faults_s: int) -> Scenario:
@@ -289,6 +295,7 @@ NAMED: dict[str, Named] = {
         faults_s=shared_tasks.FAULTS_S,
     ),
     ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4, build=_answers),
+    MAILBOXES: Named(what="workers receive messages, under random faults", swarms=4, build=_mailboxes),
     PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4, build=_projects),
     custom_decisions.NAME: Named(
         what="queens vote on custom actions, under random faults", swarms=4, build=custom_decisions.decisions

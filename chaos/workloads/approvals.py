@@ -26,6 +26,7 @@ class Questioner:
     tell: Callable[[msgspec.Struct], None]
     lookups: int = 0
     has_outcome: bool = False  # an answer, a timeout or an error
+    awaited: tuple[str, ...] = (NAME,)
 
     @staticmethod
     def of(order: RunTask, tell: Callable[[msgspec.Struct], None]) -> Questioner | None:

@@ -24,9 +24,10 @@ import msgspec
 from chaos.scenarios.actions import Pay, Turn
 from chaos.simulator.chunk_store import SimulatedChunks
 from chaos.simulator.disk import SimulatedDisk
-from chaos.workloads.approvals import LOOKUPS, NAME, Questioner
+from chaos.workloads.approvals import LOOKUPS, Questioner
 from chaos.workloads.coding import STEP_TOKENS, Work, Workspaces, step_at
 from chaos.workloads.dialogue import Listener, heard_in
+from chaos.workloads.mailboxes import Receiver
 from chaos.workloads.project_calls import PATIENCE, Caller
 from chaos.workloads.steps import Stepper, workflow_in
 from lending.protocol.agent_io import (
@@ -134,7 +135,7 @@ class Run:
     stepper: Stepper | None = None  # if its task is a `Workflow`
     payment: Payment | None = None  # None: its effects take no time, and it never repeats one
     pays: bool = False  # a payment is in progress
-    questioner: Questioner | None = None  # of an agent that calls `task.ask` before it works
+    questioner: Questioner | Receiver | None = None  # if it calls `task.ask` or `task.receive` before it works
 
     @property
     def awaits_answer(self) -> bool:
@@ -277,7 +278,7 @@ class Workers:
                 run = self._runs[agent] = Run(site.host, order)
                 run.listener = Listener(order, site.tell) if order.saves else None
                 run.caller = Caller.of(order, site.tell)
-                run.questioner = Questioner.of(order, site.tell)
+                run.questioner = Questioner.of(order, site.tell) or Receiver.of(order, site.tell)
                 run.stepper = self._stepper(run)
                 self._behaviour.plan(run)
                 if checkpoint is None and order.saves:
@@ -394,7 +395,9 @@ class Workers:
         if run.frozen or run.questioner is None or not run.questioner.take(answer):
             return
         if run.awaits_answer and run.questioner.lookups >= LOOKUPS:
-            self._end(run, RunEnded(run=answer.run, error="waiting", lost=True, suspended=Awaited((NAME,))))
+            self._end(
+                run, RunEnded(run=answer.run, error="waiting", lost=True, suspended=Awaited(run.questioner.awaited))
+            )
         else:
             self._after(_POLL // 2 if run.awaits_answer else _DISK, run, partial(self._work, run))
 

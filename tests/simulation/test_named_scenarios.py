@@ -31,6 +31,7 @@ SIZES: dict[str, dict[int, int]] = {
     "decisions": {1: 10},
     "messages": {3: 15},
     "answers": {4: 15},
+    "mailboxes": {3: 15},
     "random": {1: 30, 2: 30},
 }
 REPEATS = {("partition", 7), ("founding", 7), ("damage", 5)}  # `make soak` runs these larger federations
