@@ -24,7 +24,14 @@ FIRST_SCREEN = {
 SECTIONS = {
     "Get started": FIRST_SCREEN["Get started"],
     "Peers and governance": (*FIRST_SCREEN["Peers and governance"], "decisions", "verify", "federation"),
-    "Tasks, agents and memory": (*FIRST_SCREEN["Tasks, agents and memory"], "request", "release", "leases", "notify"),
+    "Tasks, agents and memory": (
+        *FIRST_SCREEN["Tasks, agents and memory"],
+        "session",
+        "request",
+        "release",
+        "leases",
+        "notify",
+    ),
     "Messages": ("publish", "subscribe"),
     "Manage lent agents": ("lent", "usage", "reload", "drain", "migrate", "migration"),
     "Coding agents": (*FIRST_SCREEN["Coding agents"], "conversation", "pr", "project"),

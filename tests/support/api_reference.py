@@ -173,6 +173,13 @@ class Batch(TypedDict):
     """One task for each input line, in order."""
 
 
+class Sessions(TypedDict):
+    """A list of sessions."""
+
+    sessions: list[results.SessionInfo]
+    """The sessions, ordered by type and name."""
+
+
 class Conversations(TypedDict):
     """Conversations, most recently active first."""
 
@@ -246,6 +253,9 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "task list": (results.TaskList,),
     "task logs": (results.TaskLog,),
     "task stream": (results.StreamItem,),
+    "session list": (Sessions,),
+    "session show": (results.SessionDetails,),
+    "session rm": (results.RemovedSession,),
     "conversation list": (Conversations,),
     "conversation show": (results.ConversationTurns,),
     "conversation export": (results.ExportedConversation,),

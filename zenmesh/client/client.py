@@ -338,8 +338,8 @@ class Client:
     ) -> SessionSnapshot:
         """Return the current `state` and `info` of a session. The state of an unknown session is None.
 
-        With `shared`, read a session of the fleet's shared tasks. At the owner of a hosted agent, `caller` selects the
-        swarm whose session it is.
+        With `shared`, read a session of the fleet's shared tasks. At the owner of a hosted agent, `caller` selects
+        the swarm whose session it is.
         """
         return read_session(self._session, type=type, name=name, caller=caller, shared=shared)
 

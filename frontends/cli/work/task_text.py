@@ -143,6 +143,7 @@ def show_task(task: Result) -> None:
             "continues": task.get("continues"),
             "next turn": task.get("next_turn"),
             "messages": [_words(words) for words in task.get("words", ())] or None,
+            "session": task.get("session"),
             "parent": task.get("parent"),
             "started by": task.get("started_by"),
             "warnings": task.get("warnings") or None,
@@ -211,10 +212,15 @@ def show_tasks(result: Result, filtered: bool) -> None:
         for row in result["tasks"]
     ]
     columns = ["task", "type", "state", "swarm", "agent", "progress", "note"]
-    if any(keys := [chosen_key(row) or None for row in result["tasks"]]):
-        columns.insert(-1, "key")
-        for cells, key in zip(rows, keys, strict=True):
-            cells.insert(-1, key)
+    optional = {
+        "session": [row.get("session") for row in result["tasks"]],
+        "key": [chosen_key(row) or None for row in result["tasks"]],
+    }
+    for column, values in optional.items():
+        if any(values):
+            columns.insert(-1, column)
+            for cells, value in zip(rows, values, strict=True):
+                cells.insert(-1, value)
     table(columns, rows)
     if result.get("next") is not None:
         warn(f"to see older tasks, add --before {result['next']}")

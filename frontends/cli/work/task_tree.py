@@ -83,7 +83,8 @@ def _name(entry: TreeEntry) -> str:
         name = f"{name[: MAX_NAME - NAME_END - 1]}…{name[-NAME_END:]}"
     name = _brief(name, MAX_NAME)
     if entry["kind"] == "task":
-        return f"{'start ' if entry.get('detached') else ''}{name} {entry['task'][:8]}"
+        session = f" in session {_brief(entry['session'], MAX_NAME)}" if "session" in entry else ""
+        return f"{'start ' if entry.get('detached') else ''}{name} {entry['task'][:8]}{session}"
     return name if entry["kind"] == "attempt" else f"{entry['kind']} {name}"
 
 

@@ -18,7 +18,7 @@ const SEARCHED = 200; // running tasks, for their questions
 const MAX_QUESTIONS = 20;
 const MAX_FAILURES = 200; // counted
 const SLOW_MS = 10_000; // refresh interval for expensive queries
-const RESTING = ["waits_for_answer", "waits_for_message", "sleeping", "delayed"]; // reason codes of tasks that need no agent yet
+const RESTING = ["waits_for_answer", "waits_for_message", "waits_for_session", "sleeping", "delayed"]; // they need no agent yet
 const LEFT = {
     not_applied: ["queued", "to apply"],
     failed: ["failed", "failed"],

@@ -182,6 +182,7 @@ function details(task) {
         Key: keyOf(task) && h("span.mono", {}, keyOf(task)),
         Shared: task.shared && "with the fleet",
         Continues: link(task.continues),
+        Session: task.session && visible(task.session),
         "Subtask of": link(task.parent),
         "Started by": link(task.started_by),
         Step: task.name,

@@ -3,6 +3,7 @@
 import { call } from "./api.js";
 import { h } from "./dom.js";
 import { ago, briefError, cost, distinct, duration, keyOf, number, shortId, title, tokens } from "./format.js";
+import { visible } from "./format.js";
 import { FIRST_PAGE, hasShared, listTasks, sharedProblem } from "./listing.js";
 import { rerunAllButton } from "./rerun.js";
 import { stateBadge } from "./reviews.js";
@@ -86,6 +87,7 @@ function taskTable(rows) {
               : h("span.clip", { title: keyOf(task) }, keyOf(task) || muted(shortId(task.id)));
     const about = (task) => [
         h("a", { href: `#/tasks/${task.id}` }, title(task)),
+        task.session && h("small.clip.muted", {}, `session ${visible(task.session)}`),
         task.state === "FAILED" &&
             h("small.clip", { class: task.retried_as ? "muted" : "error" }, briefError(task)),
     ];

@@ -64,10 +64,11 @@ export function treeCard(tree) {
     );
 }
 
-function nameOf({ kind, task, name, swarm, agent, release, detached }, isRoot) {
+function nameOf({ kind, task, name, swarm, agent, release, detached, session }, isRoot) {
     const shown = visible(name);
     if (kind === "task") {
         const label = [h("strong", {}, shown), " ", h("span.mono.muted", {}, shortId(task))];
+        if (session) label.push(" ", muted(`in session ${visible(session)}`));
         return isRoot ? label : [detached && [muted("start"), " "], h("a", { href: `#/tasks/${task}` }, label)];
     }
     if (kind !== "attempt") return [muted(kind), " ", h("span", { title: shown }, shown)];

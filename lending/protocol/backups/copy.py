@@ -41,7 +41,7 @@ class Copied(Struct, frozen=True, array_like=True):
 @dataclass(slots=True)
 class _OpenTask:
     body: bytes = b""
-    key: str = ""
+    keys: tuple[str, ...] = ()  # its own, and that of its session
     roots: list[bytes] = field(default_factory=list)
     output: list[bytes] = field(default_factory=list)
 
@@ -56,7 +56,7 @@ class _Generation:
         if kind == RecordKind.TASK:
             task = cbor.decode_as(body, Task, len(body))
             kept = self.tasks.setdefault(task.id, _OpenTask())
-            kept.body, kept.key, kept.roots = body, task.key, task.roots
+            kept.body, kept.keys, kept.roots = body, (task.key, task.session_key), task.roots
         elif kind == RecordKind.OUTPUT:
             self.tasks.get(cbor.decode_as(body, SavedOutput, len(body)).task, _OpenTask()).output.append(body)
         elif kind == DROPPED:
@@ -79,7 +79,7 @@ class Copy(Service):
         self._store = store
         self._now = _Generation(0)
         self._next = self._now  # the newest generation, complete or not
-        store.copied_keys = lambda: [task.key for task in self._now.tasks.values()]
+        store.copied_keys = lambda: [key for task in self._now.tasks.values() for key in task.keys if key]
         files.keep_found(self.name, lambda now: self.roots())
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:

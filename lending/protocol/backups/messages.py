@@ -13,9 +13,11 @@ from wire.types import KIB, MIB
 PART = 512 * KIB  # the maximum number of parcel bytes in one message
 MAX_PARCEL = 512 * MIB  # a snapshot includes all queued tasks
 MAX_LISTED = 500
+MAX_SESSIONS = 100  # listed in one parcel; the backup reads the state of each
 
 Record = tuple[Natural, bytes]  # kind and body. A newer queen may write kinds that are unknown to its backup
 TaskId = Annotated[str, Meta(max_length=32)]
+SessionKey = Annotated[str, Meta(max_length=512)]
 
 
 class Parcel(Struct, frozen=True, array_like=True):
@@ -27,6 +29,7 @@ class Parcel(Struct, frozen=True, array_like=True):
     records: tuple[Record, ...] = ()
     snapshot: tuple[Record, ...] | None = None
     listed: Annotated[tuple[tuple[TaskId, Natural], ...], Meta(max_length=MAX_LISTED)] = ()  # task IDs and checksums
+    sessions: Annotated[tuple[tuple[SessionKey, Natural], ...], Meta(max_length=MAX_SESSIONS)] = ()  # and checksums
 
     def all_records(self) -> Iterable[Record]:
         return *self.records, *(self.snapshot or ())
@@ -54,3 +57,5 @@ class WorkCopied(Struct, frozen=True, array_like=True):
     wanted: Annotated[tuple[TaskId, ...], Meta(max_length=MAX_LISTED)] = ()
     missing: Natural = 0  # the number of this stream's directories that failed to arrive
     unknown: bool = False  # the receiver has not seen the start of this stream
+    # The indexes of the listed sessions that the receiver is missing.
+    wanted_sessions: Annotated[tuple[Natural, ...], Meta(max_length=MAX_SESSIONS)] = ()

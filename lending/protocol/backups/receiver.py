@@ -17,6 +17,7 @@ from lending.protocol.backups.copy import Copy
 from lending.protocol.backups.extras import Extras
 from lending.protocol.backups.handover import TaskTransfer
 from lending.protocol.backups.messages import MAX_PARCEL, Parcel, WorkCopied, WorkCopy
+from lending.protocol.backups.sessions import lacks_session
 from lending.protocol.backups.stream import directories
 from lending.protocol.borrower.store import TaskStore, checksum
 from lending.protocol.files import Files
@@ -202,7 +203,8 @@ class Receiver(Service):
                 out.notify(CompactionDue())
         if roots or incoming.here:
             incoming.here = incoming.here.union(roots) & self._copy.roots()
-        self._confirm(incoming, tuple(id_ for id_, sum_ in parcel.listed if self._lacks(id_, sum_)), out)
+        sessions = tuple(index for index, one in enumerate(parcel.sessions) if lacks_session(self._store, *one))
+        self._confirm(incoming, tuple(id_ for id_, sum_ in parcel.listed if self._lacks(id_, sum_)), out, sessions)
 
     def _store_extras(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
         parcel, removed = incoming.parcel, self._removals.unconfirmed(incoming.sender)
@@ -227,8 +229,12 @@ class Receiver(Service):
             return (task := self._store.get(id_)) is None or checksum(task) != sum_
         return True
 
-    def _confirm(self, incoming: _Incoming, wanted: tuple[str, ...], out: Outbox) -> None:
-        incoming.answer = WorkCopied(incoming.stream, incoming.number, wanted, len(incoming.missing))
+    def _confirm(
+        self, incoming: _Incoming, wanted: tuple[str, ...], out: Outbox, sessions: tuple[int, ...] = ()
+    ) -> None:
+        incoming.answer = WorkCopied(
+            incoming.stream, incoming.number, wanted, len(incoming.missing), wanted_sessions=sessions
+        )
         incoming.number += 1
         _answer(incoming.sender, incoming.answer, out)
 

@@ -3,7 +3,7 @@
 The first parcel contains a snapshot of the borrower's services. Later parcels contain the records written since then,
 and a new snapshot whenever those records exceed the size of the last snapshot. The parcels also carry a paginated
 list of the archived tasks, any ended tasks that the backup requests, and the archived steps of those tasks and of the
-open tasks. Only one part of a parcel is in flight at a time.
+open tasks. Sessions are listed and requested like tasks. Only one part of a parcel is in flight at a time.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from lending.protocol.archive_io import Search
 from lending.protocol.backups.messages import MAX_LISTED, PART, Parcel, Record, WorkCopied, WorkCopy
+from lending.protocol.backups.sessions import list_sessions, session_records
 from lending.protocol.borrower.store import TaskStore, checksum
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.terms import NO_TERMS
@@ -111,6 +112,8 @@ class Stream:
         self._queued = 0  # bytes
         self._room = 0  # bytes of records until the next snapshot
         self._page: Search | None = Search()  # the next page of the archive
+        self._sessions_after: str | None = ""  # the last session that was listed; None once all were
+        self._sessions: tuple[tuple[str, int], ...] = ()  # those that the parcel in flight lists
         self._wanted: list[str] = []
         self._steps: deque[Iterator[bytes]] = deque()  # the archived steps that are still to be sent, per task
         self._is_new = True  # the backup may lack steps of the open tasks
@@ -119,7 +122,8 @@ class Stream:
     @property
     def is_copying(self) -> bool:
         """True until the backup has received every archived task."""
-        return self._page is not None or bool(self._wanted or self._steps) or self._has_ended_tasks
+        is_listing = self._page is not None or self._sessions_after is not None
+        return is_listing or bool(self._wanted or self._steps) or self._has_ended_tasks
 
     @property
     def has_news(self) -> bool:
@@ -136,7 +140,7 @@ class Stream:
     def start_over(self) -> None:
         """Discard the queued records and send a snapshot next."""
         if self._queue:  # they may include tasks that have since been archived
-            self._page, self._is_new = Search(), True
+            self._page, self._sessions_after, self._is_new = Search(), "", True
         self._queue, self._queued, self._room = [], 0, 0
 
     def send_next(self, now: Instant, out: Outbox) -> None:
@@ -146,13 +150,15 @@ class Stream:
             self._room = max(SNAPSHOT_AFTER, sum(len(body) for _, body in snapshot))
         if self._is_new:
             self._is_new = False
+            busy = dict.fromkeys(task.session_key for task in self._store.all_active() if task.terms.session)
+            self._steps += (session_records(self._store, key) for key in busy)
             self._steps += (self._store.archived_steps(task.key) for task in self._store.all_active())
         self._has_ended_tasks = self.is_copying
         listed = () if self._wanted else self._next_page()
         ended = self._ended_tasks()
-        parcel = Parcel(
-            (*self._queue, *self._next_steps(), *ended), None if snapshot is None else tuple(snapshot), listed
-        )
+        records = *self._queue, *self._next_steps(), *ended
+        self._sessions = self._next_sessions()
+        parcel = Parcel(records, None if snapshot is None else tuple(snapshot), listed, self._sessions)
         self._queue, self._queued = [], 0
         self._parts.send(parcel, now, out)
 
@@ -165,6 +171,8 @@ class Stream:
             return False
         self._has_ended_tasks = False
         self._wanted += answer.wanted[: MAX_LISTED - len(self._wanted)]
+        wanted = (key for index, (key, _) in enumerate(self._sessions) if index in answer.wanted_sessions)
+        self._steps += (session_records(self._store, key) for key in wanted)
         return True
 
     def close(self) -> None:
@@ -177,6 +185,12 @@ class Stream:
         if len(tasks) == MAX_LISTED:
             self._page = Search(before=tasks[-1].number)
         return tuple((task.id, checksum(task)) for task in tasks)
+
+    def _next_sessions(self) -> tuple[tuple[str, int], ...]:
+        if self._sessions_after is None or self._steps:
+            return ()
+        listed, self._sessions_after = list_sessions(self._store, self._sessions_after)
+        return listed
 
     def _ended_tasks(self) -> list[Record]:
         ids, self._wanted = self._wanted[:ENDED_PER_PARCEL], self._wanted[ENDED_PER_PARCEL:]

@@ -69,6 +69,8 @@ class Deadlocks:
         starved: dict[int, bool] = {}  # by the identity of a group in the queue
 
         def is_stuck(task: Task) -> bool:
+            if task.awaits_session and task.terms.place:
+                task = self._tasks.sessions.holder(task.session_key) or task
             if (group := self._tasks.queue.group_of(task)) is None:
                 return task.id in blocked
             if id(group) not in starved:

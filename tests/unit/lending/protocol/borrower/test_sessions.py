@@ -311,3 +311,32 @@ def test_an_older_lender_gets_no_task_of_a_session() -> None:
     forget_feature(chat.sim, "beta", Feature.SESSIONS)
     chat.queue("other", session="other")
     assert (chat.follow(), chat.run.host) == ("other", "gamma")
+
+
+def test_a_delayed_task_joins_its_session_when_it_is_due() -> None:
+    chat = start()
+    chat.queue("delayed", delay_s=5)
+    chat.queue("early")
+    chat.sim.world.run(10 * SECOND)
+    chat.queue("late")
+    for key in "early", "delayed", "late":
+        chat.end()
+        assert chat.follow() == key
+
+
+def test_a_started_task_may_take_a_later_turn_of_its_starter() -> None:
+    chat = start(subtask_depth=1)
+    options = json.dumps({"type": "indexer", "session": "chat", "detach": True}).encode()
+    assert not chat.answer(chat.send("later", subtask=SubtaskRequest("start", "hash", options, b"7"))).error
+    chat.end(b"1")
+    chat.follow()
+    assert chat.get(SESSION_STATE) == b"1"
+
+
+def test_a_subtask_fails_if_its_session_waits_for_the_agent_of_its_caller() -> None:
+    chat = Chat(*sim_of({"beta": (pool(mode=Mode.LINES),)}), subtask_depth=1, session_prefix="")
+    chat.queue("holder", session="lock")
+    subtask = call(chat, "lock").subtask
+    chat.send("lock", subtask=SubtaskRequest("wait", "hash"))
+    chat.sim.world.run(5 * SECOND)
+    assert show(chat.sim, {"id": subtask})["error_code"] == "deadlock"

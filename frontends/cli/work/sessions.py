@@ -1,0 +1,112 @@
+"""The commands `session list`, `show` and `rm`."""
+
+from __future__ import annotations
+
+import json
+from itertools import islice
+from typing import Annotated
+
+import typer
+
+from frontends.cli.asking import Result, node_of, print_result, warn
+from frontends.cli.console import facts, say, table
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work.shared_hint import suggest_shared
+from frontends.cli.work.task_options import SharedOption
+from frontends.text.times import ago
+
+_Type = Annotated[str, typer.Argument(metavar="TYPE", help="The agent type.")]
+_Name = Annotated[str, typer.Argument(metavar="NAME", help="The session's name.")]
+_Caller = Annotated[
+    str | None, typer.Option("--caller", metavar="SWARM", help="For an agent that you host: whose session it is.")
+]
+
+
+def list_(
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="Include only sessions of this agent type.")
+    ] = None,
+    prefix: Annotated[
+        str | None, typer.Option("--prefix", metavar="TEXT", help="With --type, include only names with this prefix.")
+    ] = None,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, help="Show only the first N sessions.")] = 100,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    is_shared: SharedOption = False,
+) -> None:
+    """List the sessions of your tasks, by type and name."""
+    node = node_of(home, credentials, shared=is_shared)
+    found = list(islice(node.sessions(type_, prefix=prefix), limit + 1))
+    print_result({"sessions": found[:limit]}, as_json, _show_list)
+    if len(found) > limit:
+        warn("increase --limit to see more sessions")
+    if not (found or is_shared or as_json):
+        suggest_shared(node, "list the sessions of")
+
+
+def show(
+    type_: _Type,
+    name: _Name,
+    caller: _Caller = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    is_shared: SharedOption = False,
+) -> None:
+    """Show a session's state and its unfinished tasks."""
+    node = node_of(home, credentials, shared=is_shared)
+    state, info = node.session(type_, name, caller=caller)
+    print_result({**info, "state": state}, as_json, _show_session)
+    if not (info["last_task"] or info["tasks"] or is_shared or as_json):
+        suggest_shared(node, "show a session of")
+
+
+def rm(
+    type_: _Type,
+    name: _Name,
+    caller: _Caller = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    is_shared: SharedOption = False,
+) -> None:
+    """Delete a session's state. Its finished tasks are kept."""
+    node = node_of(home, credentials, shared=is_shared)
+    removed = node.remove_session(type_, name, caller=caller)
+    print_result({"removed": removed}, as_json, lambda _: say("removed" if removed else "no such session"))
+    if not (removed or is_shared or as_json):
+        suggest_shared(node, "remove a session of")
+
+
+def _show_list(result: Result) -> None:
+    if not (sessions := result["sessions"]):
+        say("no sessions")
+        return
+    rows = [
+        [one["type"], one["name"], str(len(one["tasks"])), f"{one['state_bytes']:,}", _last_task(one), one["caller"]]
+        for one in sessions
+    ]
+    columns = ["type", "session", "unfinished", "bytes", "last task", "caller"]
+    shown = len(columns) if any(one["caller"] for one in sessions) else -1
+    table(columns[:shown], [row[:shown] for row in rows])
+
+
+def _show_session(session: Result) -> None:
+    if not (session["last_task"] or session["tasks"]):
+        say("no such session")
+        return
+    facts(
+        {
+            "session": session["name"],
+            "type": session["type"],
+            "caller": session["caller"],
+            "unfinished": [id_[:8] for id_ in session["tasks"]] or None,
+            "last task": _last_task(session),
+            "state": json.dumps(session["state"], indent=2, ensure_ascii=False).splitlines(),
+        }
+    )
+
+
+def _last_task(session: Result) -> str | None:
+    return session["last_task"] and f"{session['last_task'][:8]}, {ago(session['updated_ms'])}"

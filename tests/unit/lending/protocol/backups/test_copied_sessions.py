@@ -1,0 +1,85 @@
+"""Sessions continue after a backup takes over, and after the leader of the shared tasks fails."""
+
+from __future__ import annotations
+
+import pytest
+
+from lending.protocol.borrower.sessions.service import ListSessions, RemoveSession, ShowSession
+from lending.protocol.commands import TaskRemove, TaskSubmit
+from lending.protocol.step_messages import state_digest
+from mesh.protocol.features import Feature
+from tests.support.backed import SPARE, backed, copy_of, take_over
+from tests.support.borrower import ask, refused
+from tests.support.lenders import forget_feature
+from tests.support.shared_fleet import shared_fleet
+from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
+from wire.time import SECOND
+from zenmesh.agent_contract import SESSION_STATE
+from zenmesh.codes import code_in
+
+pytestmark = pytest.mark.long
+
+
+def test_a_backup_continues_a_session_from_its_state() -> None:
+    chat = Chat(*backed())
+    chat.queue("second")
+    chat.queue("third")
+    chat.end(b"1")
+    chat.follow()
+    take_over(chat.sim)
+    assert chat.get(SESSION_STATE) == b"1"
+    chat.end(b"2")
+    assert (chat.follow(), chat.get(SESSION_STATE)) == ("third", b"2")
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_returning_backup_catches_up_on_sessions_that_have_no_tasks(is_removed: bool) -> None:
+    chat = Chat(*backed())
+    sim = chat.sim
+    chat.end(b"1")
+    sim.world.crash(sim[SPARE])
+    chat.queue("second")
+    chat.follow()
+    chat.end(b"2")
+    sim.world.run(5 * SECOND)
+    if is_removed:
+        ask(sim, "alpha", RemoveSession(**CHAT))
+    ask(sim, "alpha", TaskRemove(all=True))
+    sim.world.start(sim[SPARE])
+    sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
+    take_over(sim)
+    assert chat.state(SPARE) == (None if is_removed else 2)
+
+
+def test_an_older_backup_prevents_sessions() -> None:
+    sim, _ = backed()
+    forget_feature(sim, SPARE, Feature.REPLAY)
+    assert code_in(refused(sim, "alpha", TaskSubmit(type="indexer", session="chat")).message) == "node_too_old"
+
+
+class SharedChat(Chat):
+    def submit(self, **fields) -> None:
+        self.agents.takes = 1000 * SECOND
+
+
+def test_a_shared_session_continues_at_the_next_leader() -> None:
+    fleet = shared_fleet()
+    chat = SharedChat(fleet.sim, fleet.agents)
+    for key in "first", "second", "third":
+        fleet.submit(key=key, session="chat", swarm=fleet.one)
+    fleet.sim.world.run_until(lambda: fleet.agents.runs)
+    chat.run = fleet.agents.runs[0]
+    chat.end(b"1")
+    chat.follow()
+    chat.put(SESSION_STATE, b"2")
+    fleet.kill_leader()
+    chat.finish(session_state=state_digest(b"2"))
+    assert (chat.follow(), chat.get(SESSION_STATE)) == ("second", b"1")
+    chat.end(b"3")
+    chat.follow()
+    chat.end()
+    fleet.sim.world.run(15 * SECOND)
+    assert (chat.keys(), fleet.ask(ShowSession(**CHAT))["state"]) == (["first", "second", "second", "third"], 3)
+    assert [row["shared"] for row in fleet.ask(ListSessions())["sessions"]] == [True]
+    assert ask(fleet.sim, fleet.other, ListSessions())["sessions"] == []
+    assert fleet.ask(RemoveSession(**CHAT))["removed"]
