@@ -271,15 +271,17 @@ def test_wait_reason_is_reported_to_the_borrower(open_run, model):
     assert "retry after 2 s" in waits[2].text
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("status", [429, 503])
-def test_lender_is_warned_while_an_agent_is_retrying(open_run, model, status):
+def test_lender_is_warned_while_an_agent_is_retrying(model, key_file, status):
     model.queue.append(failure(status))
-    run = open_run()
-    assert run.http.post(CHAT, json=WORK).status_code == status
-    assert any(f"HTTP {status}" in str(run.gateway.trouble) for _ in patiently(30))
-    assert run.http.post(CHAT, json=WORK).is_success
-    assert any(run.gateway.trouble is None for _ in patiently(30))
-    assert run.close() is None
+    with gateway(model_api="openai", model_url=model.url, key_file=str(key_file)) as open_run:  # without other runs
+        run = open_run()
+        assert run.http.post(CHAT, json=WORK).status_code == status
+        assert any(f"HTTP {status}" in str(run.gateway.trouble) for _ in patiently(30))
+        assert run.http.post(CHAT, json=WORK).is_success
+        assert any(run.gateway.trouble is None for _ in patiently(30))
+        assert run.close() is None
 
 
 def test_title_request_does_not_affect_the_outcome(open_run, model):
