@@ -29,6 +29,7 @@ from zenmesh import AsyncClient, AsyncTask, Client, Rejected, TaskFailed, UsageE
 from zenmesh.client.target import home_named, is_home
 from zenmesh.codes import Code
 from zenmesh.common.quoting import quoted
+from zenmesh.common.version import node_too_old
 from zenmesh.files.borrower.origins import remove_old, state_directory
 
 _INSTRUCTIONS = (
@@ -202,6 +203,8 @@ class AgentServer:
                 call.finish()
             if error.error_code == Code.SCHEMA_MISMATCH:
                 raise Rejected(f"{error}. Restart this MCP server to load the agent's new schema") from None
+            if "has no field 'schema'" in str(error):
+                raise node_too_old("typed tools") from None
             raise
 
     async def _find_task(self, task_id: str) -> tuple[AsyncTask, PendingCall]:
