@@ -130,6 +130,8 @@ class MessageType(IntEnum):
     STEP = 160
     STEP_ANSWER = 161
     STEP_PART = 162
+    HOSTED_REQUEST = 165
+    HOSTED_REPORT = 166
     LOG_WANTED = 170
     LOG_PREPARE = 171
     LOG_PROMISE = 172
@@ -279,6 +281,8 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.STEP: Spec((Channel.MESH,), 2 * MIB + 208 * KIB, _LINK, work=True),
     MessageType.STEP_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.STEP_PART: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),
+    MessageType.HOSTED_REQUEST: Spec((Channel.MESH,), 1 * MIB + 640 * KIB, _LINK, work=True),
+    MessageType.HOSTED_REPORT: Spec((Channel.MESH,), 2 * MIB + 64 * KIB, _LINK, work=True),
     MessageType.LOG_WANTED: Spec((Channel.MESH,), 128, _SECRET, work=True),
     MessageType.LOG_PREPARE: Spec((Channel.MESH,), 128, _SECRET, work=True),
     MessageType.LOG_PROMISE: Spec((Channel.MESH,), 36 * KIB, _SECRET, work=True),

@@ -95,6 +95,9 @@ class Code(StrEnum):
     BLOCKED_LENDER = auto()
     UNCHECKED = auto()
     CLEANUP_STARTED = auto()
+    CANCEL_UNCONFIRMED = auto()
+    CANCEL_TOO_LATE = auto()
+    ANSWER_UNUSED = auto()
     MESSAGES_UNRECEIVED = auto()
 
     # client warnings
@@ -148,6 +151,7 @@ class Code(StrEnum):
     WAITS_FOR_TASK = auto()
     WAITS_FOR_REVIEW = auto()
     WAITS_FOR_ANSWER = auto()
+    WAITS_FOR_OWNER = auto()
     WAITS_FOR_SESSION = auto()
     WAITS_FOR_MESSAGE = auto()
     SLEEPING = auto()

@@ -29,8 +29,10 @@ from lending.gateway.named_prices import named_price
 from lending.gateway.own_settings import INDEXES
 from lending.gateway.private.tokens import IndexToken
 from lending.protocol.agent_io import (
+    HOSTED_DEPTH,
     IMAGES_MIB,
     KEEP_MIB,
+    REQUESTS_PER_DAY,
     REVIEW_DAYS,
     TOKENS_PER_DAY,
     WARM_S,
@@ -513,6 +515,15 @@ def _processors(value: object) -> float:
     raise ValueError("expected an integer up to 1024, or a fraction below 1, such as 0.25")
 
 
+def _prefix(longest: int) -> Callable[[object], str]:
+    def check(value: object) -> str:
+        if isinstance(value, str) and len(value) <= longest:
+            return value
+        raise ValueError(f"expected a string of at most {longest} characters")
+
+    return check
+
+
 POOL_FIELDS: dict[str, _Field] = {
     "type": _Field(_agent_type, None, "The agent type that borrowers request."),
     "preset": _Field(_one_of(PRESETS), "", "A supported coding agent. Sets command, mode and model_api."),
@@ -520,6 +531,15 @@ POOL_FIELDS: dict[str, _Field] = {
     "count": _Field(_number(1, MAX_AGENTS), 1, "The number of agents, each with its own process."),
     "concurrency": _Field(
         _number(1, MAX_AGENTS), 1, "The number of tasks that each process runs concurrently (mode lines only)."
+    ),
+    "hosted": _Field(
+        _switch, False, "Run other swarms' requests as this node's own tasks, instead of lending the agents to them."
+    ),
+    "subtask_depth": _Field(_number(0, 4), HOSTED_DEPTH, "How many levels of subtasks a hosted agent may start."),
+    "memory_prefix": _Field(_prefix(128), "", "The shared memory keys that a hosted agent may use."),
+    "topic_prefix": _Field(_prefix(100), "", "The topics on which a hosted agent may publish."),
+    "requests_per_day": _Field(
+        _number(0, 10**9), REQUESTS_PER_DAY, "A hosted agent's daily limit for each calling swarm; 0 for no limit."
     ),
     "mode": _Field(
         _member(Mode),
@@ -734,6 +754,8 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
         )
     if conflict := concurrency_conflict(pool):
         yield "concurrency", conflict
+    if pool.hosted and (pool.mode is Mode.ACP or pool.runs_code or pool.works_on):
+        yield "hosted", "cannot be used with a coding agent, runs_code or works_on"
     if pool.engine is Engine.RAY and not pool.address:
         yield "address", 'engine = "ray" requires a cluster address: "auto", "HOST:PORT" or "ray://HOST:PORT"'
     if pool.engine is Engine.RAY and pool.standby:

@@ -37,6 +37,8 @@ KEEP_MIB = 20 * 1024  # disk space that each borrower may use in a pool between 
 IMAGES_MIB = 20 * 1024  # disk space for project images
 WARM_S = 300  # how long a coding agent waits for the next turn
 REVIEW_DAYS = 7
+HOSTED_DEPTH = 2
+REQUESTS_PER_DAY = 100_000
 HISTORY_SHARE = 4  # histories, changes, results and sent files get 1/4 of `keep_mib`, and workspaces the rest
 _SHELLS = ("sh", "bash", "dash", "zsh")
 MAX_CHECK_OUTPUT = 8000  # characters kept from the end of a check's output
@@ -137,6 +139,10 @@ class Pool:
     concurrency: int = 1  # the number of slots in each of the `count` processes
     sets_concurrency: bool = False  # the configuration overrides the concurrency that a Python function declares
     hosted: bool = False  # other swarms send requests, which become this node's own tasks, instead of leasing agents
+    subtask_depth: int = HOSTED_DEPTH  # this and the next two fields are the permissions of a hosted agent's tasks
+    memory_prefix: str = ""
+    topic_prefix: str = ""
+    requests_per_day: int = REQUESTS_PER_DAY  # per calling swarm; 0 means no limit
     # The node sets the fields below.
     code_version: str = ""  # changes when new code of a long-running program is deployed; for a release, its ID
     release: str = ""  # the directory of the release that a Python function runs
@@ -531,12 +537,19 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     restarts_stream: bool = False  # the borrower lets the agent start its stream again within the run
     trace: RunTrace | None = None
     user: str = ""  # as in `TaskOrder`
+    hosted: bool = False  # the task is this node's own, and is for a hosted agent
+    payer: str = ""  # if the node runs its own task for another swarm, that swarm's ID in hex
     session: str = ""  # as in `TaskOrder`
 
     @property
     def owner(self) -> str:
         """The label on all data that the runtime stores for this run. `DeleteKept` selects data by this label."""
         return owner_of(self.borrower, self.conversation, self.task)
+
+    @property
+    def tenant(self) -> str:
+        """The swarm whose data the task handles. Only tasks with the same one may share a process."""
+        return self.payer or self.borrower
 
 
 def owner_of(borrower: str, conversation: str | None, task: str) -> str:
@@ -778,6 +791,7 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     release: str = ""  # the ID of the release that its process runs, if it is a Python function
     schema: bytes = b""  # JSON text; see `lending.protocol.schemas`
     concurrency: int = 0  # the concurrency that the agent declares; 0 if it cannot share its process
+    hosted: bool = False  # the agent declares that it must be hosted
 
 
 class SchemaDeployed(msgspec.Struct, frozen=True, kw_only=True):
@@ -935,6 +949,7 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     session_state: bytes = b""  # as in `TaskResult`
     invalid_input: bool = False  # the agent rejected the input, so a retry would fail too
     is_permanent: bool = False  # the agent asked for the task not to be retried
+    shows_error: bool = False  # the agent has written the error for its caller
     lost: bool = False  # the agent died, or its machine stopped it: another attempt may succeed
     files: bytes | None = None  # chunk store root of the files that the agent produced
     log: str = ""  # the end of its output, without protocol messages

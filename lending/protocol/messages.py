@@ -150,6 +150,7 @@ class Offer(Struct, frozen=True, array_like=True):
     assigned: Natural = 0  # how many of its slots, busy or idle, are in processes that are serving other borrowers
     # The concatenated hashes of its earlier schemas that the current one is compatible with.
     compatible: Annotated[bytes, Meta(max_length=MAX_EARLIER * HASH_BYTES)] = b""
+    hosted: bool = False  # it takes requests instead of leases (see `lending.protocol.hosted`)
 
     EARLIER_FIELDS = 8
 
@@ -200,6 +201,7 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
     priority: Annotated[int, Meta(ge=0, le=255)] = 1  # of the task or request, as an index into PRIORITIES
     conversation: Conversation = ""  # the agent is for the next turn of this conversation
     context: Purpose = b""
+    caller: Annotated[bytes, Meta(max_length=16)] = b""  # only from a node to itself: the swarm that the work is for
 
     EARLIER_FIELDS = 8
 
@@ -471,6 +473,9 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     schema: SchemaHash = b""  # run it only in a pool that honors this schema
     began: SchemaHash = b""  # the schema of an earlier attempt. Unless the pool honors it, check the input first
     session: User = ""  # the name of the task's session
+    request_key: Annotated[str, Meta(max_length=128)] = (
+        ""  # only from a node to itself: the key at the lease's caller
+    )
 
     EARLIER_FIELDS = 18
 
@@ -619,6 +624,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     failed_subtask: Annotated[str, Meta(max_length=32)] = ""  # with `error`: the subtask that caused it
     # The `state_digest` of the session's new state, which the run has sent as a step. Empty if it is unchanged.
     session_state: Annotated[bytes, Meta(max_length=16)] = b""
+    shows_error: bool = False  # the caller of a hosted agent may read `error`
 
     EARLIER_FIELDS = 16
 

@@ -70,6 +70,8 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.STEP: Sender.RUN_LENDER,
     MessageType.STEP_PART: Sender.RUN_LENDER,
     MessageType.STEP_ANSWER: Sender.RUN_BORROWER,
+    MessageType.HOSTED_REQUEST: Sender.BORROWER,
+    MessageType.HOSTED_REPORT: Sender.MEMBER,
     MessageType.TASK_MOVED: Sender.PERMITTED,
     MessageType.REVIEW_DECISION: Sender.REVIEW_LENDER,
     MessageType.REVIEW_ACK: Sender.REVIEW_BORROWER,

@@ -58,6 +58,10 @@ from lending.protocol.directory.projects import Projects
 from lending.protocol.directory.schemas import GetSchema, Schemas
 from lending.protocol.directory.unfinished_inputs import UnfinishedInputs
 from lending.protocol.files import Files
+from lending.protocol.hosted.admission import Admission
+from lending.protocol.hosted.caller import HostedCalls
+from lending.protocol.hosted.mirror import Mirror
+from lending.protocol.hosted.owner import Hosting
 from lending.protocol.lender.coding.reporting import RequestReporting
 from lending.protocol.lender.coding.revisions import Revisions
 from lending.protocol.lender.coding.standby import Standby
@@ -189,6 +193,10 @@ def borrower_services(
     questions = DurableQuestions(context, store, tasks, answers, steps)
     mailboxes = Mailboxes(store, tasks, answers, steps, questions)
     steering.answer_durable = questions.answer
+    hosted: list[Service] = [HostedCalls(context, direct, store, tasks, offers, Mirror(store, tasks, steps, reports))]
+    if context.me.peer != FLEET_PEER:  # anyone with the fleet's secret could answer a shared task's questions
+        admission, tasks.hosted_pool = Admission(context, store, submission, lending), lending.hosted_pool
+        hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending))
     deadlocks = Deadlocks(context, offers, tasks)
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
@@ -226,8 +234,7 @@ def borrower_services(
     orders = BookingOrders(context, direct, offers, borrowing)
     of_agents = requests, reservations, borrowing.bookings, orders, WaitingTasks(context, store, tasks)
     of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
-    return (
-        borrowing,
+    services: list[Service] = [
         *of_agents,
         *of_tasks,
         reports.streams,
@@ -237,6 +244,7 @@ def borrower_services(
         steps,
         questions,
         mailboxes,
+        *hosted,
         Cleanups(context, store, tasks, steps),
         Sessions(context, store, tasks.sessions, answers, steps),
         Reruns(context, store, tasks, answers, submission),
@@ -249,4 +257,5 @@ def borrower_services(
         deletions,
         removals,
         notifications,
-    )
+    ]
+    return borrowing, *services

@@ -118,6 +118,7 @@ class Feature(StrEnum):
         "replaying exceptions and their order, strict agents, named sleeps and `task.on_cancel`",
     )
     USERS = "users", "0.10", "`--user`"
+    HOSTED = "hosted", "0.10", "calling a hosted agent"
     SESSIONS = "sessions", "0.10", "sessions"
     SCHEMA_CHECKS = "schema-checks", "0.10", "`--schema`, and checking a moved task against its agent's schema"
     TASK_MESSAGES = "task-messages", "0.10", "`task.receive` and `zenmesh task send`"
@@ -128,6 +129,7 @@ FEATURES = tuple(feature.value for feature in Feature)  # the features that this
 NEEDS = {  # unsolicited messages, and the feature that the receiver must support
     MessageType.TASK_OUTPUT: Feature.LIVE_OUTPUT,
     MessageType.TASK_CALL: Feature.CALLS,
+    MessageType.HOSTED_REQUEST: Feature.HOSTED,
     MessageType.STEP: Feature.STEPS,
     MessageType.STEP_PART: Feature.LARGE_STEPS,
     MessageType.TASK_STEER: Feature.STEERING,

@@ -28,6 +28,7 @@ from crdt.sync import messages as sync
 from lending.protocol import messages as work_messages
 from lending.protocol import request_messages
 from lending.protocol.backups.messages import WorkCopied, WorkCopy
+from lending.protocol.hosted.messages import HostedReport, HostedRequest
 from lending.protocol.messages import MoveOffers
 from lending.protocol.migration import messages as migration_messages
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
@@ -146,6 +147,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.SHARED_REPLY: SharedReply,
     MessageType.STEP: StepRequest,
     MessageType.STEP_PART: StepPart,
+    MessageType.HOSTED_REQUEST: HostedRequest,
+    MessageType.HOSTED_REPORT: HostedReport,
     MessageType.STEP_ANSWER: StepAnswer,
     MessageType.TASK_CALL: work_messages.TaskCall,
     MessageType.CALL_ANSWER: work_messages.CallAnswer,

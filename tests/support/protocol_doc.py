@@ -44,6 +44,7 @@ from lending.protocol import agent_io, permits, request_messages, schemas, spend
 from lending.protocol import messages as work_messages
 from lending.protocol.backups import messages as backup_messages
 from lending.protocol.directory import catalog
+from lending.protocol.hosted import messages as hosted_messages
 from lending.protocol.migration import messages as migration_messages
 from lending.protocol.shared import messages as fleet_borrower_messages
 from lending.protocol.shared.calls import messages as call_messages
@@ -74,6 +75,7 @@ _SPOKEN = (
     call_messages,
     schemas,
     step_messages,
+    hosted_messages,
     fleet_messages,
     log_messages,
     delta,

@@ -135,6 +135,8 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.STEP: "StepRequest",
         MessageType.STEP_ANSWER: "StepAnswer",
         MessageType.STEP_PART: "StepPart",
+        MessageType.HOSTED_REQUEST: "HostedRequest",
+        MessageType.HOSTED_REPORT: "HostedReport",
         MessageType.TASK_CALL: "TaskCall",
         MessageType.CALL_ANSWER: "CallAnswer",
         MessageType.TASK_MOVED: "TaskMoved",

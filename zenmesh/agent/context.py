@@ -27,6 +27,8 @@ class TaskContext:
         self.requests = StepRequests(attempt, is_supported=self.has_steps, max_result=max_result)
         is_cleanup = message.get("cleanup", False)
         self.replay = Replay(attempt, self.requests, hooks.patience_s, has_state=has_state, is_cleanup=is_cleanup)
+        self.is_hosted: bool = message.get("hosted", False)
+        self.replay.is_strict |= self.is_hosted
         self.has_history: bool = message.get("has_history", False)  # if false, it may still have one
         self.once = OnceActions(attempt, hooks)
         self.names = StepNames(attempt.changes)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TypeVar
 
 from zenmesh.agent.wrapped_errors import unwrap_cause
@@ -16,15 +17,22 @@ class Failed(Exception):
 
     `retry_after_s` is the least time to wait before the step or the task is retried. With `retry=False`, the failure
     is permanent: it ends the retries of both.
+
+    The caller of a hosted agent can read the message of a `Failed` that your code creates, and no other error.
     """
 
     retry = True
+    is_public = False
 
     def __init__(self, message: str, *, retry_after_s: float = 0, retry: bool = True) -> None:
         super().__init__(message)
         self.retry_after_s = retry_after_s
         if not retry:
             self.retry = False
+        if (
+            not sys._getframe(1).f_globals.get("__name__", "").startswith("zenmesh.")
+        ):  # those name steps and questions
+            self.is_public = True
 
 
 class InvalidInput(Failed):

@@ -14,6 +14,7 @@ from zenmesh.agent.attempt_span import AttemptSpan
 from zenmesh.agent.conclusion import call_function, report_result
 from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
+from zenmesh.agent.errors import Failed
 from zenmesh.agent.event_loop import run_asyncio, run_cancellable, run_until_complete
 from zenmesh.agent.failures import on_sigint, reporting_errors
 from zenmesh.agent.signatures import adapt_function, describe_function
@@ -28,7 +29,9 @@ class Agent:
     def __init__(
         self, work: Callable[..., object], ready: dict[str, object], loop: str = "asyncio", strict: bool = False
     ) -> None:
-        self.work = _make_strict(adapt_function(work)) if strict else adapt_function(work)
+        self.is_hosted = ready.get("hosted") is True
+        """Whether the function runs only as a hosted agent."""
+        self.work = _make_strict(adapt_function(work), self.is_hosted) if strict else adapt_function(work)
         """The decorated function. It takes only the task, because a typed function is wrapped."""
         self.__name__: str = getattr(work, "__name__", type(work).__name__)
         self.__doc__ = work.__doc__
@@ -145,10 +148,12 @@ class Agent:
             await asyncio.to_thread(old.shutdown)
 
 
-def _make_strict(work: Callable[[Task], object]) -> Callable[[Task], object]:
+def _make_strict(work: Callable[[Task], object], is_hosted: bool) -> Callable[[Task], object]:
     @wraps(work)
     def call(task: Task) -> object:
         __tracebackhide__ = True
+        if is_hosted and not task._context.is_hosted:
+            raise Failed("this agent must be hosted, but its node is too old: the lender must upgrade zenmesh")
         task._context.replay.is_strict = True
         return work(task)
 
@@ -163,6 +168,7 @@ def agent(
     loop: Literal["asyncio", "trio"] = "asyncio",
     concurrency: int = 1,
     strict: bool = False,
+    hosted: bool = False,
 ) -> Callable[[Callable[[Task], object] | Callable[[Task, Any], object]], Agent]:
     """Turn a function, plain or async, into an `Agent`.
 
@@ -175,6 +181,8 @@ def agent(
             than 1 requires an async function.
         strict: Fail a task before it acts again if it skips a once-only step that an earlier attempt has started.
             Otherwise, that is only a warning.
+        hosted: Run each request from another swarm as this node's own task, whose steps, questions and subtasks the
+            caller can neither see nor change. It implies `strict`.
     """
     if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
         raise ValueError(f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, not {concurrency!r}")
@@ -184,11 +192,12 @@ def agent(
 
     def decorate(work: Callable[..., object]) -> Agent:
         ready: dict[str, object] = {"version": version, "state": True, "dependencies": dependencies}
+        ready |= {"hosted": True} if hosted else {}
         if _is_async(work):
             ready["concurrency"] = concurrency
         elif concurrency > 1:
             raise TypeError(f"concurrency={concurrency} requires an async function: use `async def`, or raise count")
-        return Agent(work, ready, loop, strict)
+        return Agent(work, ready, loop, strict or hosted)
 
     return decorate
 

@@ -491,6 +491,12 @@ class TaskInfo(TypedDict):
     """Whether the task belongs to the fleet, instead of to this node."""
     user: NotRequired[str | None]
     """The person for whom the task was submitted, as its submitter claims; null if none was given."""
+    hosted: NotRequired[bool]
+    """Whether the task was sent to a hosted agent. Its steps, log and subtasks then stay at `swarm`."""
+    caller: NotRequired[str | None]
+    """If the task serves a request to this node's hosted agent, the swarm that sent the request; otherwise null."""
+    caller_key: NotRequired[str | None]
+    """The key of the task at `caller`. It is null in a subtask."""
     session: NotRequired[str | None]
     """The name of the task's session; null if it has none."""
     schema: NotRequired[str | None]

@@ -351,6 +351,7 @@ class _SimulatedNode:
         except ValueError as error:
             raise UsageError(f"a node would reject the input: {error}") from None
         flags = {"steps": True, "large_steps": True, "restarts_stream": True, "cleanup": execution.run.cancelled}
+        flags["hosted"] = submission.agent.is_hosted
         flags["has_history"] = (False, page_name(0)) in execution.steps
         execution.waits.begin_attempt()
         self._answers: deque[dict[str, Any]] = deque()

@@ -208,6 +208,9 @@ def lend(
         Number, _option("--concurrency N", "Run up to N tasks in each process. A Python function must be async.")
     ] = None,
     force: _Force = False,
+    hosted: Annotated[
+        Switch, _option("--hosted/--no-hosted", "Run requests as your own tasks, whose steps callers cannot see.")
+    ] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -224,6 +227,7 @@ def lend(
         "mode": mode,
         "count": count,
         "concurrency": concurrency,
+        "hosted": hosted,
         "lend_to": to or None,
         "move_to": move_to or None,
         "key_file": key_file and _absolute(key_file),

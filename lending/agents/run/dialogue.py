@@ -92,6 +92,8 @@ class _Line(msgspec.Struct):
     state: Any = False
     dependencies: Any = None
     concurrency: Any = 0
+    hosted: Any = False
+    public: Any = False
     task: Any = ""
     key: Any = ""
     value: msgspec.Raw = msgspec.Raw(b"null")
@@ -224,7 +226,7 @@ class Dialogue:
         more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key, "caller": order.caller}
         more |= {"steps": True, "large_steps": True}
         flags = {"cleanup": order.cleanup, "has_history": order.has_history, "restarts_stream": order.restarts_stream}
-        more |= {name: True for name, is_set in flags.items() if is_set}
+        more |= {name: True for name, is_set in (flags | {"hosted": order.hosted}).items() if is_set}
         if order.user:
             more["user"] = order.user
         if order.session:
@@ -426,6 +428,7 @@ class Dialogue:
             release=context.pool.code_version if context.pool.release else "",
             schema=self._valid_schema(bytes(said.schema)),
             concurrency=max(0, said.concurrency) if type(said.concurrency) is int else 0,
+            hosted=said.hosted is True,
         )
         self.uses_state = said.state is True
         context.changes.notify()
@@ -575,6 +578,7 @@ class Dialogue:
                     failed_subtask=valid_task_id(said.subtask),
                     invalid_input=said.code == Code.INVALID_INPUT,
                     is_permanent=said.code == Code.FAILED_PERMANENTLY,
+                    shows_error=said.public is True,
                 )
 
     def _on_suspend(self, said: _Line) -> None:

@@ -57,7 +57,7 @@ class SharedProcess:
         if self.dialogue is not None and self._authority != self.context.authority:
             self.restart("the gateway has new CA certificates")
         other = next(iter(self._runs.values()), run)
-        is_compatible = other.order.borrower == run.order.borrower and self._runs.get(run.order.task, run) is run
+        is_compatible = other.order.tenant == run.order.tenant and self._runs.get(run.order.task, run) is run
         return self.dialogue is not None and is_compatible and not self.awaits_turn(run)
 
     def awaits_turn(self, run: Run) -> bool:
@@ -73,9 +73,9 @@ class SharedProcess:
         now = self._joined_at[run.order.task] = trio.current_time()
         if (suspect := self.suspects.find(run.order)) and suspect.cohort:
             self._turns[run.order.task] = suspect.cohort, now + suspect.turn_s
-        if (log := self.context.log).owner != run.order.borrower:
+        if (log := self.context.log).owner != run.order.tenant:
             log.begin()
-            log.owner = run.order.borrower
+            log.owner = run.order.tenant
 
     def leave(self, run: Run) -> None:
         """Record that the files of `run` have been removed."""

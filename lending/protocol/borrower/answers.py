@@ -199,6 +199,9 @@ class Answers:
             "started_by": task.started_by or None,
             "shared": self._store.is_shared,
             "user": task.terms.user or None,
+            "hosted": bool(task.terms.owner),
+            "caller": self._tasks.offers.name_of(task.terms.caller) if task.terms.caller else None,
+            "caller_key": task.terms.request.key if task.terms.request else None,
             "session": task.terms.session or None,
             "schema": task.terms.schema or None,
         }
@@ -219,6 +222,8 @@ class Answers:
         """Return why the task is waiting, and what ended its previous attempt."""
         if task.is_delayed:
             return Coded(Code.DELAYED, "it is delayed")
+        if task.terms.owner and self._tasks.hosted is not None:
+            return self._tasks.hosted.reason(task)
         if task.blocked:
             if open_ := next(filter(None, map(self._store.active, task.after)), None):
                 return Coded(Code.WAITS_FOR_TASK, f"it waits for {open_.label}")

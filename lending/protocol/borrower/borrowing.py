@@ -158,7 +158,7 @@ class Borrowing(Service):
     def why_waiting(self, want: Requirements) -> str:
         """Explain why no agent is available, including any problem with a local agent."""
         own = self._own_problem(want.type) if self._context.me.peer in self._offers.candidates(want) else ""
-        return "; ".join(filter(None, [self._offers.why_waiting(want), own]))
+        return "; ".join(filter(None, [self.requests.own_refusal(want) or self._offers.why_waiting(want), own]))
 
     def refusal(self, type_: str, swarm: str | None, now: Instant) -> Failure | None:
         """If no lender offers this agent type, return a failure that lists the available types."""
@@ -193,6 +193,7 @@ class Borrowing(Service):
         """
         if (
             borrowed.type != want.type
+            or borrowed.caller != want.caller
             or want.lease not in (None, borrowed.lease.id)
             or not self._direct.reaches(borrowed.lender)
         ):
@@ -320,7 +321,7 @@ class Borrowing(Service):
         """
         self._forget(borrowed, "released", out)
         self._direct.send(borrowed.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=borrowed.lease.id), now, out)
-        if not others_wait:
+        if not (others_wait or borrowed.caller):
             self._offers.adjust(borrowed.lender, borrowed.type, 1)
 
     # acquiring a lease
@@ -332,12 +333,12 @@ class Borrowing(Service):
                 continue
             borrowed = BorrowedLease(lease, peer, request.want.type, request.sent, request.sent, now)
             self._leases[lease.id], borrowed.in_series = borrowed, request.sent < self._series_until
-            borrowed.yields = lease.id in grant.yielding
+            borrowed.yields, borrowed.caller = lease.id in grant.yielding, request.want.caller
             borrowed.step(BorrowedState.IDLE, out, swarm=self._context.name_of_peer(peer), agent=lease.agent)
             self._plan_renewal(borrowed, now)
             leases.append(borrowed)
         out.notify(Granted(request, leases))
-        if self.requests.were_at_limit:
+        if self.requests.were_at_limit or request.want.caller:
             out.notify(AgentsMayBeFree())
 
     def _give_back(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:

@@ -45,8 +45,11 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
         task.parent = parent.id
         if outer := parent.terms.session or parent.terms.outer_session:
             task.terms = structs.replace(task.terms, outer_session=outer)
-        if parent.terms.caller:
-            task.terms = structs.replace(task.terms, caller=parent.terms.caller)
+        if parent.terms.hops or parent.terms.is_hosted:
+            stays = parent.terms.is_hosted and task.swarms in ((), parent.swarms)
+            task.terms = structs.replace(
+                task.terms, caller=parent.terms.caller, hops=parent.terms.hops, is_hosted=stays
+            )
         task.origin = task.repository = ""  # otherwise `last` in the user's directory could select this subtask
     _inherit(kind, task, parent, among)
     if kind in (*TURNS, Derived.CHECK):
@@ -70,6 +73,10 @@ def derive_rerun(task: Task, failed: Task) -> None:
     # Approving a plan ends plan mode, but the new task's agent has to propose its own plan.
     task.plan |= any(remark.reply and remark.reply.approve for remark in failed.remarks)
     task.batch, task.in_batch = failed.batch, failed.in_batch
+    if (terms := failed.terms).hops or terms.is_hosted:
+        task.terms = structs.replace(
+            task.terms, caller=terms.caller, request=terms.request, hops=terms.hops, is_hosted=terms.is_hosted
+        )
     if failed.terms.session or failed.terms.outer_session:  # a cleanup replays from the same state
         inherited = {"outer_session": failed.terms.outer_session, "start_state": failed.terms.start_state}
         task.terms = structs.replace(task.terms, **inherited)
@@ -179,7 +186,9 @@ def _check_subtask(task: Task, parent: Task) -> None:
     rules = {
         "this task is not allowed to submit subtasks": parent.subtask_depth > 0,
         f"its subtask_depth must be less than {parent.subtask_depth}": task.subtask_depth < parent.subtask_depth,
-        "it specifies a swarm that its parent is not allowed to use": all(map(parent.admits, task.swarms)),
+        "it specifies a swarm that its parent is not allowed to use": (
+            parent.terms.is_hosted or all(map(parent.admits, task.swarms))
+        ),
         "its memory_prefix must start with its parent's memory_prefix": prefix is None or parent.may_use_key(prefix),
         "its topic_prefix must start with its parent's topic_prefix": topics is None or parent.may_publish(topics),
         "a subtask can only use the files that were sent to its parent": task.files in (None, parent.files),

@@ -87,6 +87,7 @@ class BorrowedLease:
     returnable: set[str] = field(default_factory=set)  # runs sent to the backlog: they may return unstarted
     spent: bool = False  # no more tasks are assigned to it
     yields: bool = False  # after its `duration_s`, another swarm's booking may take its agent
+    caller: bytes = b""  # as in the `Requirements` that it was requested for
 
     @property
     def runs(self) -> list[str]:

@@ -72,6 +72,9 @@ class Requirements(NamedTuple):
     schema: bytes = b""  # the hash of the schema that the pool must honor
     mismatches: tuple[bytes, ...] = ()  # schemas that the input does not fit; avoided while a pool honors `began`
     began: bytes = b""
+    hosted: bool | None = None  # whether the agent must be another swarm's hosted agent; None: either
+    owner: bytes = b""  # the swarm whose hosted agent has already been sent the task's key
+    caller: bytes = b""  # the swarm that this node's own agents would be working for
 
 
 @dataclass(slots=True)
@@ -215,6 +218,7 @@ class ReceivedOffers:
             and want.coding_agent in ("", self.coding_agent(peer, want.type) or PROGRAM)
             and not self._unmet(want, peer)
             and want.works_on in (None, self.works_on(peer, want.type))
+            and want.hosted in (None, self.is_hosted(peer, want.type))
             and self._fits_schema(want, peer)
         )
 
@@ -259,6 +263,13 @@ class ReceivedOffers:
         builds = want.builds_at and self.works_on(peer, want.type) and self._context.swarm_of(peer) in want.builds_at
         return tuple(dict.fromkeys((*want.needs, Feature.BUILDS_ON))) if builds else want.needs
 
+    def is_hosted(self, peer: PeerId, type_: str) -> bool:
+        """Return True if the pool takes requests instead of leases. A node leases its own hosted agents."""
+        return peer != self._context.me.peer and (offer := self.of(peer, type_)) is not None and offer.hosted
+
+    def has_hosted(self, type_: str) -> bool:
+        return any(self.is_hosted(peer, type_) for peer in self._offers)
+
     def works_on(self, peer: PeerId, type_: str) -> bool:
         """Return True if the lender's agents of this type work on the lender's own project."""
         offer = self.of(peer, type_)
@@ -277,6 +288,11 @@ class ReceivedOffers:
 
         Return an empty string if an agent supports them, or if the type is not offered at all.
         """
+        if want.hosted is False and not (self.matching(want._replace(budget_milli=None)) or self._away_with(want)):
+            hosted = self.matching(want._replace(hosted=True, works_on=None, needs=(), budget_milli=None))
+            if hosted:
+                why = "is hosted: it takes only an input of up to 1 MB, without files, leases or earlier tasks"
+                return f"the {want.type} agent of {self._names(peer for peer, _ in hosted)} {why}"
         if want.works_on is False and not self.matching(want._replace(budget_milli=None)):
             others = self.matching(want._replace(works_on=True, choices=None, image="", needs=(), budget_milli=None))
             if others and not self._away_with(want):
@@ -311,6 +327,7 @@ class ReceivedOffers:
         context = self._context
         return (
             want.pinned_lender in ("", peer)
+            and want.owner in (b"", context.swarm_of(peer))
             and (want.swarm is None or swarm_named(context.chain, want.swarm) == context.swarm_of(peer))
             and (not want.swarms or context.swarm_of(peer) in want.swarms)
             and (peer == context.me.peer or not context.is_out())
@@ -392,6 +409,7 @@ class ReceivedOffers:
         lenders are picked at random, and the one with the better `terms` wins.
         """
         found = [peer for peer, offer in self.candidates(want).items() if offer.free and peer != without]
+        found = [peer for peer in found if not self.is_hosted(peer, want.type)]
         found = [peer for peer in found if peer != want.avoid] or found
         if self._context.me.peer in found or not found:
             return self._context.me.peer if found else None
@@ -433,6 +451,8 @@ class ReceivedOffers:
     def why_waiting(self, want: Requirements) -> str:
         """Explain why no agent is available."""
         matching, candidates = dict(self.matching(want)), self.candidates(want)
+        if want.owner:
+            return f"its key belongs to the hosted agent of {self.name_of(want.owner)}"
         if not matching:
             return self._why_none(want)
         if want.lease is not None:
@@ -684,6 +704,9 @@ class ReceivedOffers:
         names = [want.swarm] if want.swarm else [self._context.name_of(SwarmId(swarm)) for swarm in want.swarms]
         names = [self._names([PeerId(want.pinned_lender)])] if want.pinned_lender else names
         return f"{', '.join(names)} {'offers' if len(names) == 1 else 'offer'} no" if names else f"{otherwise} offers"
+
+    def name_of(self, swarm: bytes) -> str:
+        return self._context.name_of(SwarmId(swarm))
 
     def _names(self, peers: Iterable[PeerId]) -> str:
         return ", ".join(sorted(map(self._context.name_of_peer, peers)))

@@ -35,6 +35,7 @@ class Queue:
         self._groups: dict[Requirements, Group] = {}
         self._group_of: dict[str, Group] = {}
         self.since_ms: dict[str, int] = {}  # when each task began to wait, by the wall clock
+        self._turns: dict[bytes, int] = {}  # when each caller of a hosted agent was last served; b"" is this node
 
     def __len__(self) -> int:
         return len(self._group_of)
@@ -61,8 +62,15 @@ class Queue:
         return self._group_of.get(task.id)
 
     def groups(self) -> list[Group]:
-        """Return all task groups, sorted so that the group with the most urgent task comes first."""
-        return sorted(self._groups.values(), key=_rank)
+        """Return all task groups, sorted so that the group with the most urgent task comes first.
+
+        The callers of hosted agents take turns with each other and with this node, whatever their priorities.
+        """
+        return sorted(self._groups.values(), key=lambda group: (self._turns.get(group.want.caller, 0), _rank(group)))
+
+    def note_turn(self, task: Task) -> None:
+        """Record that a task has received an agent."""
+        self._turns[task.terms.caller] = max(self._turns.values(), default=0) + 1
 
 
 def _rank(group: Group) -> tuple[int, bool, int]:
@@ -91,6 +99,8 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         avoid=task.lender,
         swarms=task.swarms,
         despite_block=task.despite_block,
+        hosted=None if task.may_be_hosted else False,
+        caller=task.terms.caller,
         failed=tuple(sorted({one.lender for one in task.attempts if one.unfit or (one.failed and picky)})),
         needs=tuple(order.needs()),
         choices=task.choices,

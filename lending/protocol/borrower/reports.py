@@ -145,7 +145,7 @@ class Reports(Service):
                 self._checkpoints.of_running(peer, progress.run, progress.checkpoint, now, out)
         elif not attempt.answered and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
-        self._limit_tokens(task, now, out)
+        self.enforce_limits(task, now, out)
 
     def _record_release(self, task: Task, attempt: Attempt, release: str, now: Instant) -> None:
         if release and release != attempt.release:
@@ -194,7 +194,7 @@ class Reports(Service):
         self._store.commit(now, out)
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
-    def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
+    def enforce_limits(self, task: Task, now: Instant, out: Outbox) -> None:
         """Enforce the limits that a task shares with its subtasks and change requests.
 
         The task and each of its ancestors are checked, and a task that has reached such a limit fails. The borrower
@@ -335,7 +335,7 @@ class Reports(Service):
         lease, acknowledge = task.on, partial(self._acknowledge, PeerId(attempt.lender), result)
         self.outcomes.finish(task, attempt, self.streams.on_result(task, attempt, result, now, out), now, out)
         self._check_lease(task, "the lease has ended", now, out)
-        self._limit_tokens(task, now, out)
+        self.enforce_limits(task, now, out)
         if self._tasks.borrowing.find(lease) is None and not self._tasks.queue:
             acknowledge(now, out)  # no task follows, so the acknowledgement shares a frame with LEASE_RELEASE
         else:

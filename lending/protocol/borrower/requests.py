@@ -48,6 +48,7 @@ class LeaseRequests(Service):
         self._requests: dict[bytes, Request] = {}  # by correlation ID
         # (lender, type, conversation) -> the priority last sent.
         self._waits_at: dict[tuple[PeerId, str, str], int] = {}
+        self._own_refusals: dict[tuple[bytes, str], str] = {}  # by caller and type
         self.forecast = Forecast(context, offers)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -76,6 +77,8 @@ class LeaseRequests(Service):
 
     def ask(self, want: Requirements, now: Instant, out: Outbox) -> bool:
         """Request a lease from a lender that has a free agent. Return False if no request was sent."""
+        if self._is_for_caller(want):
+            return self._ask_own(want, now, out)
         refused = (PeerId(want.pinned_lender), want.type, want.conversation) in self._waits_at
         peer = (
             None
@@ -94,6 +97,25 @@ class LeaseRequests(Service):
             self._context.timers.set(("silent", correlation), now + SILENT, silent)
         return True
 
+    def _is_for_caller(self, want: Requirements) -> bool:
+        return bool(want.caller) and any(peer == self._context.me.peer for peer, _ in self._offers.matching(want))
+
+    def _ask_own(self, want: Requirements, now: Instant, out: Outbox) -> bool:
+        """Request one of this node's agents for the caller of a hosted agent.
+
+        The node's offers to itself do not say what is free for that caller, so it asks for one at a time, until it is
+        refused.
+        """
+        asked = ((one.want.caller, one.want.type) for one in self._requests.values())
+        if (want.caller, want.type) in (*asked, *self._own_refusals):
+            return False
+        self._request_one(self._context.me.peer, want, now, out)
+        return True
+
+    def own_refusal(self, want: Requirements) -> str:
+        """Return why this node's agents are not working for a caller, or ""."""
+        return self._own_refusals.get((want.caller, want.type), "")
+
     def ask_booked(self, want: Requirements, lender: PeerId, unused: int, now: Instant, out: Outbox) -> bool:
         """Request one of a booking's `unused` agents. Return False if all of them have already been requested."""
         asked = sum(
@@ -109,10 +131,12 @@ class LeaseRequests(Service):
 
         A busy lender refuses the request, but then sends new offers as soon as one of its agents is free.
         """
+        if want.hosted or self._is_for_caller(want):
+            return
         lenders = (
             [PeerId(want.pinned_lender)]
             if want.pinned_lender
-            else list(self._offers.candidates(want))[:MAX_WAITLISTS]
+            else list(self._offers.candidates(want._replace(hosted=False)))[:MAX_WAITLISTS]
         )
         for peer in filter(self._direct.reaches, lenders if want.lease is None else ()):
             if self._tell_priority(peer, want):
@@ -129,6 +153,8 @@ class LeaseRequests(Service):
 
     def _forget_waits(self, peer: PeerId) -> None:
         self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}
+        if peer == self._context.me.peer:
+            self._own_refusals.clear()
 
     def look_again(self) -> None:
         """Forget which lenders' waiting lists this node has joined.
@@ -136,6 +162,7 @@ class LeaseRequests(Service):
         The node will then send those lenders new requests, in case an earlier message was lost.
         """
         self._waits_at.clear()
+        self._own_refusals.clear()
         self.forecast.denied.clear()
 
     def asked_for(self) -> set[str]:
@@ -161,7 +188,9 @@ class LeaseRequests(Service):
         """Send a lease request, and return its correlation ID."""
         correlation, want = self._context.rng.bytes(16), request.want
         self._requests[correlation] = request
-        self._offers.adjust(request.peer, want.type, -request.count)
+        caller = want.caller if request.peer == self._context.me.peer else b""
+        if not caller:
+            self._offers.adjust(request.peer, want.type, -request.count)
         message = LeaseRequest(
             correlation=correlation,
             type=want.type,
@@ -172,6 +201,7 @@ class LeaseRequests(Service):
             priority=want.priority,
             conversation=want.conversation,
             context=request.context.encode(),
+            caller=caller,
         )
         self._direct.send(request.peer, MessageType.LEASE_REQUEST, message, now, out)
 
@@ -196,6 +226,10 @@ class LeaseRequests(Service):
 
     def _on_refusal(self, peer: PeerId, refusal: LeaseRefusal, now: Instant, out: Outbox) -> None:
         request = self._answered(refusal.correlation)
+        if request.want.caller and peer == self._context.me.peer:
+            self._own_refusals[request.want.caller, request.want.type] = refusal.reason
+            self._decline(Declined(request, refusal.reason, refusal), out)
+            return
         self._tell_priority(peer, request.want)
         if not (refusal.moved_to or refusal.gone) or not request.want.conversation:
             self._offers.refused(peer, request.want.type, "" if refusal.busy else refusal.reason)

@@ -36,7 +36,9 @@ def lenders_above(chain: Sequence[Task]) -> list[str]:
 
 def may_use_open_agents(root: Task, me: bytes) -> bool:
     """Return True if the user has named this swarm with `--to`. A started task's swarms are an agent's choice."""
-    return me in root.swarms if root.terms.start is None else root.terms.start.may_use_open_agents
+    if root.terms.start is not None:
+        return root.terms.start.may_use_open_agents
+    return me in root.swarms and not root.terms.is_hosted
 
 
 def copy_schedule(task: Task, earlier: Task) -> None:

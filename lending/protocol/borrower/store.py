@@ -113,7 +113,7 @@ def _share_values(task: Task) -> None:
 
     Decoding creates a copy of each value, which adds 1 kB to every open task.
     """
-    for name in ("id", "key", "type", "run", "lender", "at", "agent", "usage"):
+    for name in ("id", "key", "type", "run", "lender", "at", "agent", "usage", "terms"):
         setattr(task, name, _first_equal(getattr(task, name)))
     for attempt in task.attempts:
         for name in ("run", "lender", "swarm", "agent", "usage", "cause", "cause_code", "schema"):

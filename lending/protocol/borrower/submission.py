@@ -132,6 +132,11 @@ class Submission(Service):
         item, once = TaskItem(input=Raw(options.input), key=options.key), dataclasses.replace(options, rerun=False)
         return self._accept(once, [item], starter, now, out, is_detached=True)[0][0]
 
+    def host(self, options: TaskSubmit, prepare: Callable[[Task], None], now: Instant, out: Outbox) -> Task:
+        """Queue the task for a request to a hosted agent. `prepare` changes it before any check. Raises Refused."""
+        item = TaskItem(input=Raw(options.input), data=options.data, key=options.key)
+        return self._accept(options, [item], None, now, out, prepare=prepare)[0][0]
+
     def check_new(self, task: Task, now: Instant) -> None:
         """Raise Refused unless a task that was built elsewhere can run, and fits within the node's limits."""
         self._admit(TaskOptions(), [task], now)
@@ -289,12 +294,13 @@ class Submission(Service):
         out: Outbox,
         *,
         is_detached: bool = False,
+        prepare: Callable[[Task], None] = lambda draft: None,
     ) -> list[tuple[Task, str]]:
         """Return a task and a warning for each item. The task is either new, or an existing task with the same key.
 
         Either all items are accepted or none is.
         """
-        draft = self._draft(options, parent, now)
+        prepare(draft := self._draft(options, parent, now))
         if parent is not None and is_detached:
             detach(self._store, draft, parent, self._context.me.swarm)
         new: dict[str, Task] = {}  # by key

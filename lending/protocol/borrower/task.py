@@ -46,6 +46,7 @@ MAX_ATTEMPTS = 20  # the maximum number of attempts that a task records
 SUMMARY = 200  # characters
 CLEANUP_S = 300  # the time limit of one attempt at a cleanup task
 STOP_MS = 6000  # a lender kills a cancelled agent within this time
+HOSTED_CHOICE = "\x1ehosted"  # the key of the effect that names the owner of a key (`hosted/choices.py`)
 YEAR_S = 366 * 24 * 3600
 REPLACED = Coded(
     Code.QUEEN_REPLACED, "another node took over as queen, and goes on with this task if she has a copy: ask there"
@@ -391,6 +392,13 @@ class Task(Struct, array_like=True, kw_only=True):
         return bool(self.terms.session) and not self.terms.turn
 
     @property
+    def may_be_hosted(self) -> bool:
+        """True if a hosted agent can run the task. It receives no files, so those of a subtask's parent stay here."""
+        has_files = self.input_files or (self.files and not self.parent) or self.want_files or self.attachments
+        is_tied = self.after or self.continues or self.lease or self.cleans_up or self.terms.session
+        return not (has_files or is_tied or self.read_only)
+
+    @property
     def rank(self) -> tuple[int, int]:
         """The task's sort key in the queue."""
         return -self.priority, self.number
@@ -544,7 +552,7 @@ class Task(Struct, array_like=True, kw_only=True):
     def describe(self) -> None:
         """Compute the task's summary and digest. Unlike the input, both are part of its archived head."""
         self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]
-        self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
+        self.digest = work_digest(self.type, self.raw, self.input, self.input_files, self.continues)
 
     @property
     def may_have_steps(self) -> bool:
@@ -623,9 +631,14 @@ class Task(Struct, array_like=True, kw_only=True):
             follows=self.change.bases[-MAX_FOLLOWS:] if is_follow_up else (),
             cleanup=bool(self.cleans_up),
             user=self.terms.user,
+            request_key=self.terms.request.key if self.terms.request else "",
             session=self.terms.session,
             schema=bytes.fromhex(self.terms.schema),
         )
+
+
+def work_digest(type_: str, raw: bool, input_: bytes, input_files: bytes | None = None, continues: str = "") -> bytes:
+    return sha256(cbor.encode([type_, raw, input_, input_files, continues]))[:8]
 
 
 class Holder(Struct, frozen=True, array_like=True):

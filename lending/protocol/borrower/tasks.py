@@ -12,6 +12,8 @@ produced it.
 An agent that is waiting for an answer, or for a subtask that is, *suspends* its task. A suspended task is QUEUED, but
 it is not in the queue and its deadline is paused. It resumes when one of its questions closes or a subtask ends.
 
+A task that was sent to a hosted agent has no lease, is not in the queue, and has the state of the owner's task.
+
 `outcomes.py` chooses the transition that follows a run's result.
 """
 
@@ -20,12 +22,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from lending.protocol.agent_io import Pool
 from lending.protocol.archive_io import Search
 from lending.protocol.borrower.attempt import LAST, NODE_LOST, Attempt, task_of
 from lending.protocol.borrower.borrowing import Borrowing
 from lending.protocol.borrower.budgets import TaskBudgets
 from lending.protocol.borrower.delays import Delays
+from lending.protocol.borrower.hosted_tasks import Owners, pin_to_pool
 from lending.protocol.borrower.lease import BorrowedLease
 from lending.protocol.borrower.metrics import TaskMetrics
 from lending.protocol.borrower.negotiation.wording import yield_text
@@ -122,6 +127,8 @@ class Tasks(Service):
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
         self.before_end: Callable[[Task], None] = lambda task: None  # may add warnings
         self.on_add: Callable[[Task], None] = lambda task: None  # runs before a new task is stored
+        self.hosted: Owners | None = None
+        self.hosted_pool: Callable[[str], Pool | None] = lambda type_: None  # this node's own, by type
         # QUEUED tasks whose last run may still be active at an unreachable lender.
         self._cut_off: dict[str, Task] = {}
         # The waits of tasks that were sent to a lender's backlog. They are not final, since the task may be returned.
@@ -149,7 +156,7 @@ class Tasks(Service):
         wall_ms = self._context.wall_ms(now)
         self.sessions.begin(now, out)
         for task in self._store.all_active():
-            if task.state is TaskState.RUNNING:
+            if task.state is TaskState.RUNNING and not task.terms.owner:
                 self._adopt(task, now, out)
             elif task.on is not None:
                 self._cut_off[task.id] = task
@@ -303,7 +310,7 @@ class Tasks(Service):
         if task.is_delayed:
             self.delays.hold(task, now)
             return
-        if task.blocked or task.comparison or task.is_suspended:
+        if task.blocked or task.comparison or task.is_suspended or task.terms.owner:
             return
         if task.awaits_session and (delay <= 0 or task.cleans_up) and not self.sessions.join(task, now):
             return
@@ -321,6 +328,8 @@ class Tasks(Service):
         needs = self._store.step_features(task) or ([Feature.STEPS] if any(map(_needs_steps, task.attempts)) else [])
         if needs:
             want = want._replace(needs=tuple(dict.fromkeys((*want.needs, *needs))))
+        if self.hosted is not None:
+            want = self.hosted.restrict(task, want)
         has_waited_otherwise = task.attempts or task.after or task.in_plan or task.waited_ms
         self.queue.put(task, want, self._context.wall_ms(now) if has_waited_otherwise else task.submitted_ms)
         if want.failed or want.prefers:
@@ -369,11 +378,11 @@ class Tasks(Service):
         for group in self.queue.groups():
             while (task := next((task for task in group.tasks if task.id not in asked), None)) is not None:
                 want = group.want._replace(name=task.id)
-                if (borrowed := self.borrowing.idle(want)) is not None:
+                if not want.hosted and (borrowed := self.borrowing.idle(want)) is not None:
                     self._run(task, borrowed, now, out)
-                elif self.borrowing.ask(want, now, out):
+                elif not want.hosted and self.borrowing.ask(want, now, out):
                     asked.add(task.id)
-                else:
+                elif not (self.hosted and self.hosted.send(task, group.want, now, out)):
                     self._explain(group, now, out)
                     self.borrowing.requests.wait(want, now, out)
                     break
@@ -576,6 +585,9 @@ class Tasks(Service):
             task.batch = False
             if task.change.is_request:
                 out.notify(ChangeRequested(task))
+        is_users = not (task.parent or task.started_by or task.terms.is_hosted)
+        if is_users and borrowed.lender == context.me.peer and (pool := self.hosted_pool(task.type)) is not None:
+            pin_to_pool(task, pool, context.me.swarm)
         order = self._orders.build(task, borrowed, self.queue.group_of(task), now)
         if order.ahead and (works_on or not order.may_wait()):
             return False
@@ -587,6 +599,7 @@ class Tasks(Service):
             self._provisional_waits_ms[task.id] = context.wall_ms(now) - queued_ms
         else:
             self.metrics.record_wait(task, context.wall_ms(now) - queued_ms)
+        self.queue.note_turn(task)
         self._begin_attempt(task, borrowed, now, out)
         self._orders.send(task, order, borrowed, queued_ms, now, out)
         self.changed(task, now, out)
@@ -681,6 +694,49 @@ class Tasks(Service):
         borrowed = self.borrowing.find(task.on)
         return borrowed if borrowed is not None and task.run in borrowed.runs else None
 
+    # at the owner of a hosted agent
+
+    def hand_to_owner(self, task: Task, owner: bytes, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Take a task out of the queue, and begin an attempt that has no lease."""
+        context, wall_ms = self._context, self._context.wall_ms(now)
+        self.metrics.record_wait(task, wall_ms - self.queue.since_ms.get(task.id, wall_ms))
+        self.queue.discard(task)
+        context.timers.cancel(("queue", task.id))
+        self._cut_off.pop(task.id, None)
+        task.attempt, task.on, task.terms = task.attempt + 1, None, replace(task.terms, owner=owner)
+        task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(8).hex()}"
+        task.arrive(peer, context.name_of_peer(peer), task.type, wall_ms)
+        self.budgets.reserve(task, in_parts=False)
+        self._save(task, now, out)
+
+    def follow_owner(self, task: Task, state: TaskState, now: Instant, out: Outbox, *, is_waiting: bool) -> None:
+        """Give a task the state that the owner's task has. While that is waiting, the deadline is paused."""
+        if (task.state, task.is_suspended) == (state, is_waiting):
+            return
+        wall_ms, attempt = self._context.wall_ms(now), task.attempts[-1]
+        task.set_waiting(False, wall_ms)
+        if task.state is not state:
+            self._step(task, state, out, swarm=task.at)
+        attempt.ended_ms, attempt.cause, attempt.cause_code = 0, "", ""
+        if is_waiting:
+            task.leave(SUSPENDED, wall_ms)
+            task.set_waiting(True, wall_ms)
+        self._plan_deadline(task, now)
+        self._store.save(task, now)
+
+    def take_from_owner(self, task: Task, now: Instant, out: Outbox) -> None:
+        """Requeue a task that its owner has refused. That does not count as an attempt."""
+        task.budget.release(task.run)
+        task.attempt, task.attempts, task.terms = task.attempt - 1, task.attempts[:-1], replace(task.terms, owner=b"")
+        task.run = task.lender = task.at = task.agent = ""
+        self._enqueue(task, now)
+        self._save(task, now, out)
+
+    def leave_owner(self, task: Task, error: str, delay: int, now: Instant, out: Outbox) -> None:
+        """Queue a task for a retry, after its request has failed."""
+        task.terms = replace(task.terms, owner=b"")
+        self.requeue(task, error, delay, now, out, error=error)
+
     # the end of an attempt
 
     def give_up(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
@@ -719,7 +775,7 @@ class Tasks(Service):
 
     def wake(self, task: Task, now: Instant, out: Outbox) -> None:
         """Return a suspended task to the queue. Does nothing for any other task."""
-        if task.is_suspended:
+        if task.is_suspended and not task.terms.owner:
             task.set_waiting(False, self._context.wall_ms(now))
             self._enqueue(task, now)
             self._plan_deadline(task, now)

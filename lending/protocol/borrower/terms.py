@@ -23,6 +23,14 @@ class Start(Struct, frozen=True, array_like=True, kw_only=True):
     max_subtasks: Natural = MAX_SUBTASKS
 
 
+class Request(Struct, frozen=True, array_like=True, kw_only=True):
+    """At the owner of a hosted agent: the request that a task was made for."""
+
+    key: str  # the caller's
+    id: bytes
+    size: int  # of its input
+
+
 class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     """Part of a TASK record. New fields must be appended."""
 
@@ -38,6 +46,11 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     turn: int = 0  # counts the tasks that the session has started, up to this one; 0 until it may start
     start_state: bytes = b""  # the digest of the session's state that it starts from
     has_messages: bool = False  # not a setting: a client has sent it a message, perhaps before its first attempt
+    request: Request | None = None  # set together with `caller`, except in subtasks
+    hops: int = 0  # how many hosted agents the task is serving, directly or through their calls
+    is_hosted: bool = False  # it is a hosted agent's task or local subtask, whose code may call any swarm by name
+    shows_error: bool = False  # the hosted function itself raised the task's error, so the caller may read it
+    owner: bytes = b""  # at the caller of a hosted agent: the ID of the swarm that has the task's current run
 
 
 NO_TERMS = Terms()

@@ -25,7 +25,7 @@ from lending.protocol.borrower.step_errors import find_errors
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.submission import subtask_key
 from lending.protocol.borrower.subtask_steps import call_key
-from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.borrower.task import HOSTED_CHOICE, Effect, Task
 from lending.protocol.borrower.tree_entries import (
     attempt_entry,
     effect_entry,
@@ -156,7 +156,7 @@ class _Builder:
                 continue
             if not self._steps_left or size > self._bytes_left:
                 self.is_truncated = True
-            elif (effect := self._store.effect(task.key, key)) is not None:
+            elif key != HOSTED_CHOICE and (effect := self._store.effect(task.key, key)) is not None:
                 self._steps_left -= 1
                 self._bytes_left -= size
                 effects.append(effect)

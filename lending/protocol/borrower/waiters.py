@@ -30,6 +30,7 @@ class Waiters:
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers
+        self.observers: list[Callable[[Task, Instant], None]] = []  # called for every change, and may only set timers
         self._waiters: dict[int, _Waiter] = {}
         self._by_task: dict[str, dict[int, _Waiter]] = {}
 
@@ -71,6 +72,8 @@ class Waiters:
         return [] if waiter is None else list(waiter.tasks.values())
 
     def changed(self, task: Task, now: Instant, out: Outbox) -> None:
+        for observe in self.observers:
+            observe(task, now)
         for request_id, waiter in list(self._by_task.get(task.id, {}).items()):
             if task.ended:
                 del waiter.tasks[task.id]

@@ -62,8 +62,8 @@ class OwnAgents(Service):
 
         If there are more than MAX_REPORTED_AGENTS agents, leased agents are listed first.
         """
-        may_borrow = self._lender.entitlement.may_borrow
-        types = {pool.type for pool in self._roster.pools.values() if is_public(pool) or may_borrow(peer, pool)}
+        may_use = self._lender.entitlement.may_use
+        types = {pool.type for pool in self._roster.pools.values() if is_public(pool) or may_use(peer, pool)}
         agents = [agent for agent in self._roster.present() if agent.pool.type in types]
         if len(agents) > MAX_REPORTED_AGENTS:
             agents = sorted(agents, key=lambda agent: agent.lent is None)[:MAX_REPORTED_AGENTS]

@@ -48,7 +48,11 @@ class Entitlement:
         self.blocks = Blocks(context, roster)
 
     def may_borrow(self, peer: PeerId, pool: Pool) -> bool:
-        """Return True if the pool is lent to the swarm of `peer`."""
+        """Return True if `peer` may lease the pool's agents. Only this node may lease those of a hosted pool."""
+        return self.may_use(peer, pool) and (peer == self._context.me.peer or not self._roster.is_hosted(pool))
+
+    def may_use(self, peer: PeerId, pool: Pool) -> bool:
+        """Return True if the pool is lent to the swarm of `peer`, or is hosted for it."""
         if peer == self._context.me.peer:
             return True
         swarm = self._context.swarm_behind(peer)
@@ -81,6 +85,13 @@ class Entitlement:
         if lent.agent.booked is not None and lent.agent.booked[1] != self.swarm_of(lent.borrower):
             return False
         return not lent.agent.retired and self.may_borrow(lent.borrower, lent.agent.pool)
+
+    def caller_of(self, peer: PeerId, request: LeaseRequest) -> PeerId | None:
+        """Return the node of the swarm for which this node is requesting its own agent, if there is one."""
+        if peer != self._context.me.peer or not request.caller:
+            return None
+        member = self._context.chain.state.membership.everyone.get(SwarmId(request.caller))
+        return FLEET_PEER if request.caller == FLEET_SWARM else None if member is None else member.peer
 
     def swarm_of(self, peer: PeerId) -> SwarmId | None:
         """Return a borrower's swarm. This node can borrow from itself even when it is not a member."""
@@ -151,6 +162,8 @@ class Entitlement:
         Whether an agent is currently free is not considered.
         """
         pool, name = self._roster.pools.get(type_), self._context.name_of_peer(peer)
+        if pool is not None and self.may_use(peer, pool) and not self.may_borrow(peer, pool):
+            return f"the {type_} agent of {self._context.me.name} is hosted, so it cannot be leased: submit a task"
         if pool is None or not self.may_borrow(peer, pool):
             return f"{self._context.me.name} does not lend agents of type {type_} to {name}"
         if budget_milli is not None and self.cost_milli(peer, pool) > budget_milli:
@@ -167,7 +180,7 @@ class Entitlement:
         if swarm is None or peer == self._context.me.peer:
             return self.most(peer)
         leases, shared = self._roster.unshared_leases.values(), self._roster.shared
-        in_use = [lent.agent for lent in leases if self._context.swarm_behind(lent.borrower) == swarm]
+        in_use = [lent.agent for lent in leases if self._context.swarm_behind(lent.payer) == swarm]
         aside = () if booked else (one for one in self._roster.booked if one.booked and one.booked[1] == swarm)
         return self._most_agents(swarm) - len(
             {*in_use, *shared.held_by(swarm), *(shared.process_of(one) or one for one in aside)}

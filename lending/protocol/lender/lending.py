@@ -196,6 +196,14 @@ class Lending(Service):
         """Return the pools that `peer` may borrow from."""
         return self._offers.of(peer, now)
 
+    def hosted_pool(self, type_: str) -> Pool | None:
+        """Return this node's pool of this type, if it is hosted."""
+        pool = self._roster.pools.get(type_)
+        return pool if pool is not None and self._roster.is_hosted(pool) else None
+
+    def namespace_of(self, peer: PeerId) -> bytes:
+        return self._roster.namespace_of(peer)
+
     def lent_to_others(self) -> list[tuple[PeerId, str]]:
         """Return (node, agent type) for each pool of another member that this swarm is not allowed to use."""
         return self._lender.destinations.lent_to_others()
@@ -242,7 +250,7 @@ class Lending(Service):
 
     def _holder(self, agent: Agent) -> str | None:
         if agent.lent is not None:
-            return self._context.name_of_peer(agent.lent.borrower)
+            return self._context.name_of_peer(agent.lent.payer)
         return None if agent.booked is None else self._context.name_of(agent.booked[1])
 
     def lease_rows(self, now: Instant) -> list[results.Lease]:
@@ -284,7 +292,12 @@ class Lending(Service):
         decided = entitlement.decided(peer, request, now)
         if decided is None and (why := entitlement.refusal(peer, request.type, request.budget_milli)):
             return refusal(busy=False, reason=why)
-        room, longest_s = decided or (entitlement.room(peer), entitlement.longest_s(peer, request.duration_s))
+        borrower_node, caller = peer, entitlement.caller_of(peer, request)
+        longest_s = entitlement.longest_s(peer, request.duration_s)
+        peer = caller or peer  # from here on, the limits are those of the swarm that the work is for
+        room, longest_s = decided or (entitlement.room(peer), longest_s)
+        if caller is not None and self._context.swarm_behind(caller) is None:  # it has left since it was accepted
+            room = 1
         pool = self._roster.pools[request.type]
         self._calendar.set_aside(now)  # a window may have opened just now
         booked = [] if decided else self._booked(peer, pool.type)
@@ -296,17 +309,21 @@ class Lending(Service):
         self._roster.shared.resume_stalled(pool.type, borrower := self._roster.swarm_key(peer), now)
         most = min(request.count, MAX_GRANTED, room if decided else MAX_GRANTED)
         agents = [*booked, *islice(self._roster.leasable(pool, peer, request.conversation, room, now), most)]
-        if room <= 0 and not agents:
+        if room <= 0 and not agents and caller is None:
             return later(busy=False, reason=entitlement.why_no_room(peer))
         if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
             return later(busy=False, reason=pause.reason, resumes_ms=pause.resumes_ms)
-        if not agents or self.draining:
+        if not agents and caller is not None:
+            self._offers.caller_waits(caller, pool.type)
+            self._roster.shared.waits(pool.type, borrower, now)
+            return later(busy=True, reason=f"all agents of type {pool.type} are busy, or have not started")
+        if not agents or (self.draining and caller is None):  # a drain only stops new requests
             self._offers.waits(peer, request)
             self._roster.shared.waits(pool.type, borrower, now)
             state = "failing" if all(agent.failing for agent in self._roster.of_type(pool.type)) else "busy"
             reason = DRAINING_REASON if self.draining else f"all agents of type {pool.type} are {state}"
             return later(busy=True, reason=reason)
-        return self._grant_all(agents[: min(request.count, MAX_GRANTED)], peer, request, longest_s, now, out)
+        return self._grant_all(agents[: min(request.count, MAX_GRANTED)], borrower_node, request, longest_s, now, out)
 
     def _next_window(self, peer: PeerId, pool: Pool, longest_s: int, now: Instant) -> Window | None:
         """Return when `peer` could next have an agent, for a refusal.
@@ -365,6 +382,7 @@ class Lending(Service):
             duration_s=duration_s,
         )
         lent = self._lent(lease, agent, peer, now)
+        lent.caller = self._entitlement.caller_of(peer, request)
         lent.decision, lent.budget_milli = request.decision, request.budget_milli
         lent.priority = min(request.priority, len(PRIORITIES) - 1)
         lent.context = request.context.decode(errors="replace")
@@ -549,6 +567,10 @@ class Lending(Service):
             clipped(notice.version, 64),
             tuple(clipped(one, 128) for one in notice.dependencies),
         )
+        if notice.hosted != (agent.pool.type in self._roster.declared_hosted):
+            self._roster.declared_hosted ^= {agent.pool.type}
+            self._lender.destinations.publish(now, out)
+            self._publish(now, out)
         if agent.run is not None:
             self._runs.start(agent.run, now, out)
         if agent.lent is None or is_new_schema:

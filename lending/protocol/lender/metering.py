@@ -68,7 +68,7 @@ class Metering:
 
     def open(self, run: Run, now: Instant, out: Outbox) -> Quota | None:
         """Start metering a run, and return its borrower's quota."""
-        quota = self._availability.quota(run.borrower, run.lent.agent.pool, now)
+        quota = self._availability.quota(run.payer, run.lent.agent.pool, now)
         self._meters[run.name] = _Meter(run, quota)
         if quota is not None:  # update the other runs too, so that none restores the previous day's quota
             self.share(now, out, run)
@@ -83,9 +83,9 @@ class Metering:
         more = report.usage - run.spent
         run.spent += more
         limits = Limits() if quota is None else quota.limits
-        self._ledger.lent(run.borrower, meter.pool.type, more, limits, now, out, report.by_model)
+        self._ledger.lent(run.payer, meter.pool.type, more, limits, now, out, report.by_model)
         for model, usage in report.untagged:  # the borrower pays for these, but none of its tasks does
-            self._ledger.lent(run.borrower, meter.pool.type, usage, limits, now, out, ((model, usage),))
+            self._ledger.lent(run.payer, meter.pool.type, usage, limits, now, out, ((model, usage),))
         self.share(now, out, run)
         return run
 
@@ -102,8 +102,8 @@ class Metering:
         quotas: dict[tuple[PeerId, int], Quota | None] = {}
         for meter in self._meters.values():
             run, before = meter.run, meter.quota
-            if (key := (run.borrower, id(meter.pool))) not in quotas:
-                quotas[key] = self._availability.quota(run.borrower, meter.pool, now)
+            if (key := (run.payer, id(meter.pool))) not in quotas:
+                quotas[key] = self._availability.quota(run.payer, meter.pool, now)
             if (quota := quotas[key]) is None or quota == before:
                 continue
             meter.quota = quota
@@ -131,5 +131,5 @@ class Metering:
             return None
         pool = self._meters[run.name].pool
         why = "the quota was used up, but has since been renewed"
-        pause = self._availability.pause(run.borrower, pool, now)
-        return pause or self._availability.pause_after_error(run.borrower, pool, why, SHARED_PAUSE_S, now)
+        pause = self._availability.pause(run.payer, pool, now)
+        return pause or self._availability.pause_after_error(run.payer, pool, why, SHARED_PAUSE_S, now)

@@ -54,6 +54,7 @@ class OwnOffers:
         self._availability = availability
         self._last_sent: dict[PeerId, tuple[Instant, AgentOffers]] = {}
         self._waiting: dict[PeerId, dict[str, int]] = {}  # the highest priority of its requests for each type
+        self._callers_waiting: dict[tuple[PeerId, str], None] = {}
         # by type: the waiting peers that were notified since the last grant
         self._invited: dict[str, dict[PeerId, None]] = {}
         self._passed_over: Counter[tuple[PeerId, str]] = Counter()
@@ -63,7 +64,8 @@ class OwnOffers:
 
     def of(self, peer: PeerId, now: Instant) -> AgentOffers:
         """Return the pools that `peer` may borrow from."""
-        pools = [pool for pool in self._roster.pools.values() if self._entitlement.may_borrow(peer, pool)]
+        pools = [pool for pool in self._roster.pools.values() if self._entitlement.may_use(peer, pool)]
+        pools = [one for one in pools if not self._roster.is_hosted(one) or self._direct.knows(peer, Feature.HOSTED)]
         pools = [pool for pool in pools if not pool.works_on or self._direct.knows(peer, Feature.REVIEWS)]
         pools = [] if peer in self._context.successors() else pools  # a replaced queen borrows nothing
         return AgentOffers(offers=tuple(self._offer(peer, pool, now) for pool in pools))
@@ -86,6 +88,10 @@ class OwnOffers:
         waiting = self._waiting.setdefault(peer, {})
         waiting[request.type] = max(waiting.get(request.type, 0), min(request.priority, len(PRIORITIES) - 1))
 
+    def caller_waits(self, caller: PeerId, type_: str) -> None:
+        """Record that this node is waiting for its own agent, for the caller of a hosted agent."""
+        self._callers_waiting[caller, type_] = None
+
     def served(self, peer: PeerId, type_: str) -> None:
         """Record that `peer` was granted a lease, and move the other waiting borrowers up in the ranking.
 
@@ -97,14 +103,15 @@ class OwnOffers:
 
     def others_wait(self, peer: PeerId, type_: str) -> bool:
         """Return True if another borrower waits for an agent of this type."""
-        return any(other != peer for other in self._waiters(type_))
+        callers = (caller for caller, wanted in self._callers_waiting if wanted == type_)
+        return any(other != peer for other in (*self._waiters(type_), *callers))
 
     def is_wanted_back(self, lent: LentLease, now: Instant) -> bool:
         """Return True if another borrower waits for the agent of this lease."""
         roster, agent = self._roster, lent.agent
         if roster.shared.process_of(agent) is not None:
-            return roster.shared.is_wanted_back(agent, roster.swarm_key(lent.borrower), now)
-        return self.others_wait(lent.borrower, agent.pool.type)
+            return roster.shared.is_wanted_back(agent, roster.swarm_key(lent.payer), now)
+        return self.others_wait(lent.payer, agent.pool.type)
 
     def publish(self, now: Instant, out: Outbox) -> None:
         """Send changed offers to the members.
@@ -156,6 +163,7 @@ class OwnOffers:
             schema=self._roster.schema_hash(pool),
             compatible=b"".join(self._roster.schemas.honored(pool.type)[1 : 1 + earlier]),
             failing=failing,
+            hosted=self._roster.is_hosted(pool),
             assigned=assigned,
         )
 
@@ -195,6 +203,8 @@ class OwnOffers:
             self._context.timers.set(("offers resume", peer), now + wait, again)
         at, last = self._last_sent.get(peer, (0, AgentOffers(offers=())))
         awaited = any(offer.free and offer.type in self._waiting.get(peer, ()) for offer in offers.offers)
+        if peer == self._context.me.peer and self._callers_waiting:
+            awaited, self._callers_waiting = True, {}
         if offers == last and not awaited:
             return
         urgent = awaited or peer == self._context.me.peer or _terms(offers) != _terms(last)

@@ -18,6 +18,7 @@ from lending.protocol.messages import Checkpoint, Lease, TaskMoved, TaskOrder
 from lending.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from lending.protocol.transitions import Transitions
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
@@ -119,6 +120,12 @@ class LentLease:
     yields: Instant | None = None  # from this time a booking may claim its agent; a run continues until then
     context: str = ""  # from the lease request
     priority: int = 1  # from the lease request, as an index into PRIORITIES
+    caller: PeerId | None = None  # if this node leases its own agent for a hosted agent's caller, that caller
+
+    @property
+    def payer(self) -> PeerId:
+        """The node whose quota and limits apply, and whose tasks may share a process with this one."""
+        return self.caller or self.borrower
 
     @property
     def promised(self) -> Instant:
@@ -172,6 +179,10 @@ class Run:
         return self.lent.borrower
 
     @property
+    def payer(self) -> PeerId:
+        return self.lent.payer
+
+    @property
     def name(self) -> str:
         return run_name(self.borrower, self.order.run)
 
@@ -217,6 +228,7 @@ class Roster:
         self.stopping: dict[str, tuple[PeerId, str]] = {}  # runs without a lease: their borrower and conversation
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
+        self.declared_hosted: set[str] = set()  # the types whose last agent to start declared that it is hosted
         self.commits: dict[str, str] = {}  # of the pools' projects, by type
         self.schemas = PublishedSchemas()
         self.booked: list[Agent] = []  # the agents that are set aside for bookings
@@ -239,13 +251,20 @@ class Roster:
             agent.ready &= not agent.retired
         self._retired = [agent for agent in self.agents.values() if agent.retired]
         self.shared.configure(
-            map(self.agents.__getitem__, wanted), lambda agent: agent.lent and self.swarm_key(agent.lent.borrower)
+            map(self.agents.__getitem__, wanted), lambda agent: agent.lent and self.swarm_key(agent.lent.payer)
         )
         self.unshared_leases = {id_: one for id_, one in self.leases.items() if not self.shared.process_of(one.agent)}
 
     def swarm_key(self, peer: PeerId) -> Borrower:
         """Return what identifies a borrower to a shared process: its swarm, or the node if it is not a member."""
         return self._context.swarm_behind(peer) or peer
+
+    def is_hosted(self, pool: Pool) -> bool:
+        return pool.hosted or pool.type in self.declared_hosted
+
+    def namespace_of(self, peer: PeerId) -> bytes:
+        """Return what distinguishes the keys of a borrower from those of all others. It is empty if unknown."""
+        return self.fleet_namespace if peer == FLEET_PEER else self._context.swarm_behind(peer) or b""
 
     def commit_of(self, pool: Pool) -> str:
         """Return the last known commit of a pool's project, or "" if the pool has no project."""
@@ -311,7 +330,7 @@ class Roster:
         lent.agent.lent = self.leases[lent.lease.id] = lent
         if self.shared.process_of(lent.agent) is None:
             self.unshared_leases[lent.lease.id] = lent
-        self.shared.occupy(lent.agent, self.swarm_key(lent.borrower), now)
+        self.shared.occupy(lent.agent, self.swarm_key(lent.payer), now)
         self._step(lent, state, "", out)
 
     def occupy(self, run: Run, out: Outbox) -> None:

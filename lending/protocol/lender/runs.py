@@ -78,7 +78,6 @@ from lending.protocol.step_messages import StepAnswer
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
-from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
 from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
@@ -277,7 +276,7 @@ class Runs(Service):
         run.row = {
             "agent": run.lent.agent.name,
             "type": run.pool.type,
-            "borrower": self._context.name_of_peer(run.borrower),
+            "borrower": self._context.name_of_peer(run.payer),
             "task": run.order.task,
             "started_ms": self._context.wall_ms(now),
             "ended_ms": None,
@@ -296,6 +295,12 @@ class Runs(Service):
         """Start the run once its directories have arrived and its agent has cleaned up after the last task."""
         order, lent, agent = run.order, run.lent, run.lent.agent
         if run.started or run.awaited or not agent.ready:
+            return
+        is_own, is_hosted = run.borrower == self._context.me.peer, self._roster.is_hosted(agent.pool)
+        if is_hosted and not is_own:  # it was leased before its code was replaced
+            self._finish(
+                run, RunEnded(run=run.name, error="the agent is now hosted", lost=True, interrupted=True), now, out
+            )
             return
         if why := self._roster.schemas.why_unfit(run.pool.type, order, run.schema):  # a deploy may be more recent
             error = Coded(Code.SCHEMA_MISMATCH, f"the lender refused the task: {why}")
@@ -318,7 +323,8 @@ class Runs(Service):
         words, attended = self._steering.start(run, duration_s, now)
         draft = self._lender.drafts.of_run(run)
         swarm = self._context.swarm_behind(run.borrower) or b""
-        namespace = self._roster.fleet_namespace if run.borrower == FLEET_PEER else swarm
+        payer = self._context.swarm_behind(run.payer) or b""
+        caller, key = _origin(lent, order)
         task = RunTask(
             agent=agent.name,
             run=run.name,
@@ -331,7 +337,9 @@ class Runs(Service):
             checkpoint=run.checkpoint,
             duration_s=duration_s,
             borrower=swarm.hex(),
-            caller=unique_name(self._context.chain, SwarmId(swarm)),
+            caller=unique_name(self._context.chain, SwarmId(payer if caller == run.payer else swarm)),
+            hosted=is_hosted or caller != run.borrower,
+            payer="" if lent.caller is None else payer.hex() or lent.caller,
             raw=order.raw,
             input_files=order.input_files,
             repo=order.repo,
@@ -369,7 +377,7 @@ class Runs(Service):
             cleanup=order.cleanup,
             has_history=order.has_history,
             restarts_stream=self._direct.knows(run.borrower, Feature.STREAM_RESTARTS),
-            idempotency_key=sha256(namespace + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
+            idempotency_key=sha256(self._roster.namespace_of(caller) + key.encode()).hex()[:32],  # not `run.key`
         )
         out.add(Instruct(order=task))
         if progress.state or state:
@@ -556,7 +564,8 @@ class Runs(Service):
                 self._lender.reviews.ordered(lent, order, now, out)
             needed = self._lender.reviews.needed_by(peer, order, pool)
             order = self._lender.drafts.prepare(peer, order, pool, now, out, needed)
-        run = Run(order, lent, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
+        caller, key = _origin(lent, order)
+        run = Run(order, lent, pool, self._lender.keys.for_agent(caller, pool.type, key, now), awaited=len(roots))
         run.preface = len(order.input) - input_size
         run.schema = order.began or None
         # Inherit `confined` now: a run can end or move before it starts, and that rewrites its conversation.
@@ -603,7 +612,7 @@ class Runs(Service):
             return refusal
         if (full := self.over_quota(peer, order, pool)) is not None:
             return full
-        if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
+        if (pause := self._lender.availability.pause(lent.payer, pool, now)) is not None:
             return _for_later(order, pause.reason, UPSTREAM_PAUSE_S)
         return None
 
@@ -839,9 +848,9 @@ class Runs(Service):
         if ended.out_of_tokens:
             error, pause = _own_limit(run), self._lender.metering.ran_out(run, now)
         elif ended.never_passes:
-            pause = availability.pause_until_fixed(run.borrower, run.pool, error)
+            pause = availability.pause_until_fixed(run.payer, run.pool, error)
         elif ended.trouble:
-            pause = availability.pause_after_error(run.borrower, run.pool, error, wait_s or UPSTREAM_PAUSE_S, now)
+            pause = availability.pause_after_error(run.payer, run.pool, error, wait_s or UPSTREAM_PAUSE_S, now)
         result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)
         if pause is not None:
             return replace(result, error=pause.reason, lost=True, trouble=True)
@@ -855,6 +864,7 @@ class Runs(Service):
             error_code=code_in(error) or _error_code(run, ended, self._direct.knows(run.borrower, Feature.REPLAY)),
             error_type=ended.error_type,
             failed_subtask=ended.failed_subtask,
+            shows_error=ended.shows_error and error == ended.error,
             session_state=ended.session_state,
             lost=ended.lost and not ended.out_of_tokens,
             trouble=ended.interrupted and ended.lost,
@@ -880,7 +890,7 @@ class Runs(Service):
         return (
             lender.offers.is_wanted_back(lent, now)
             or lender.availability.draining
-            or lender.availability.pause(lent.borrower, pool, now) is not None
+            or lender.availability.pause(lent.payer, pool, now) is not None
             or not lender.entitlement.may_keep(lent)
         )
 
@@ -917,6 +927,11 @@ class Runs(Service):
                 owner=owner_of(borrower, order.conversation, order.task),
             )
             out.add(Instruct(order=expected))
+
+
+def _origin(lent: LentLease, order: TaskOrder) -> tuple[PeerId, str]:
+    """Return who submitted a task, and with which key. For a request to a hosted agent, that is its caller."""
+    return (lent.caller, order.request_key) if lent.caller and order.request_key else (lent.borrower, order.key)
 
 
 def _error_code(run: Run, ended: RunEnded, knows_permanent: bool) -> str:

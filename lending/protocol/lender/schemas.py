@@ -52,6 +52,6 @@ class OwnSchemas(Service):
     def _on_request(self, peer: PeerId, request: SchemaRequest, now: Instant, out: Outbox) -> None:
         roster = self._lender.roster
         pool = roster.pools.get(request.type)
-        is_lent = pool is not None and self._lender.entitlement.may_borrow(peer, pool)
+        is_lent = pool is not None and self._lender.entitlement.may_use(peer, pool)
         schema = (is_lent and roster.schemas.current(request.type)) or b""
         self._direct.send(peer, MessageType.SCHEMA, SchemaAnswer(request.type, schema), now, out)

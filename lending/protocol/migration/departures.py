@@ -122,7 +122,11 @@ class Departures:
         for peer, offer in sorted(offers, key=rank):
             if peer != self._context.me.peer and peer not in tried and self._direct.reaches(peer):
                 why = self.why_blocked(PeerId(request.borrower), peer) or self._lender_objects(request, peer)
-                why = why or self._borrower_objects(request, peer, offer, now)
+                why = (
+                    why
+                    or ("its agent is hosted" if offer.hosted else "")
+                    or self._borrower_objects(request, peer, offer, now)
+                )
                 why = why or self._schema_objects(request, peer, offer)
                 if not why and offer.total:
                     return peer, ""
@@ -131,6 +135,8 @@ class Departures:
 
     def _lender_objects(self, request: MoveRequest, peer: PeerId) -> str:
         pool, swarm = self._roster.pools.get(request.type), self._context.swarm_of(peer)
+        if pool is not None and self._roster.is_hosted(pool):
+            return "a hosted agent's tasks never move"
         names = None if pool is None else pool.move_to
         if names is None:
             return (

@@ -20,6 +20,7 @@ from crdt.sync import messages as sync
 from crdt.trie import Inner, Trie
 from lending.protocol.agent_io import Check, CheckedTree, Reply, StepResult
 from lending.protocol.backups.messages import Parcel, WorkCopied, WorkCopy
+from lending.protocol.hosted.messages import HostedReport, HostedRequest, HostedWork, Status
 from lending.protocol.messages import (
     AgentOffers,
     BookingAnswer,
@@ -425,6 +426,12 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.STEP_ANSWER: [
             StepAnswer(run, 6, StoredStep(StepResult(b"120", "9f2c", duration_ms=800), 0, 1_700_000_000_000), 1),
             StepAnswer(run, 7, count=1),
+        ],
+        MessageType.HOSTED_REQUEST: [
+            HostedRequest(id=bytes(16), key="order/7", number=1, work=HostedWork("refund", b"20", user="u1"))
+        ],
+        MessageType.HOSTED_REPORT: [
+            HostedReport(id=bytes(16), number=1, token=bytes(range(16)), version=3, status=Status.DONE, value=b"true")
         ],
         MessageType.STEP_PART: [StepPart(run, 8, "screenshot", False, bytes(range(32)), 4, b'SUVORK5CYII="')],
         MessageType.TASK_CALL: [TaskCall(run, 5, "shared/get", b'{"key": "plan"}')],

@@ -25,6 +25,7 @@ from wire.time import SECOND
 
 APPROVE = VotingPolicy(default=Choice.APPROVE)
 HANDLE_DEPARTED = {
+    "hosted-calls",
     "arrivals",
     "bookings",
     "borrowing",

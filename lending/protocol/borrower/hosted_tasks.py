@@ -1,0 +1,35 @@
+"""What `Tasks` needs to know about hosted agents. `lending.protocol.hosted` has the protocol."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Protocol
+
+from msgspec import structs
+
+from lending.protocol.agent_io import Pool
+from lending.protocol.borrower.offers import Requirements
+from lending.protocol.borrower.task import Task
+from mesh.protocol.outbox import Outbox
+from wire.time import Instant
+
+
+class Owners(Protocol):
+    """Sends this node's tasks to other swarms' hosted agents. See `hosted.caller.HostedCalls`."""
+
+    def restrict(self, task: Task, want: Requirements) -> Requirements: ...
+
+    def send(self, task: Task, want: Requirements, now: Instant, out: Outbox) -> bool: ...
+
+    def reason(self, task: Task) -> str | None: ...
+
+
+def pin_to_pool(task: Task, pool: Pool, own_swarm: bytes) -> None:
+    """Make a top-level task run on this node's hosted pool, with the permissions that the pool gives its agent."""
+    task.swarms, task.subtask_depth = (own_swarm,), max(task.subtask_depth, pool.subtask_depth)
+    task.options = replace(
+        task.options,
+        memory_prefix=task.memory_prefix or pool.memory_prefix or None,
+        topic_prefix=task.options.topic_prefix or pool.topic_prefix or None,
+    )
+    task.terms = structs.replace(task.terms, is_hosted=True)

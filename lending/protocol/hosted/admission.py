@@ -1,0 +1,197 @@
+"""Turns a caller's request into the owner's own task, within the limits that keep callers from harming each other."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from lending.protocol.agent_io import Pool
+from lending.protocol.archive_io import Retention, Search
+from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.hosted_tasks import pin_to_pool
+from lending.protocol.borrower.reports import is_json
+from lending.protocol.borrower.store import DAY_MS, TaskStore
+from lending.protocol.borrower.submission import MAX_BYTES, MAX_QUEUE, Submission
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.terms import Request
+from lending.protocol.commands import PRIORITIES, TaskSubmit
+from lending.protocol.hosted.messages import MAX_HOPS, HostedRequest, HostedWork, Status
+from lending.protocol.lender.lending import Lending
+from mesh.protocol.core.context import Context
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId, SwarmId, sha256
+from wire.time import Instant, seconds
+from wire.types import MIB
+from zenmesh.codes import Code, Coded, code_in
+
+# The limits for each caller. A request is unsettled until the caller has acknowledged its outcome.
+MAX_ACTIVE = 1000  # queued or running
+MAX_UNSETTLED = 20_000
+MAX_UNSETTLED_BYTES = 32 * MIB  # of input
+RECOUNT_AFTER = seconds(60)
+
+_KEY_ROOM = 88  # what remains of a key's 128 characters after its prefix
+
+
+class Refusal(Exception):
+    """A request was not accepted. The caller may read the message."""
+
+    def __init__(self, status: Status, message: str) -> None:
+        super().__init__(message)
+        self.status, self.message = status, message
+
+
+@dataclass(slots=True)
+class _Account:
+    counted: Instant
+    unsettled: dict[str, int] = field(default_factory=dict)  # the size of each task's input
+    size: int = 0
+    active: set[str] = field(default_factory=set)
+
+    def add(self, task: Task) -> None:
+        if task.terms.request is not None and task.id not in self.unsettled:
+            self.unsettled[task.id] = task.terms.request.size
+            self.size += task.terms.request.size
+
+
+def key_prefix(namespace: bytes) -> str:
+    return f"hosted/{namespace.hex()}/"
+
+
+def owner_key(namespace: bytes, key: str) -> str:
+    """Return the key of the owner's task for a caller's key. No two callers share one."""
+    if len(key) >= _KEY_ROOM:
+        key = key[: _KEY_ROOM - 33] + "#" + sha256(key.encode())[:16].hex()
+    return key_prefix(namespace) + key
+
+
+class Admission:
+    """Accepts or refuses new requests."""
+
+    def __init__(self, context: Context, store: TaskStore, submission: Submission, lending: Lending) -> None:
+        self._context = context
+        self._store = store
+        self._submission = submission
+        self._lending = lending
+        self._accounts: dict[bytes, _Account] = {}  # by caller
+        self._day = 0
+        self._today: Counter[tuple[bytes, str]] = Counter()  # by caller and type; it restarts with the node
+
+    def accept(
+        self, peer: PeerId, caller: SwarmId, key: str, request: HostedRequest, now: Instant, out: Outbox
+    ) -> Task:
+        """Queue a task with `key` for a request that has `work`. Raises Refusal and StoreError."""
+        assert request.work is not None, "only a request with work can start a task"
+        work, me = request.work, self._context.me.swarm
+        _check_work(work)
+        pool = self._pool_for(peer, work, now)
+        account = self._check_room(caller, key, pool, len(work.input), now)
+        origin = Request(key=request.key, id=request.id, size=len(work.input))
+
+        def prepare(task: Task) -> None:
+            pin_to_pool(task, pool, me)
+            task.terms = replace(task.terms, caller=caller, request=origin, hops=work.hops + 1)
+            task.max_tokens, task.max_micro_usd = work.max_tokens, work.max_micro_usd
+            task.duration_ms = work.deadline_s and work.deadline_s * 1000
+
+        try:
+            task = self._submission.host(_options(work, key), prepare, now, out)
+        except Refused as refused:
+            raise _without_details(refused) from None
+        self._store.commit(now, out)  # or it could start, be lost in a crash, and then be refused
+        self._today[caller, pool.type] += 1
+        account.add(task)
+        self.track(task)
+        return task
+
+    def _pool_for(self, peer: PeerId, work: HostedWork, now: Instant) -> Pool:
+        pool = self._lending.hosted_pool(work.type)
+        offers = self._lending.offers_for(peer, now).offers if pool else ()
+        if pool is None or (offer := next((one for one in offers if one.type == work.type), None)) is None:
+            raise Refusal(Status.BUSY, f"it does not host agents of type {work.type} for this swarm")
+        if work.schema and not offer.honors(work.schema):
+            raise Refusal(Status.BUSY, f"its agent does not have the schema {work.schema.hex()}")
+        if offer.paused or self._lending.draining:
+            raise Refusal(Status.BUSY, offer.paused or "it is draining, and is not accepting new requests")
+        return pool
+
+    def _check_room(self, caller: SwarmId, key: str, pool: Pool, size: int, now: Instant) -> _Account:
+        if (day := self._context.wall_ms(now) // DAY_MS) != self._day:
+            self._day, self._today = day, Counter()
+        account = self._accounts.get(caller)
+        if account is None or (_is_full(account, size) and now >= account.counted + RECOUNT_AFTER):
+            account = self._accounts[caller] = self._count(key[: key.index("/", len("hosted/")) + 1], now)
+        waiting, in_memory = self._store.load_in_memory()
+        is_used_up = 0 < pool.requests_per_day <= self._today[caller, pool.type]
+        rules = {
+            f"this swarm has used its {pool.requests_per_day:,} requests for today": is_used_up,
+            f"this swarm already has {MAX_ACTIVE:,} queued or running requests": len(account.active) >= MAX_ACTIVE,
+            f"this swarm has reached its limit of {MAX_UNSETTLED:,} open requests, with"
+            f" {MAX_UNSETTLED_BYTES // MIB} MiB of input": _is_full(account, size),
+            # The other half is for the owner's own tasks, and for the subtasks of accepted requests.
+            "its queue is full": waiting >= MAX_QUEUE // 2 or in_memory >= MAX_BYTES // 2,
+        }
+        if why := next((rule for rule, applies in rules.items() if applies), ""):
+            raise Refusal(Status.BUSY, why)
+        return account
+
+    def _count(self, prefix: str, now: Instant) -> _Account:
+        account = _Account(now)
+        for task in self._store.archived(Search(key_prefix=prefix, retention=Retention.UNFETCHED), MAX_UNSETTLED):
+            account.add(task)
+        for task in self._store.all_active():
+            if task.key.startswith(prefix):
+                account.add(task)
+                account.active.update(() if task.is_suspended else (task.id,))
+        return account
+
+    def track(self, task: Task) -> None:
+        """Update the caller's account after one of its tasks has changed."""
+        if (account := self._accounts.get(task.terms.caller)) is not None:
+            (account.active.discard if task.ended or task.is_suspended else account.active.add)(task.id)
+
+    def settle(self, task: Task, now: Instant) -> None:
+        """Record that the caller has a task's outcome. A full archive evicts such tasks first."""
+        self._store.mark_fetched(task, now)
+        if (account := self._accounts.get(task.terms.caller)) is not None:
+            account.size -= account.unsettled.pop(task.id, 0)
+
+    def overdue(self, caller: SwarmId) -> list[str]:
+        """Return the IDs of a caller's unsettled tasks, if they nearly fill its account."""
+        account = self._accounts.get(caller)
+        return list(account.unsettled) if account is not None and _is_full(account, MIB) else []
+
+
+def _is_full(account: _Account, size: int) -> bool:
+    return len(account.unsettled) >= MAX_UNSETTLED or account.size + size > MAX_UNSETTLED_BYTES
+
+
+def _check_work(work: HostedWork) -> None:
+    if not (work.raw or is_json(work.input)):
+        raise Refusal(Status.REJECTED, Coded(Code.INVALID_INPUT, "the input is not valid JSON"))
+    if work.hops >= MAX_HOPS:
+        why = f"a chain of calls can pass through at most {MAX_HOPS} hosted agents"
+        raise Refusal(Status.REJECTED, Coded(Code.REJECTED, why))
+
+
+def _options(work: HostedWork, key: str) -> TaskSubmit:
+    return TaskSubmit(
+        type=work.type,
+        key=key,
+        input=b"null" if work.raw else work.input,
+        data=work.input if work.raw else None,
+        user=work.user or None,
+        schema=work.schema.hex() or None,
+        priority=PRIORITIES[min(work.priority, len(PRIORITIES) - 1)],
+        traceparent=work.traceparent,
+        tracestate=work.tracestate,
+    )
+
+
+def _without_details(refused: Refused) -> Refusal:
+    """Convert the refusal of a submission, whose message may name the owner's other agents or nodes."""
+    if code_in(refused.failure.message) == Code.NODE_TOO_OLD:
+        return Refusal(Status.BUSY, "it must first upgrade its backup nodes")
+    return Refusal(Status.BUSY, "it cannot accept the request now")

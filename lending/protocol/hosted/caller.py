@@ -1,0 +1,457 @@
+"""The caller's side of hosted agents: sends a queued task to one owner, and follows it until that owner is done.
+
+The owner is stored before the first request is sent. From then on, only that owner's refusal lets the task go
+elsewhere, however long the owner is unreachable. A task that ends here first, such as a cancelled one, leaves a
+HOSTED_CANCEL record until the owner has confirmed the cancellation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from msgspec import Struct
+
+from lending.protocol.borrower.notices import TaskEnded
+from lending.protocol.borrower.offers import ReceivedOffers, Requirements
+from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
+from lending.protocol.borrower.task import YEAR_S, Task
+from lending.protocol.borrower.tasks import RESTORED, Tasks
+from lending.protocol.commands import TaskState
+from lending.protocol.hosted.channel import Call, Channel
+from lending.protocol.hosted.choices import Choice, has_once_records, load_choice, save_choice
+from lending.protocol.hosted.messages import (
+    ENDS,
+    REFUSALS,
+    HostedAnswer,
+    HostedReport,
+    HostedRequest,
+    HostedWork,
+    Status,
+)
+from lending.protocol.hosted.mirror import Mirror, error_of
+from lending.protocol.senders import guarded
+from lending.protocol.spending import Allowance
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.notices import Departed
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.features import Feature, needed_for
+from mesh.protocol.messages import Bytes16
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from wire import cbor
+from wire.errors import StoreError
+from wire.ids import PeerId, SwarmId, sha256
+from wire.time import Instant, seconds
+from wire.types import KIB, MessageType
+from zenmesh.codes import Code, Coded
+from zenmesh.common.keys import is_default_key
+
+BUSY_FOR = seconds(0.5)  # after a refusal, new requests go to other owners for this long
+ANSWERS_BYTES = 512 * KIB  # per request
+
+_NOT_OURS = (Code.QUEEN_REPLACED, Code.RESTORED)  # the request continues, and another task will follow it
+_HAS_ACTED = Coded(
+    Code.NO_LENDER,
+    "an ordinary agent has started a once-only action for this key, which a hosted agent would repeat: use a new key",
+)
+
+
+class PendingCancel(Struct, frozen=True, array_like=True):
+    """The body of a HOSTED_CANCEL record."""
+
+    task: str
+    run: str
+    key: str
+    owner: Bytes16
+    is_done: bool = False
+
+
+class HostedCalls(Service):
+    """Handles HOSTED_REPORT, and the queued tasks that `Tasks` has found no ordinary agent for."""
+
+    name = "hosted-calls"
+
+    def __init__(
+        self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks, offers: ReceivedOffers, mirror: Mirror
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._store = store
+        self._tasks = tasks
+        self._offers = offers
+        self._mirror = mirror
+        self._channels: dict[SwarmId, Channel] = {}
+        self._calls: dict[str, Call] = {}  # by key
+        self._cancels: dict[str, PendingCancel] = {}  # by key
+        self._busy_until: dict[tuple[PeerId, str], Instant] = {}  # by owner and type
+        tasks.hosted = self
+        tasks.waiters.observers.append(self._on_change)
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {MessageType.HOSTED_REPORT: Heard(HostedReport, self._on_report)}
+        return self._direct.table(guarded(self._context, heard, {}))
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {
+            TaskEnded: lambda notice, now, out: self._on_ended(notice.task, now, out),
+            Departed: self._on_departed,
+        }
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.HOSTED_CANCEL:
+            self._keep(cbor.decode_as(body, PendingCancel))
+        return kind is RecordKind.HOSTED_CANCEL
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.HOSTED_CANCEL, cbor.encode_struct(one)) for one in self._cancels.values()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        for one in self._cancels.values():
+            self._open(one.task, one.run, one.key, SwarmId(one.owner), now).is_cancelled = True
+        for task in self._store.unarchived():  # a crash may have come between its end and its record
+            if task.terms.owner and task.key not in self._cancels and not task.attempts[-1].answered:
+                self._cancel(task, now, out)
+        for task in self._store.all_active():
+            if task.terms.owner:
+                with suppress(StoreError):
+                    self._bind(task, load_choice(self._store, task.key), now, out)
+                self._open(task.id, task.run, task.key, SwarmId(task.terms.owner), now)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        for channel in self._channels.values():
+            if channel.peer == link.peer:
+                channel.send_all(now)
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self.linked(link, now, out)  # the channel then tries to reconnect
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        for channel in self._channels.values():
+            channel.follow_queen(now)
+
+    def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
+        if departed.may_return or (channel := self._channels.get(departed.swarm)) is None:
+            return
+        for call in list(channel.calls.values()):
+            self._fail(call, _unknown(departed.name, "no longer shares a federation with this swarm"), now, out)
+
+    # for `Tasks`
+
+    def restrict(self, task: Task, want: Requirements) -> Requirements:
+        """Return a queued task's requirements, given what has happened to its key."""
+        if _may_have_acted(task):
+            try:
+                choice = load_choice(self._store, task.key)
+            except StoreError:  # `send` reads it again
+                return want._replace(hosted=True) if self._offers.matching(want._replace(hosted=True)) else want
+            if choice is not None:
+                return want._replace(hosted=True, owner=choice.owner)
+        return want
+
+    def send(self, task: Task, want: Requirements, now: Instant, out: Outbox) -> bool:
+        """Take a task out of the queue if a hosted agent can have it. Return False if it must wait."""
+        owner = SwarmId(want.owner) or self._choose(want, now)
+        if not owner:
+            return False
+        try:
+            choice = load_choice(self._store, task.key)
+            has_acted = choice is None and _may_have_acted(task) and has_once_records(self._store, task.key)
+        except StoreError:
+            return False
+        owner = owner if choice is None else choice.owner
+        if has_acted and self._offers.matching(want._replace(hosted=False)):
+            self._tasks.queue.put(task, want._replace(hosted=False))
+        elif why := _HAS_ACTED if has_acted else self._obstacle(task, owner):
+            self._tasks.terminate(task, TaskState.FAILED, why, now, out)
+        elif (channel := self._channel(owner)).has_room and (peer := channel.peer) is not None:
+            self._tasks.hand_to_owner(task, owner, peer, now, out)
+            self._bind(task, choice, now, out)
+            self._store.commit(now, out)
+            self._open(task.id, task.run, task.key, owner, now)
+        else:
+            return False
+        return True
+
+    def _bind(self, task: Task, choice: Choice | None, now: Instant, out: Outbox) -> None:
+        """Store the owner of a task's key. The task takes over from an earlier one whose cancellation is pending."""
+        if choice is None:
+            save_choice(self._store, task.key, Choice(SwarmId(task.terms.owner), task.run), now, out)
+        self._drop_cancel(task.key, out)
+
+    def reason(self, task: Task) -> str | None:
+        """Return why a task that was sent to an owner is waiting."""
+        if not self._channel(SwarmId(task.terms.owner)).is_reachable:
+            return Coded(Code.WAITS_FOR_OWNER, f"{task.at} is unreachable, and no other swarm can take the request")
+        if self._tasks.questions.answerable(task.id):
+            return Coded(Code.WAITS_FOR_ANSWER, "it waits for an answer")
+        if task.state is TaskState.RUNNING:
+            return None
+        postponed = call.reason if (call := self._calls.get(task.key)) else ""
+        doing = "waiting" if task.is_suspended else "queued"
+        return Coded(Code.WAITS_FOR_OWNER, f"{task.at}: {postponed}" if postponed else f"it is {doing} at {task.at}")
+
+    def _choose(self, want: Requirements, now: Instant) -> SwarmId | None:
+        if want.hosted is False or not self._offers.has_hosted(want.type):
+            return None
+        owners = {
+            peer: swarm
+            for peer in self._offers.candidates(want._replace(hosted=True))
+            if now >= self._busy_until.get((peer, want.type), 0)
+            and (swarm := self._context.swarm_of(peer))
+            and self._channel(swarm).has_room
+        }
+        two = self._context.rng.sample(list(owners), min(2, len(owners)))
+        return owners[min(two, key=lambda peer: self._offers.terms(peer, want.type))] if two else None
+
+    def _obstacle(self, task: Task, owner: SwarmId) -> str:
+        """Return why a task can never be sent to the owner of its key, or ""."""
+        name, membership = self._context.name_of(owner), self._context.chain.state.membership
+        if task.restored:
+            return RESTORED
+        if older := self._store.older_successor():
+            why = f"a hosted agent requires {needed_for(Feature.HOSTED)} on every node that could take over the task"
+            return Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}")
+        if membership.member(owner) is None and not membership.has_expired(owner):
+            return _unknown(name, "has left the federation")
+        if not (task.admits(owner) and task.may_be_hosted) or self._offers.why_blocked(task, owner):
+            why = f"this key was sent to a hosted agent of {name}, which this task may not use: use a new key"
+            return Coded(Code.KEY_REUSED, why)
+        return ""
+
+    # requests
+
+    def _channel(self, owner: SwarmId) -> Channel:
+        if owner not in self._channels:
+            self._channels[owner] = Channel(self._context, self._direct, owner, self._request)
+        return self._channels[owner]
+
+    def _open(self, task: str, run: str, key: str, owner: SwarmId, now: Instant) -> Call:
+        if (old := self._calls.get(key)) is not None:
+            self._channel(old.owner).close(old)
+        # The owner does not learn the run's name, which would let it act as an ordinary lender.
+        call = self._calls[key] = Call(sha256(run.encode())[:16], task, run, key, owner)
+        self._channel(owner).send(call, now)
+        return call
+
+    def _close(self, call: Call, out: Outbox) -> None:
+        self._channel(call.owner).close(call)
+        if self._calls.get(call.key) is call:
+            del self._calls[call.key]
+            self._drop_cancel(call.key, out)
+
+    def _request(self, call: Call, number: int, now: Instant) -> HostedRequest:
+        choice, task = load_choice(self._store, call.key), self._store.active(call.task)
+        call.is_accepted = choice is not None and choice.is_accepted and choice.run == call.run
+        answers = [] if task is None else self._answers(call, task)
+        call.answering = tuple(one.question for one in answers)
+        return HostedRequest(
+            id=call.id,
+            key=call.key,
+            number=number,
+            token=self._channel(call.owner).token,
+            work=None if task is None or call.is_accepted else _work_of(task, self._context.wall_ms(now)),
+            was_accepted=(choice is not None and choice.is_accepted) or (task is not None and task.is_uncertain),
+            may_leave=choice is None or choice.is_undone_by_refusal(call.run),
+            cancel=call.is_cancelled,
+            answers=tuple(answers),
+            stream=None if task is None else self._mirror.position(task),
+        )
+
+    def _answers(self, call: Call, task: Task) -> list[HostedAnswer]:
+        """Return the stored answers that the owner does not have yet. Raises StoreError."""
+        still_open, room, answers = self._mirror.open_questions(task), ANSWERS_BYTES, []
+        for question in call.questions:
+            value = None if question in still_open else self._mirror.answer_to(task, question)
+            if value is not None and (room := room - len(value)) >= 0:
+                answers.append(HostedAnswer(question, value))
+        return answers
+
+    def _on_change(self, task: Task, now: Instant) -> None:
+        call = self._calls.get(task.key) if task.terms.owner and not task.ended else None
+        if call is not None and call.questions:
+            with suppress(StoreError):
+                if tuple(one.question for one in self._answers(call, task)) not in ((), call.answering):
+                    self._channel(call.owner).send(call, now)
+
+    # cancellation
+
+    def _on_ended(self, task: Task, now: Instant, out: Outbox) -> None:
+        call = self._calls.get(task.key)
+        if call is not None and call.task == task.id and not call.is_cancelled:
+            self._close(call, out)
+            self._cancel(task, now, out)
+
+    def _cancel(self, task: Task, now: Instant, out: Outbox) -> None:
+        if task.code in _NOT_OURS or task.copied:
+            return
+        why = f"{task.at} has not confirmed the cancellation, and may still complete the request"
+        task.warn(Code.CANCEL_UNCONFIRMED, why)
+        self._store.save(task, now)
+        self._store.commit(now, out)
+        self._save(PendingCancel(task.id, task.run, task.key, task.terms.owner), out)
+        self._open(task.id, task.run, task.key, SwarmId(task.terms.owner), now).is_cancelled = True
+
+    def _keep(self, cancel: PendingCancel) -> None:
+        self._cancels[cancel.key] = cancel
+        if cancel.is_done:
+            del self._cancels[cancel.key]
+
+    def _save(self, cancel: PendingCancel, out: Outbox) -> None:
+        out.persist(RecordKind.HOSTED_CANCEL, cbor.encode_struct(cancel))
+        self._keep(cancel)
+
+    def _drop_cancel(self, key: str, out: Outbox) -> None:
+        if (one := self._cancels.get(key)) is not None:
+            self._save(PendingCancel(one.task, one.run, one.key, one.owner, is_done=True), out)
+
+    def _confirm_cancel(self, call: Call, report: HostedReport, now: Instant, out: Outbox) -> None:
+        """Replace the warning of a cancelled task with what has become of its request. Raises StoreError."""
+        if (found := self._store.get(call.task)) is not None and (task := self._store.whole(found)) is not None:
+            task.attempts[-1].answered = True
+            if report.status is not Status.UNKNOWN:
+                task.withdraw_warning(Code.CANCEL_UNCONFIRMED)
+            if report.status is Status.DONE:
+                why = f"{task.at} had already completed the request: retry the task to receive its result"
+                task.warn(Code.CANCEL_TOO_LATE, why)
+            self._store.save(task, now)
+            self._tasks.release(task, call.run, now, out)
+            self._store.commit(now, out)
+        self._close(call, out)
+
+    # reports
+
+    def _on_report(self, peer: PeerId, report: HostedReport, now: Instant, out: Outbox) -> None:
+        owner = self._context.swarm_of(peer)
+        if owner is None or (channel := self._channel(owner)).peer != peer:
+            return
+        if (call := channel.calls.get(report.id)) is None:
+            if report.status not in REFUSALS:
+                self._acknowledge(peer, report, None, now, out)
+            return
+        had_room, is_answer = channel.has_room, channel.take_answer(call, report.number, now)
+        if report.token != channel.token and (is_answer or report.status not in REFUSALS):
+            channel.token = report.token
+            for other in channel.calls.values():
+                other.seen = 0
+        try:
+            if report.status in REFUSALS and is_answer:
+                self._on_refusal(call, peer, report, now, out)
+            elif report.status not in REFUSALS and report.version > call.seen:
+                self._on_state(call, peer, report, now, out, is_answer=is_answer)
+        except StoreError:
+            self._context.timers.set(("hosted", call.id), now + RETRY_AFTER, partial(self._ask_again, call))
+        if not had_room or report.status in REFUSALS:
+            self._tasks.may_begin(now, out)
+
+    def _ask_again(self, call: Call, now: Instant, out: Outbox) -> None:
+        if self._calls.get(call.key) is call:
+            self._channel(call.owner).send(call, now)
+
+    def _on_refusal(self, call: Call, peer: PeerId, report: HostedReport, now: Instant, out: Outbox) -> None:
+        channel, task = self._channel(call.owner), self._store.active(call.task)
+        if report.status is Status.STALE:
+            channel.send(call, now)
+            return
+        choice = load_choice(self._store, call.key) or Choice(call.owner, call.run)
+        is_free = choice.is_undone_by_refusal(call.run) and not report.task and report.status is not Status.UNKNOWN
+        if is_free:
+            save_choice(self._store, call.key, None, now, out)
+        elif report.task and not choice.is_accepted:  # the owner knows the key, although this node has forgotten it
+            save_choice(self._store, call.key, Choice(call.owner, "", is_accepted=True), now, out)
+        if task is None:
+            self._confirm_cancel(call, report, now, out)
+        elif report.status is Status.UNKNOWN:
+            self._fail(call, _unknown(task.at, "no longer has a record of the request"), now, out)
+        elif report.status is Status.REJECTED:
+            self._fail(call, error_of(report), now, out)
+        elif is_free:
+            self._close(call, out)
+            self._busy_until[peer, task.type] = now + BUSY_FOR
+            self._offers.refused(peer, task.type, report.error[:512])
+            self._context.timers.set("hosted refusals", now + BUSY_FOR, self._tasks.may_begin)
+            self._tasks.take_from_owner(task, now, out)
+        else:
+            call.reason = report.error[:512]
+            channel.postpone(call, now)
+            self._tasks.changed(task, now, out)
+
+    def _fail(self, call: Call, error: str, now: Instant, out: Outbox) -> None:
+        self._close(call, out)
+        if (task := self._store.active(call.task)) is not None:
+            task.attempts[-1].answered = True
+            self._tasks.release(task, call.run, now, out)
+            self._tasks.terminate(task, TaskState.FAILED, error, now, out)
+
+    def _on_state(
+        self, call: Call, peer: PeerId, report: HostedReport, now: Instant, out: Outbox, *, is_answer: bool
+    ) -> None:
+        choice = load_choice(self._store, call.key) if not call.is_accepted or report.usage.total else None
+        if (found := self._store.get(call.task)) is not None and not (choice and choice.paid_task == report.task):
+            self._mirror.record_cost(found, call.run, report, now, out)
+        if choice is not None:
+            paid_task = report.task if report.status in ENDS and report.usage.total else choice.paid_task
+            if (accepted := Choice(call.owner, call.run, True, paid_task)) != choice:
+                save_choice(self._store, call.key, accepted, now, out)
+            call.is_accepted = True
+        call.seen, call.reason = report.version, ""
+        if (task := self._store.active(call.task)) is not None:
+            self._note_answers(call, task, report, is_answer=is_answer)
+            if report.status in ENDS:
+                self._close(call, out)
+                self._mirror.finish(task, report, now, out)
+                self._store.commit(now, out)
+            else:
+                self._mirror.follow(task, report, now, out)
+        elif report.status in ENDS:
+            self._confirm_cancel(call, report, now, out)
+        self._acknowledge(peer, report, call, now, out)
+
+    def _note_answers(self, call: Call, task: Task, report: HostedReport, *, is_answer: bool) -> None:
+        """Update the questions whose answers the owner needs, and warn about answers that came too late."""
+        asked = [one.id for one in report.questions]
+        unsettled = [one for one in call.questions if one not in asked and not (is_answer and one in call.answering)]
+        unsent = [one for one in unsettled if self._mirror.answer_to(task, one) is not None]
+        is_lost = report.status in ENDS and not set(unsent) <= set(call.answering)
+        if is_lost or (is_answer and report.late):
+            task.warn(Code.ANSWER_UNUSED, f"an answer was not used: {task.at} had already closed its question")
+        # The owner validates an answer as this node has, so it would refuse a late one again.
+        refused = report.late if is_answer else ()
+        call.questions = tuple(one for one in (*asked, *unsent) if one not in refused)
+        if is_answer:
+            call.answering = ()
+
+    def _acknowledge(self, peer: PeerId, report: HostedReport, call: Call | None, now: Instant, out: Outbox) -> None:
+        request = HostedRequest(id=report.id, key="-", seen=report.version, cancel=call is None)
+        self._direct.send(peer, MessageType.HOSTED_REQUEST, request, now, out)
+
+
+def _may_have_acted(task: Task) -> bool:
+    """Return False if the task's key is certainly new. Records can outlive the task that stored them."""
+    return task.may_have_steps or not is_default_key(task.key)
+
+
+def _unknown(owner: str, what: str) -> str:
+    return Coded(Code.UNKNOWN_OUTCOME, f"{owner} {what}, and may have run it: check with them before using a new key")
+
+
+def _work_of(task: Task, wall_ms: int) -> HostedWork:
+    free, (traceparent, tracestate) = task.budget.allowance or Allowance(), task.trace_context or ("", "")
+    left_s = None if task.deadline_ms is None else min(YEAR_S, max(1, -(-task.left_ms(wall_ms) // 1000)))
+    return HostedWork(
+        type=task.type,
+        input=task.input,
+        raw=task.raw,
+        user=task.terms.user,
+        schema=bytes.fromhex(task.terms.schema),
+        priority=task.priority,
+        deadline_s=left_s,
+        max_tokens=free.tokens,
+        max_micro_usd=free.micro_usd,
+        traceparent=traceparent,
+        tracestate=tracestate,
+        hops=task.terms.hops,
+    )

@@ -1,0 +1,135 @@
+"""The messages between the caller and the owner of a hosted agent.
+
+Both describe a whole state instead of a change, so either can be lost or repeated. The caller repeats a request until
+it is answered, and after each new connection. The owner then reports each change, once the previous report has been
+acknowledged. Nothing needs a lease, so a request can wait for any length of time.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from lending.protocol.agent_io import StepQuestion
+from lending.protocol.error_types import MAX_ERROR_TYPE
+from lending.protocol.messages import ErrorCode, Seconds, Sentence, User, Value
+from lending.protocol.schemas import SchemaHash
+from lending.protocol.spending import NO_USAGE, MicroUsd, Tokens, Usage
+from lending.protocol.streams import StreamData
+from mesh.protocol.messages import Bytes16, Name, Natural
+from zenmesh.agent_contract import MAX_WAITS
+
+MAX_ERROR = 8192  # characters
+MAX_HOPS = 8  # owners in one chain of calls
+
+Token = Annotated[bytes, Meta(max_length=16)]
+QuestionId = Annotated[str, Meta(min_length=1, max_length=64)]
+TaskId = Annotated[str, Meta(max_length=32, pattern=r"^[0-9a-f]*\Z")]
+TraceHeader = Annotated[str, Meta(max_length=1024)]
+
+
+class HostedWork(Struct, frozen=True, array_like=True):
+    """Everything that an owner takes from its caller."""
+
+    type: Name
+    input: Value
+    raw: bool = False  # `input` is exact bytes, not JSON
+    user: User = ""
+    schema: SchemaHash = b""
+    priority: Annotated[int, Meta(ge=0, le=255)] = 1
+    deadline_s: Seconds | None = None
+    max_tokens: Tokens | None = None
+    max_micro_usd: MicroUsd | None = None
+    traceparent: TraceHeader = ""
+    tracestate: TraceHeader = ""
+    hops: Natural = 0  # how many hosted agents the calling task is already serving
+
+
+class HostedAnswer(Struct, frozen=True, array_like=True):
+    """The caller's answer to a question that was addressed to it."""
+
+    question: QuestionId
+    value: Value  # JSON text
+
+
+class StreamPosition(Struct, frozen=True, array_like=True):
+    """A position in one segment of a task's stream."""
+
+    segment: Natural
+    offset: Natural
+
+
+class HostedRequest(Struct, frozen=True, array_like=True, kw_only=True):
+    """The body of HOSTED_REQUEST: what the caller wants, and what it already has."""
+
+    id: Bytes16  # differs for each attempt at a key
+    key: Annotated[str, Meta(min_length=1, max_length=128)]
+    number: Natural = 0  # the answer repeats it. 0 only acknowledges a report
+    token: Token = b""  # from the owner's latest report
+    work: HostedWork | None = None  # omitted once the owner has accepted the request
+    was_accepted: bool = False  # an owner may have accepted this key before, so it must not start as a new one
+    may_leave: bool = False  # after a refusal, the caller may send the key to another swarm
+    cancel: bool = False  # in an acknowledgement, it only stops the reports
+    answers: Annotated[tuple[HostedAnswer, ...], Meta(max_length=MAX_WAITS)] = ()
+    seen: Natural = 0  # the `version` of the latest report that the caller has processed
+    stream: StreamPosition | None = None  # the end of the stream that the caller has, unless `number` is 0
+
+    @property
+    def size(self) -> int:
+        return (len(self.work.input) if self.work else 0) + sum(len(one.value) for one in self.answers)
+
+
+class Status(StrEnum):
+    """The state of a request at its owner."""
+
+    STALE = "stale"  # repeat the request with the new token
+    BUSY = "busy"  # not accepted now
+    REJECTED = "rejected"  # not accepted, and a repetition would fail too
+    UNKNOWN = "unknown"  # the owner has no record of a key that it may have accepted
+    QUEUED = "queued"
+    RUNNING = "running"
+    WAITING = "waiting"  # for a person, a message or a timer
+    DONE = "done"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+
+
+REFUSALS = (Status.STALE, Status.BUSY, Status.REJECTED, Status.UNKNOWN)
+ENDS = (Status.DONE, Status.FAILED, Status.CANCELLED)
+
+
+class HostedQuestion(Struct, frozen=True, array_like=True):
+    """An open question that is addressed to the caller."""
+
+    id: QuestionId
+    question: StepQuestion
+
+
+class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
+    """The body of HOSTED_REPORT: all that the caller may know about a request.
+
+    An owner starts a task only for a request with its current `token`, and never for one that it has refused since
+    it chose that token. The token changes when the owner forgets its refusals, so they are final without a record.
+    """
+
+    id: Bytes16
+    number: Natural = 0  # of the request that it answers; 0 if it reports a change
+    token: Token
+    version: Natural  # increases while `token` stays the same
+    status: Status
+    task: TaskId = ""  # the ID of the owner's task. In a refusal, that of an earlier request with the key
+    permille: Annotated[int, Meta(ge=0, le=1000)] = 0
+    note: Sentence = ""
+    usage: Usage = NO_USAGE  # of the owner's task and its subtasks
+    questions: Annotated[tuple[HostedQuestion, ...], Meta(max_length=MAX_WAITS)] = ()
+    late: Annotated[tuple[QuestionId, ...], Meta(max_length=MAX_WAITS)] = ()  # the request's answers that went unused
+    stream: StreamPosition | None = None  # where `written` starts
+    written: StreamData = b""
+    value: Value | None = None
+    output: Value | None = None  # the exact output, if it cannot be derived from `value`
+    error: Annotated[str, Meta(max_length=MAX_ERROR)] = ""
+    error_code: ErrorCode = ""
+    error_type: Annotated[str, Meta(max_length=MAX_ERROR_TYPE)] = ""
+    may_retry: bool = False  # a new request with this key would run the task again

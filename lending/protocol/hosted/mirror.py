@@ -1,0 +1,129 @@
+"""Applies an owner's report to the caller's task, so that clients and parent tasks treat it like any other.
+
+The owner's questions for the caller become durable questions of that task. While the owner is waiting, the task also
+has a hidden one, which suspends a parent that waits for it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from lending.protocol.agent_io import StepQuestion
+from lending.protocol.borrower.durable_steps import StepLimit, Steps
+from lending.protocol.borrower.reports import Reports, is_json
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.commands import TaskState
+from lending.protocol.error_types import with_type
+from lending.protocol.hosted.messages import HostedReport, Status, StreamPosition
+from lending.protocol.hosted.views import end_of
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from zenmesh.agent_contract import TIMER
+from zenmesh.codes import Code, Coded
+
+RETRY_AFTER = seconds(1)
+
+_QUESTION = "hosted:"  # starts the name of the step that stores an answer
+_OWNER_WAITS = f"{TIMER}owner"
+_CODES = (  # that an owner may set
+    *(Code.INVALID_INPUT, Code.FAILED_PERMANENTLY, Code.INVALID_RESULT, Code.UNKNOWN_OUTCOME, Code.KEY_REUSED),
+    *(Code.DEADLINE_PASSED, Code.OUT_OF_DOLLARS, Code.OUT_OF_TOKENS, Code.CANCELLED, Code.CLEANED_UP, Code.REJECTED),
+)
+
+
+class Mirror:
+    """Changes the caller's tasks. It sends nothing."""
+
+    def __init__(self, store: TaskStore, tasks: Tasks, steps: Steps, reports: Reports) -> None:
+        self._store = store
+        self._tasks = tasks
+        self._steps = steps
+        self._reports = reports
+
+    def position(self, task: Task) -> StreamPosition | None:
+        """Return the end of the stream that this node has."""
+        return end_of(self._store.live(task).stream)
+
+    def open_questions(self, task: Task) -> list[str]:
+        """Return the owner's IDs of the questions that are open here."""
+        return [one.name.removeprefix(_QUESTION) for one in self._tasks.questions.of(task.id) if not one.is_timer]
+
+    def answer_to(self, task: Task, question: str) -> bytes | None:
+        """Return the answer that this node has stored for one of the owner's questions. Raises StoreError."""
+        stored = self._steps.get(task, _QUESTION + question)
+        return None if stored is None else stored.result.value
+
+    def follow(self, task: Task, report: HostedReport, now: Instant, out: Outbox) -> None:
+        """Apply a report on a request that has not ended. Raises StoreError."""
+        self._progress(task, report, now, out)
+        if task.ended:
+            return
+        is_waiting = report.status is Status.WAITING
+        state = TaskState.RUNNING if report.status is Status.RUNNING else TaskState.QUEUED
+        self._tasks.follow_owner(task, state, now, out, is_waiting=is_waiting)
+        asked = {_QUESTION + one.id: one.question for one in report.questions}
+        if is_waiting:
+            asked[_OWNER_WAITS] = StepQuestion(f"waiting for {task.at}")
+        self._ask_only(task, asked, now, out)
+        self._tasks.changed(task, now, out)
+
+    def _ask_only(self, task: Task, asked: dict[str, StepQuestion], now: Instant, out: Outbox) -> None:
+        known = [one.name for one in self._tasks.questions.of(task.id)]
+        for name in known:
+            if name not in asked:
+                self._steps.on_question(task, name, None, now, out)
+        for name, question in asked.items():
+            if name not in known and self._steps.outcome(task, name) is None:
+                with suppress(StepLimit):  # it is opened with a later report
+                    self._steps.on_question(task, name, question, now, out)
+
+    def _progress(self, task: Task, report: HostedReport, now: Instant, out: Outbox) -> None:
+        live = self._store.live(task)
+        live.permille, live.note = report.permille, report.note
+        if (at := report.stream) is None:
+            return
+        try:
+            live.stream.receive(at.segment, len(task.attempts) - 1, at.offset, report.written)
+        except ValueError as error:
+            self._tasks.terminate(task, TaskState.FAILED, f"the owner sent an invalid stream: {error}", now, out)
+            return
+        has_restarted = live.stream.has_unsaved_restart  # after a crash, its cursors would look like a gap
+        self._store.save_stream(task)
+        if has_restarted:
+            self._store.commit(now, out)
+
+    def record_cost(self, task: Task, run: str, report: HostedReport, now: Instant, out: Outbox) -> None:
+        if report.usage.total and (attempt := task.attempt_of(run)) is not None:
+            self._reports.book_run(PeerId(attempt.lender), run, report.usage, now, out)
+            self._reports.enforce_limits(task, now, out)
+
+    def finish(self, task: Task, report: HostedReport, now: Instant, out: Outbox) -> None:
+        """End the task with the owner's outcome, or queue it for a retry."""
+        self._progress(task, report, now, out)
+        if task.ended:
+            return
+        if report.stream is None:
+            self._store.live(task).stream.complete(None, len(task.attempts) - 1, b"")
+        self._tasks.follow_owner(task, TaskState.RUNNING, now, out, is_waiting=False)
+        self._ask_only(task, {}, now, out)
+        task.attempts[-1].answered, task.attempts[-1].failed = True, report.status is Status.FAILED
+        self._tasks.release(task, task.run, now, out)
+        if report.status is Status.DONE and (report.value is None or is_json(report.value)):
+            task.value, task.output, task.exact = report.value, report.output, report.output is None
+            self._tasks.end(task, TaskState.DONE, "", now, out)
+        elif report.status is Status.FAILED and report.may_retry and task.retries and not task.budget.used_up:
+            task.retries, task.retries_used = task.retries - 1, task.retries_used + 1
+            self._tasks.leave_owner(task, error_of(report), RETRY_AFTER << min(task.retries_used - 1, 6), now, out)
+        else:
+            state = TaskState.CANCELLED if report.status is Status.CANCELLED else TaskState.FAILED
+            self._tasks.end(task, state, error_of(report), now, out)
+
+
+def error_of(report: HostedReport) -> str:
+    if report.status is Status.DONE:
+        return Coded(Code.INVALID_RESULT, "the owner's result is not valid JSON")
+    code = report.error_code if report.error_code in _CODES else Code.RUN_FAILED
+    return with_type(code, report.error or "the request failed at the owner", report.error_type)

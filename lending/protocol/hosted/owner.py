@@ -1,0 +1,351 @@
+"""The owner's side of hosted agents: finds or starts the task for each request, and reports on it.
+
+The task is all that the owner stores. Who is watching it is kept only in memory, because a caller asks again on each
+new connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import count
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.questions.service import DurableQuestions
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.stream_log import StreamLog
+from lending.protocol.borrower.task import Task, work_digest
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.commands import TaskAnswer, TaskState
+from lending.protocol.hosted import views
+from lending.protocol.hosted.admission import Admission, Refusal, owner_key
+from lending.protocol.hosted.messages import (
+    ENDS,
+    HostedAnswer,
+    HostedReport,
+    HostedRequest,
+    HostedWork,
+    Status,
+    StreamPosition,
+)
+from lending.protocol.lender.lending import Lending
+from lending.protocol.lender.notices import Reconfigured
+from lending.protocol.senders import guarded
+from lending.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.outbox import Outbox
+from wire.errors import StoreError
+from wire.ids import PeerId, SwarmId
+from wire.time import Instant, seconds
+from wire.types import MessageType
+from zenmesh.codes import Code, Coded, code_in
+from zenmesh.common.consent import DURABLE
+
+REPORT_WITHIN = seconds(0.05)  # a quick task then needs only one report
+REPEAT_AFTER = seconds(3)
+MAX_REFUSED = 50_000
+REPORTS_PER_STEP = 64
+
+BY_CALLER = Coded(Code.CALL_CANCELLED, "the caller has cancelled the request")
+BLOCKED = Coded(Code.CANCELLED, "the caller was blocked")
+
+
+@dataclass(slots=True, eq=False)
+class _Watch:
+    """A caller's interest in one task."""
+
+    peer: PeerId
+    request: bytes
+    task: Task
+    number: int = 0  # of the request that has not been answered yet
+    late: tuple[str, ...] = ()
+    stream: StreamPosition | None = None  # as acknowledged
+    sent_stream: StreamPosition | None = None
+    version: int = 0  # of the latest report
+    is_acknowledged: bool = True
+    is_final: bool = False  # the latest report has the outcome
+    sent: Instant = 0
+    shown: object = None  # the part of the latest report that can change
+    usage: Usage = NO_USAGE
+    counted_tokens: int = 0  # the task's own total when `usage` was computed
+
+
+class Hosting(Service):
+    """Handles HOSTED_REQUEST."""
+
+    def __init__(
+        self,
+        context: Context,
+        direct: Direct,
+        store: TaskStore,
+        tasks: Tasks,
+        questions: DurableQuestions,
+        admission: Admission,
+        lending: Lending,
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._store = store
+        self._tasks = tasks
+        self._questions = questions
+        self._admission = admission
+        self._lending = lending
+        self._token = b""
+        self._refused: set[tuple[bytes, bytes]] = set()  # by caller and request ID
+        self._versions = count(1)
+        self._watches: dict[str, _Watch] = {}  # by task ID
+        self._requests: dict[tuple[PeerId, bytes], _Watch] = {}
+        self._changed: dict[_Watch, None] = {}
+        self._unacknowledged: dict[_Watch, None] = {}
+        self._reminded: dict[bytes, Instant] = {}  # by caller
+        tasks.waiters.observers.append(self._on_change)
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {MessageType.HOSTED_REQUEST: Heard(HostedRequest, self._on_request)}
+        return self._direct.table(guarded(self._context, heard, {}))
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {Reconfigured: lambda notice, now, out: self.begin(now, out)}
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        """Cancel the work of blocked callers. Their cleanups still run."""
+        open_ = [task for task in self._store.all_active() if task.terms.caller and not task.cleans_up]
+        callers = dict.fromkeys(SwarmId(task.terms.caller) for task in open_)
+        blocked = [caller for caller in callers if self._lending.entitlement.is_blocked(caller)]
+        for task in open_:
+            if task.terms.caller in blocked:
+                self._tasks.terminate(task, TaskState.CANCELLED, BLOCKED, now, out)
+
+    # requests
+
+    def _on_request(self, peer: PeerId, request: HostedRequest, now: Instant, out: Outbox) -> None:
+        caller, namespace = self._context.swarm_behind(peer), self._lending.namespace_of(peer)
+        if caller is None or not namespace or peer == self._context.me.peer:
+            return
+        self._token = self._token or self._context.rng.bytes(16)
+        with suppress(StoreError):  # the caller repeats the request
+            if not request.number:
+                self._on_acknowledgement(peer, request, now, out)
+                return
+            known = self._store.with_key(key := owner_key(namespace, request.key))
+            try:
+                task = self._task_for(peer, caller, key, known, request, now, out)
+            except Refusal as refusal:
+                self._refuse(peer, caller, known, request, refusal, now, out)
+            else:
+                self._serve(peer, caller, task, request, now, out)
+
+    def _task_for(
+        self,
+        peer: PeerId,
+        caller: SwarmId,
+        key: str,
+        known: Task | None,
+        request: HostedRequest,
+        now: Instant,
+        out: Outbox,
+    ) -> Task:
+        """Return the request's task, which is new if the key is, or if the request retries it. Raises Refusal."""
+        work = request.work
+        if known is not None and known.terms.caller != caller:
+            raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, "the owner has used this key: use another one"))
+        if known is not None and work is not None and not _is_same(known, work):
+            why = "this key was used for a request with a different type, input or user: use a new key"
+            raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, why))
+        if known is not None and (work is None or not _reruns(request, known)):
+            return known
+        if known is None and request.was_accepted:
+            raise Refusal(Status.UNKNOWN, "")
+        if request.token != self._token:
+            raise Refusal(Status.STALE, "")
+        if work is None or request.cancel or (caller, request.id) in self._refused:
+            raise Refusal(Status.BUSY, "it has already refused this request")
+        return self._admission.accept(peer, caller, key, request, now, out)
+
+    def _refuse(
+        self,
+        peer: PeerId,
+        caller: SwarmId,
+        known: Task | None,
+        request: HostedRequest,
+        refusal: Refusal,
+        now: Instant,
+        out: Outbox,
+    ) -> None:
+        report = HostedReport(
+            id=request.id,
+            number=request.number,
+            token=self._token,
+            version=next(self._versions),
+            status=refusal.status,
+            task=known.id if known is not None and known.terms.caller == caller else "",
+            error=str(refusal.message),
+            error_code=code_in(refusal.message),
+        )
+        self._direct.send(peer, MessageType.HOSTED_REPORT, report, now, out)
+        if refusal.status is not Status.STALE and (request.cancel or (request.may_leave and not report.task)):
+            self._never_start(caller, request)
+        if refusal.status is Status.BUSY:
+            self._remind(peer, caller, now)
+
+    def _never_start(self, caller: SwarmId, request: HostedRequest) -> None:
+        self._refused.add((caller, request.id))
+        if len(self._refused) > MAX_REFUSED:
+            self._token, self._refused = self._context.rng.bytes(16), set()
+
+    def _remind(self, peer: PeerId, caller: SwarmId, now: Instant) -> None:
+        """Report again on the outcomes that fill a caller's account, in case their acknowledgements were lost."""
+        if now < self._reminded.get(caller, 0):
+            return
+        self._reminded[caller] = now + 20 * REPEAT_AFTER
+        unwatched = [id_ for id_ in self._admission.overdue(caller) if id_ not in self._watches]
+        for task in filter(None, map(self._store.get, unwatched[:1000])):
+            if task.ended and task.terms.request is not None:
+                self._report_soon(self._watch(peer, task.terms.request.id, task), now, REPORT_WITHIN)
+
+    def _serve(
+        self, peer: PeerId, caller: SwarmId, task: Task, request: HostedRequest, now: Instant, out: Outbox
+    ) -> None:
+        if request.cancel:
+            self._never_start(caller, request)
+            if not task.cleans_up:
+                self._tasks.terminate(task, TaskState.CANCELLED, BY_CALLER, now, out)
+        watch = self._watch(peer, request.id, task)
+        watch.late = tuple(one.question for one in request.answers if not self._take(task, one, now, out))
+        watch.number, watch.stream, watch.is_acknowledged = request.number, request.stream, True
+        self._report_soon(watch, now, REPORT_WITHIN if request.work is not None and not task.ended else 1)
+
+    def _take(self, task: Task, answer: HostedAnswer, now: Instant, out: Outbox) -> bool:
+        """Pass on the caller's answer. Return True if it is the answer to its question."""
+        private = (one for one in self._tasks.questions.under(task.id) if not one.to_caller or one.task != task.id)
+        if any(one.id == answer.question for one in private) or not answer.question.startswith(DURABLE):
+            return False
+        try:
+            operation = TaskAnswer(task=task.id, id=answer.question, value=answer.value)
+            return self._questions.answer(task, operation, now, out)
+        except Refused:
+            return False
+
+    def _on_acknowledgement(self, peer: PeerId, request: HostedRequest, now: Instant, out: Outbox) -> None:
+        watch = self._requests.get((peer, request.id))
+        if watch is None or watch.is_acknowledged or request.seen < watch.version:
+            return
+        watch.stream, watch.is_acknowledged = watch.sent_stream, True
+        self._unacknowledged.pop(watch, None)
+        if watch.is_final:
+            self._admission.settle(watch.task, now)
+        if watch.is_final or request.cancel:
+            self._forget(watch)
+        else:
+            self._report(watch, now, out)
+
+    # reports
+
+    def _watch(self, peer: PeerId, request: bytes, task: Task) -> _Watch:
+        """Return a new watch. A task has only one, and so has a request."""
+        for old in dict.fromkeys(filter(None, (self._watches.get(task.id), self._requests.get((peer, request))))):
+            self._forget(old)
+        watch = self._watches[task.id] = self._requests[peer, request] = _Watch(peer, request, task)
+        return watch
+
+    def _forget(self, watch: _Watch) -> None:
+        del self._watches[watch.task.id], self._requests[watch.peer, watch.request]
+        self._changed.pop(watch, None)
+        self._unacknowledged.pop(watch, None)
+
+    def _on_change(self, task: Task, now: Instant) -> None:
+        if task.terms.request is None:
+            return
+        self._admission.track(task)
+        if (watch := self._watches.get(task.id)) is not None:
+            watch.task = task
+            is_urgent = task.ended or bool(self._store.live(task).stream)
+            self._report_soon(watch, now, 1 if is_urgent else REPORT_WITHIN)
+
+    def _report_soon(self, watch: _Watch, now: Instant, within: int) -> None:
+        self._changed[watch] = None
+        if (planned := self._context.timers.when("hosted reports")) is None or planned > now + within:
+            self._context.timers.set("hosted reports", now + within, self._report_changes)
+
+    def _report_changes(self, now: Instant, out: Outbox) -> None:
+        for _ in range(min(REPORTS_PER_STEP, len(self._changed))):
+            del self._changed[watch := next(iter(self._changed))]
+            if watch.is_acknowledged or (watch.task.ended and not watch.is_final):
+                with suppress(StoreError):
+                    self._report(watch, now, out)
+        if self._changed:
+            self._context.timers.set("hosted reports", now + REPORT_WITHIN // 10, self._report_changes)
+
+    def _repeat(self, now: Instant, out: Outbox) -> None:
+        for watch in list(self._unacknowledged):
+            if not self._direct.reaches(watch.peer):
+                self._forget(watch)
+            elif now - watch.sent >= REPEAT_AFTER:
+                watch.is_acknowledged, watch.shown = True, None
+                self._report_soon(watch, now, 1)
+        if self._unacknowledged:
+            self._context.timers.set("repeat hosted reports", now + REPEAT_AFTER, self._repeat)
+
+    def _report(self, watch: _Watch, now: Instant, out: Outbox) -> None:
+        """Send a report, unless the caller already has all of it. Raises StoreError."""
+        if (task := self._store.whole(watch.task)) is None:
+            self._forget(watch)
+            return
+        report = self._build(watch, task, now)
+        shown = report.status, report.permille, report.note, report.usage, [one.id for one in report.questions]
+        if shown == watch.shown and not (report.stream or watch.number):
+            return
+        if report.status in ENDS or watch.shown is None:
+            self._store.commit(now, out)
+        at = report.stream
+        watch.sent_stream = (
+            watch.stream if at is None else StreamPosition(at.segment, at.offset + len(report.written))
+        )
+        watch.shown, watch.is_final = shown, report.status in ENDS
+        watch.version, watch.sent, watch.is_acknowledged = report.version, now, False
+        watch.number, watch.late = 0, ()
+        self._unacknowledged[watch] = None
+        self._direct.send(watch.peer, MessageType.HOSTED_REPORT, report, now, out)
+        if self._context.timers.when("repeat hosted reports") is None:
+            self._context.timers.set("repeat hosted reports", now + REPEAT_AFTER, self._repeat)
+
+    def _build(self, watch: _Watch, task: Task, now: Instant) -> HostedReport:
+        if task.cleans_up and (cancelled := self._store.get(task.cleans_up)) is not None:
+            watch.usage = views.total_usage(self._store, cancelled)
+        elif (tokens := task.usage.total + task.subtask_tokens) != watch.counted_tokens:
+            watch.usage, watch.counted_tokens = views.total_usage(self._store, task), tokens
+        report = HostedReport(
+            id=watch.request,
+            number=watch.number,
+            token=self._token,
+            version=next(self._versions),
+            status=views.status_of(task),
+            task=task.cleans_up or task.id,
+            usage=watch.usage,
+            late=watch.late,
+        )
+        if not task.cleans_up:
+            live = self._store.live(task)
+            questions = views.questions_for_caller(task, self._tasks.questions, self._context.wall_ms(now))
+            report = replace(report, permille=live.permille, note=live.note, questions=tuple(questions))
+            report = views.with_stream(
+                report, task, StreamLog(task.lines) if task.ended else live.stream, watch.stream
+            )
+        return views.with_outcome(report, task, self._context.me.name) if report.status in ENDS else report
+
+
+def _is_same(task: Task, work: HostedWork) -> bool:
+    """Return True if the request is the one that the task was made for. Its steps would be wrong for any other."""
+    return task.digest == work_digest(work.type, work.raw, work.input) and task.terms.user == work.user
+
+
+def _reruns(request: HostedRequest, task: Task) -> bool:
+    """Return True if the request is a retry that has not been acted on. It then did not create the task."""
+    is_new = task.terms.request is not None and task.terms.request.id != request.id
+    return is_new and not request.cancel and views.may_rerun(task)
