@@ -15,7 +15,9 @@ from lending.protocol.schemas.validation import Schema, TooComplex, alternatives
 MAX_COMPARISONS = 5000  # of subschemas
 MAX_DEPTH = 100
 
-_NOTES = frozenset({"title", "description", "examples", "deprecated", "$comment", "$defs", "discriminator"})
+_NOTES = frozenset(
+    {"title", "description", "examples", "deprecated", "$comment", "$defs", "discriminator", "default"}
+)
 _SUBSCHEMAS = ("items", "additionalProperties", "propertyNames")
 _LIMITS = {
     **dict.fromkeys(("minimum", "exclusiveMinimum", "minLength", "minItems", "minProperties"), operator.le),
@@ -63,9 +65,6 @@ class _Comparison:
         return is_included
 
     def _compare(self, wide: dict[str, Any], narrow: dict[str, Any]) -> bool:
-        defaults = [[one.pop("default")] if "default" in one else [] for one in (wide, narrow)]
-        if self._is_input and defaults[1] not in ([], defaults[0]):
-            return False
         if alternatives(wide) or alternatives(narrow):
             members = _members(wide)
             return all(any(self._includes(one, other) for one in members) for other in _members(narrow))
@@ -75,14 +74,10 @@ class _Comparison:
     def _allows(self, keyword: str, wide: Schema, narrow: Schema) -> bool:
         """Return True if the values of `narrow` satisfy one keyword of `wide`."""
         own, other = wide[keyword], narrow.get(keyword)
-        if keyword == "properties":
-            fields, others = member(wide, keyword, dict), member(narrow, keyword, dict)
-            if wide.get("additionalProperties") is False and any(name not in fields for name in others):
-                return False
-            is_mapping = keyword not in narrow  # its values may have any field, of any type
-            return not is_mapping and all(
-                self._includes(fields[name], others[name]) for name in fields if name in others
-            )
+        if keyword == "properties":  # without it, `narrow` allows any field, of any type
+            return keyword in narrow and self._allows_fields(wide, narrow)
+        if keyword == "additionalProperties" and "properties" not in wide and not self._allows_fields(wide, narrow):
+            return False
         if keyword in _SUBSCHEMAS:
             return self._includes(own, other)
         if keyword in ("prefixItems", "allOf"):
@@ -95,9 +90,24 @@ class _Comparison:
             return _texts(member(wide, keyword, list)) <= _texts(member(narrow, keyword, list))
         if keyword == "enum":
             return keyword in narrow and _texts(member(narrow, keyword, list)) <= _texts(member(wide, keyword, list))
-        if keyword in _LIMITS and type(own) in (int, float) and type(other) in (int, float):
+        if keyword in _LIMITS and isinstance(own, int | float) and isinstance(other, int | float):
             return bool(_LIMITS[keyword](own, other))
         return bool(own == other) or (keyword, own, other) == ("type", "number", "integer")
+
+    def _allows_fields(self, wide: Schema, narrow: Schema) -> bool:
+        """Return True if `wide` allows each field of `narrow`, and an omitted input field keeps its default."""
+        fields, required = member(wide, "properties", dict), member(narrow, "required", list)
+        for name, other in member(narrow, "properties", dict).items():
+            own = fields.get(name, wide.get("additionalProperties"))
+            if self._is_input and name not in required and _default(own) != _default(other):
+                return False
+            if not self._includes(own, other):
+                return False
+        return True
+
+
+def _default(field: object) -> list[str]:
+    return [repr(field["default"])] if isinstance(field, dict) and "default" in field else []
 
 
 def _keywords(schema: object, root: Schema) -> dict[str, Any]:

@@ -51,6 +51,8 @@ class LabeledTree(BaseModel):
         (tuple[model(a=int)], tuple[model(a=str)], False, False),
         (dict[str, int], dict[str, str], False, False),
         (dict[str, str], model(a=(int, 0)), False, False),
+        (dict[str, int], model(a=str, extra="forbid"), False, False),
+        (model(a=(list[int], Field(default_factory=list))), model(a=(list[int], [1])), False, True),
         (Tree, LabeledTree, True, True),
         (int, int | None, True, False),
         (int, float, True, False),
