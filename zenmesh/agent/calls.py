@@ -41,6 +41,7 @@ class Call(NamedTuple):
     max_tokens: int | None
     schema: str | None = None
     session: str | None = None
+    if_busy: str | None = None
 
     @property
     def options(self) -> dict[str, object]:
@@ -54,6 +55,7 @@ class Call(NamedTuple):
             "max_tokens": self.max_tokens,
             "schema": self.schema,
             "session": self.session,
+            "if_busy": self.if_busy,
         }
         return {name: value for name, value in options.items() if value is not None}
 

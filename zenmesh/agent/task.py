@@ -388,6 +388,7 @@ class Task:
         max_tokens: int | None = None,
         schema: str | None = None,
         session: str | None = None,
+        if_busy: Literal["queue", "cancel", "reject"] | None = None,
     ) -> Any:
         """Run another agent as a subtask, and return its result. This task needs a `subtask_depth` of at least 1.
 
@@ -407,13 +408,16 @@ class Task:
             schema: The `hash` from `Client.schema`. Only an agent with this schema, or a compatible one, is used.
             session: Run the subtask in this session. It must have the name of this task's session, or start with
                 this task's `session_prefix`.
+            if_busy: If that session has unfinished tasks, "queue" behind them, "cancel" them, or "reject" the call.
 
         Raises:
             zenmesh.TaskFailed: The subtask failed, or its result does not match `result_type`.
             zenmesh.TaskCancelled: Someone else cancelled the subtask.
             Failed: The borrower rejected the subtask, for example because no swarm lends such an agent.
         """
-        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema, session)
+        call = Call(
+            type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema, session, if_busy
+        )
         return await self._call(call, ASYNC_RUNNER)
 
     def call_sync(
@@ -430,9 +434,12 @@ class Task:
         max_tokens: int | None = None,
         schema: str | None = None,
         session: str | None = None,
+        if_busy: Literal["queue", "cancel", "reject"] | None = None,
     ) -> Any:
         """Like `call`, but blocks. Use this in a synchronous function."""
-        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema, session)
+        call = Call(
+            type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema, session, if_busy
+        )
         return run_blocking(self._call(call, blocking_runner("call")))
 
     async def _call(self, call: Call, runner: Runner) -> Any:
@@ -455,6 +462,7 @@ class Task:
         max_tokens: int | None = None,
         schema: str | None = None,
         session: str | None = None,
+        if_busy: Literal["queue", "cancel", "reject"] | None = None,
     ) -> str:
         """Start a task that outlives this one, and return its ID without waiting for it.
 
@@ -468,7 +476,7 @@ class Task:
         Raises:
             Failed: The borrower rejected the task, for example because no swarm lends such an agent.
         """
-        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema, session)
+        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema, session, if_busy)
         return await self._start(call, delay_s, ASYNC_RUNNER)
 
     def start_sync(
@@ -485,9 +493,10 @@ class Task:
         max_tokens: int | None = None,
         schema: str | None = None,
         session: str | None = None,
+        if_busy: Literal["queue", "cancel", "reject"] | None = None,
     ) -> str:
         """Like `start`, but blocks until the task is stored. Use this in a synchronous function."""
-        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema, session)
+        call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema, session, if_busy)
         return run_blocking(self._start(call, delay_s, blocking_runner("start")))
 
     async def _start(self, call: Call, delay_s: float, runner: Runner) -> str:

@@ -103,6 +103,8 @@ class StartedTask(NamedTuple):
     """The input, as JSON data."""
     delay_s: float = 0
     """The delay, in seconds."""
+    session: str | None = None
+    """The name of its session."""
 
 
 @dataclass(kw_only=True)
@@ -448,7 +450,8 @@ class _SimulatedNode:
         """Record the task of a `task.start`, and store its ID."""
         execution, name, options = self.execution, message["name"], message["options"]
         self.reach("before_step", name)
-        execution.run.started.append(StartedTask(options["type"], message["value"], options["delay_s"]))
+        task = StartedTask(options["type"], message["value"], options["delay_s"], options.get("session"))
+        execution.run.started.append(task)
         id_ = hashlib.sha256(f"{execution.submission.key}/{name}".encode()).hexdigest()[:32]
         execution.store(False, name, {**message, "value": id_, "kind": "start", "failed": False})
         self.reach("after_step", name)

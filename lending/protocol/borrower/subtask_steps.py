@@ -42,7 +42,7 @@ from zenmesh.common.nesting import check_value_depth
 
 OPTIONS = frozenset(
     {"type", "swarms", "retries", "deadline_s", "max_tokens", "max_usd", "subtask_depth", "traceparent", "tracestate"}
-    | {"schema", "session"}
+    | {"schema", "session", "if_busy"}
 )
 START_OPTIONS = frozenset({"detach", "delay_s"})
 ID_BYTES = 34  # as JSON

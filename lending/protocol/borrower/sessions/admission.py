@@ -33,6 +33,8 @@ def check_session(store: TaskStore, turns: SessionTurns, new: Sequence[Task], if
     if task.parent and _waits_for_ancestor(store, turns, task):
         why = f"deadlock: the session {name!r} is held by this task or an ancestor, or by a task that waits for them"
         raise Refused(FailureKind.REJECTED, Coded(Code.DEADLOCK, why))
+    if if_busy == "cancel" and _holds_turn(store, turns, store.active(task.started_by), key):
+        raise Refused(FailureKind.REJECTED, f"a task cannot cancel the session {name!r}, because it is running in it")
     if if_busy == "reject" and count:
         why = f"the session {name!r} is busy with {turns.open_tasks(key)[0].label}"
         raise Refused(FailureKind.REJECTED, Coded(Code.SESSION_BUSY, why))
@@ -55,6 +57,11 @@ def is_final(task: Task) -> bool:
     A redelivered message would otherwise replace the message that replaced it, or resume steps that were undone.
     """
     return bool(task.terms.session) and (task.code == Code.SUPERSEDED or bool(task.cleans_up))
+
+
+def _holds_turn(store: TaskStore, turns: SessionTurns, task: Task | None, key: str) -> bool:
+    """Return True if a task or one of its ancestors has a session's turn."""
+    return task is not None and any(one is turns.holder(key) for one in (task, *store.ancestors(task)))
 
 
 def _waits_for_ancestor(store: TaskStore, turns: SessionTurns, task: Task) -> bool:

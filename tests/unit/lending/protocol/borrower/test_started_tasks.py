@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from lending.protocol.agent_io import Mode, RunEnded, RunUsage, StepAsked, StepQuestion, SubtaskRequest
 from lending.protocol.borrower.durable_steps import Steps
@@ -13,7 +14,7 @@ from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.submission import Submission
 from lending.protocol.borrower.tree import ShowTree
 from lending.protocol.commands import TaskList, TaskRemove, TaskStop
-from tests.support.borrower import ask, pool, show, sim_of, wait
+from tests.support.borrower import ask, pool, show, sim_of, submit, wait
 from tests.support.lenders import tell
 from tests.support.shared_fleet import shared_fleet
 from tests.unit.lending.protocol.shared.test_fleet_failover import restore_homes
@@ -26,7 +27,7 @@ class Starter(Worker):
     """A task at beta that can start gamma's agent "other", whose runs do not end by themselves."""
 
     def __init__(self, pools: dict | None = None, **fields) -> None:
-        pools = pools or {"beta": (pool(count=2),), "gamma": (pool("other", 4, mode=Mode.LINES, model_api="openai"),)}
+        pools = pools or {"beta": (pool(),), "gamma": (pool("other", 4, mode=Mode.LINES, model_api="openai"),)}
         super().__init__(*sim_of(pools), **{"subtask_depth": 2, **fields})
 
     def request(self, name: str = "a", **options):
@@ -46,7 +47,8 @@ class Starter(Worker):
         self.task, self.run = task, next(run for run in self.agents.runs if run.order.task == task["id"])
 
     def finish(self, **fields) -> None:
-        tell(self.sim, self.run.host, RunEnded(run=self.run.order.run, **(fields or {"value": b"1"})))
+        ended = RunEnded(run=self.run.order.run, **(fields or {"value": b"1"}))
+        self.agents.of(self.sim[self.run.host])._end(self.run, ended)
         wait(self.sim, self.task)
 
     def spend(self, tokens: int) -> None:
@@ -213,3 +215,52 @@ def test_a_shared_start_survives_a_failover_and_inherits_the_mark_of_a_recovery(
             fleet.serving()
     (task,) = [row for row in fleet.ask(TaskList())["tasks"] if row["started_by"]]
     assert (task["started_by"], task["warning_codes"]) == (starter["id"], ["restored"])
+
+
+def test_a_started_task_is_attributed_to_the_caller_of_a_hosted_starter() -> None:
+    starter = Starter()
+    record, caller = starter.record(starter.task), starter.sim.node("beta").context.me.swarm
+    record.terms = replace(record.terms, caller=caller, hops=1)
+    assert starter.record(starter.start(delay_s=60)).terms.caller == caller
+
+
+# sessions
+
+
+def test_a_delayed_task_joins_its_session_when_the_delay_ends() -> None:
+    starter = Starter(session="u1")
+    sim = starter.sim
+    late = starter.start(type="indexer", session="u1", delay_s=5)
+    early = submit(sim, session="u1")
+    starter.finish()
+    starter.become(early)
+    sim.world.run(6 * SECOND)
+    assert show(sim, late)["reason_code"] == "waits_for_session"
+    starter.finish()
+    starter.become(late)
+
+
+def test_a_start_can_cancel_the_turns_of_a_session_but_not_its_starter() -> None:
+    starter = Starter(session="u1")
+    assert "cannot cancel the session" in starter.request(type="indexer", session="u1", if_busy="cancel").error
+    approval, turn = starter.start(), starter.task
+    starter.become(approval)
+    assert "is busy" in starter.request(type="indexer", session="u1", if_busy="reject").error
+    starter.start(type="indexer", session="u1", if_busy="cancel")
+    assert show(starter.sim, turn)["error_code"] == "superseded"
+
+
+@pytest.mark.long
+def test_every_turn_of_a_chat_can_start_an_approval_that_starts_a_later_turn() -> None:
+    starter = Starter(session="u1")
+    for number in range(6):
+        approval = starter.start()
+        starter.finish()
+        starter.become(approval)
+        outcome = starter.start(type="indexer", session="u1")
+        starter.finish()
+        starter.become(outcome)
+        starter.finish()
+        if number < 5:
+            starter.submit(key=f"message {number}", session="u1", subtask_depth=2)
+    assert [row["state"] for row in ask(starter.sim, "alpha", TaskList())["tasks"]] == ["DONE"] * 18
