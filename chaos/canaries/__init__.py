@@ -47,6 +47,7 @@ from chaos.canaries.questions import RetryAsksAgain
 from chaos.canaries.relays import PlaceOutlivesMembership, RelayForgetsMembers
 from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
 from chaos.canaries.reviews import BranchBeforeRecord, CancellationWins, RevisionPaidTwice, SentBackCounts
+from chaos.canaries.sessions import CancelledStateKept, SessionOrderLost
 from chaos.canaries.shared_log import AcknowledgesAlone, SuccessorTrustsOwnLog
 from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
 from chaos.canaries.succession import NoSuccessor, OldTermAfterFailover, WorkLeftBehind
@@ -68,6 +69,7 @@ from chaos.scenarios.actions import (
     Ask,
     Book,
     ByzantineFault,
+    Chat,
     Cheat,
     Crash,
     Cut,
@@ -543,6 +545,22 @@ CANARIES: dict[str, Canary] = {
                 Crash(at_ms=9_000, host="s1"),
                 Start(at_ms=10_000, host="s1"),
             ),
+            plain=True,
+        ),
+        Canary(
+            name="cancelled-state-kept",
+            what="a cancelled task changes the state of its session",
+            rules=CancelledStateKept,
+            agents=True,
+            plot=(Chat(at_ms=4_000, host="s1", interrupts=True),),
+            plain=True,
+        ),
+        Canary(
+            name="session-order-lost",
+            what="the waiting tasks of a session run in the wrong order",
+            rules=SessionOrderLost,
+            agents=True,
+            plot=(Chat(at_ms=4_000, host="s1", every_ms=200),),
             plain=True,
         ),
         Canary(

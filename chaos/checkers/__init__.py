@@ -70,6 +70,7 @@ from chaos.checkers.questions import PaidOnce
 from chaos.checkers.relay_places import RelayPlaces
 from chaos.checkers.requests import RequestsAgree
 from chaos.checkers.reviews import Reviewed
+from chaos.checkers.sessions import SessionsOrdered
 from chaos.checkers.steering import Heard
 from chaos.checkers.steps import StepsKept
 from chaos.checkers.succession import Succession
@@ -114,6 +115,7 @@ ALL: tuple[type[Checker], ...] = (
     PaidOnce,
     AnswersFinal,
     ReceivedOnce,
+    SessionsOrdered,
     Continued,
     Heard,
     Reviewed,

@@ -10,14 +10,14 @@ from collections.abc import Iterator
 import msgspec
 
 from chaos.checkers.base import Checker
-from chaos.scenarios.actions import Ask, Batch, Pay, Send, Task, Turn, Workflow
+from chaos.scenarios.actions import Ask, Batch, Chat, Pay, Send, Task, Turn, Workflow
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from lending.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 from wire.ids import PeerId
 
-_ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch | Pay | Ask | Send | Turn | Workflow)
+_ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch | Chat | Pay | Ask | Send | Turn | Workflow)
 
 
 def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bool:

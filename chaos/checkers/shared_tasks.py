@@ -11,6 +11,7 @@ from typing import Any
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.effects import ChargedOnce
 from chaos.checkers.expiry import NothingExpiresEarly
+from chaos.checkers.sessions import SessionsOrdered
 from chaos.checkers.steps import StepsKept
 from chaos.faults.archive_damage import is_harmed
 from chaos.simulator.customers import row_in
@@ -160,6 +161,7 @@ SHARED_CHECKERS: tuple[type[Checker], ...] = (
     LogKept,
     ChargedOnce,
     StepsKept,
+    SessionsOrdered,
     NothingExpiresEarly,
     ArchivesRepaired,
 )

@@ -16,6 +16,7 @@ from lending.protocol.agent_io import AnswerStep, StepAsked
 from lending.protocol.lender.roster import task_in
 from mesh.protocol.effects import Effect, Instruct
 from mesh.protocol.events import InEvent, Notice
+from zenmesh.agent_contract import SESSION_STATE
 
 
 class StepsKept(Checker):
@@ -30,7 +31,7 @@ class StepsKept(Checker):
         self._asked: dict[tuple[str, str, int], tuple[StepAsked, bool]] = {}
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
-        if type(event) is Notice and type(asked := event.body) is StepAsked:
+        if type(event) is Notice and type(asked := event.body) is StepAsked and asked.name != SESSION_STATE:
             was_stored = (task_in(asked.run), asked.name) in self._stored
             self._asked[process.host.name, asked.run, asked.call] = asked, was_stored
         return iter(())

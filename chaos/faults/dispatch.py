@@ -23,6 +23,7 @@ from chaos.scenarios.actions import (
     AnyAction,
     Ask,
     Batch,
+    Chat,
     Clock,
     Crash,
     Disk,
@@ -61,6 +62,7 @@ from lending.protocol.migration.source import Moves
 from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import MemoryPut, MemoryRemove
+from mesh.protocol.parsing import Shared
 
 _USER: tuple[type[Action], ...] = (
     Write,
@@ -299,6 +301,34 @@ def _send(world: World, action: Send) -> None:
         world.later((1 + number * action.every_ms) * MILLISECOND, partial(send, number))
 
 
+def _chat(world: World, action: Chat) -> None:
+    given, rng = msgspec.json.encode(action), world.rng.split(f"chat/{action.host}/{action.at_ms}")
+    session = f"chat-{rng.bytes(4).hex()}"
+
+    def send(number: int) -> None:
+        """Repeat the previous message, and send a new one. Shared tasks are submitted through any machine."""
+        for one in range(max(0, number - 1), min(number + 1, action.count)):
+            submit = TaskSubmit(
+                type=POOL.type,
+                input=given,
+                swarms=action.targets,
+                budget=action.budget,
+                key=f"{session}/{one}",
+                rerun=False,
+                session=session,
+                if_busy="cancel" if action.interrupts and one % 2 else None,
+            )
+            if not world.scenario.shared_per_minute:
+                if (host := world.hosts.get(action.host)) is not None and host.process is not None:
+                    world.ask(host, submit)
+            elif hosts := [host for host in world.hosts.values() if host.process is not None]:
+                world.ask(rng.choice(hosts), Shared(operation=submit))
+
+    world.summary.did(action)
+    for number in range(action.count + 1):
+        world.later(number * action.every_ms * MILLISECOND, partial(send, number))
+
+
 def _ask(world: World, action: Ask) -> None:
     given, seen = msgspec.json.encode(action), set[tuple[str, str]]()
 
@@ -365,6 +395,7 @@ ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
     Pay: _task,
     Ask: _ask,
     Send: _send,
+    Chat: _chat,
     Workflow: _task,
     Move: _move,
     **CONVERSING,

@@ -332,6 +332,15 @@ class Send(Task, frozen=True, kw_only=True, tag="send"):
     listens_ms: Millis = 15_000  # how long the agent receives messages
 
 
+class Chat(Task, frozen=True, kw_only=True, tag="chat"):
+    """A user sends messages to a new session, and repeats each with its key. In a fleet, the tasks are shared."""
+
+    count: Annotated[int, Meta(ge=1, le=100)] = 4
+    every_ms: Millis = 500  # between two messages
+    takes_ms: Millis = 2_000  # the duration of each attempt
+    interrupts: bool = False  # every other message cancels the unfinished tasks
+
+
 class Workflow(Task, frozen=True, kw_only=True, tag="workflow"):
     """A user submits a task whose agent stores each of its steps with `task.step`. The last step is once-only."""
 
@@ -519,6 +528,7 @@ AnyAction = (
     | Pay
     | Ask
     | Send
+    | Chat
     | Workflow
     | Turn
     | Say

@@ -18,7 +18,7 @@ from functools import partial
 
 import msgspec
 
-from chaos.scenarios import custom_decisions, messaging, month, rollout, shared_tasks
+from chaos.scenarios import custom_decisions, messaging, month, rollout, sessions, shared_tasks
 from chaos.scenarios import founding as fleet
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.scenarios.generator import (
@@ -296,6 +296,13 @@ NAMED: dict[str, Named] = {
     ),
     ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4, build=_answers),
     MAILBOXES: Named(what="workers receive messages, under random faults", swarms=4, build=_mailboxes),
+    sessions.NAME: Named(what="users chat in sessions, under random faults", swarms=4, build=sessions.sessions),
+    sessions.SHARED: Named(
+        what="like `shared`, but users also chat in shared sessions",
+        swarms=3,
+        build=sessions.shared_sessions,
+        faults_s=shared_tasks.FAULTS_S,
+    ),
     PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4, build=_projects),
     custom_decisions.NAME: Named(
         what="queens vote on custom actions, under random faults", swarms=4, build=custom_decisions.decisions

@@ -29,6 +29,7 @@ from chaos.workloads.coding import STEP_TOKENS, Work, Workspaces, step_at
 from chaos.workloads.dialogue import Listener, heard_in
 from chaos.workloads.mailboxes import Receiver
 from chaos.workloads.project_calls import PATIENCE, Caller
+from chaos.workloads.sessions import Chatter, chat_in
 from chaos.workloads.steps import Stepper, workflow_in
 from lending.protocol.agent_io import (
     AgentGone,
@@ -132,7 +133,7 @@ class Run:
     spends: bool = False  # its steps cost tokens, if its task has a limit
     meter: int | None = None  # its index in `Workspaces.spent`, if its task has a limit
     caller: Caller | None = None  # of a coding agent that asks another project
-    stepper: Stepper | None = None  # if its task is a `Workflow`
+    stepper: Stepper | Chatter | None = None  # if its task is a `Workflow` or a `Chat`
     payment: Payment | None = None  # None: its effects take no time, and it never repeats one
     pays: bool = False  # a payment is in progress
     questioner: Questioner | Receiver | None = None  # if it calls `task.ask` or `task.receive` before it works
@@ -401,10 +402,13 @@ class Workers:
         else:
             self._after(_POLL // 2 if run.awaits_answer else _DISK, run, partial(self._work, run))
 
-    def _stepper(self, run: Run) -> Stepper | None:
+    def _stepper(self, run: Run) -> Stepper | Chatter | None:
+        site = self._site
+        if (chat := chat_in(run.order)) is not None:
+            after, finish = lambda delay, act: self._after(delay, run, act), partial(self._answer, run)
+            return Chatter(run.order, chat, site.tell, after, finish)
         if (workflow := workflow_in(run.order)) is None:
             return None
-        site = self._site
         return Stepper(
             run.order,
             workflow,
@@ -424,7 +428,8 @@ class Workers:
         if run.work is not None:
             run.work.add(run.order.task)
         heard = tuple(dict(heard_in(run.work.history))) if run.work else ()
-        self._end(run, msgspec.structs.replace(self._behaviour.outcome(run), heard=heard))
+        state = run.stepper.digest if isinstance(run.stepper, Chatter) else b""
+        self._end(run, msgspec.structs.replace(self._behaviour.outcome(run), heard=heard, session_state=state))
 
     def _stop(self, run: Run, kill_reason: str) -> None:
         stopped = RunEnded(run=run.order.run, error=kill_reason or "stopped", lost=bool(kill_reason))

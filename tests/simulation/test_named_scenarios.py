@@ -32,6 +32,8 @@ SIZES: dict[str, dict[int, int]] = {
     "messages": {3: 15},
     "answers": {4: 15},
     "mailboxes": {3: 15},
+    "sessions": {3: 15},
+    "shared-sessions": {3: 15},
     "random": {1: 30, 2: 30},
 }
 REPEATS = {("partition", 7), ("founding", 7), ("damage", 5)}  # `make soak` runs these larger federations
