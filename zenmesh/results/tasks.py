@@ -538,6 +538,8 @@ class TreeEntry(TypedDict):
     """Whether the result comes from an earlier task with the same key."""
     detached: NotRequired[bool]
     """Whether this is a task that the task above it has started with `task.start`."""
+    session: NotRequired[str]
+    """For a task that has a session, its name."""
 
 
 class TaskTree(TypedDict):

@@ -31,9 +31,18 @@ from zenmesh.agent.hooks import Hooks
 from zenmesh.agent.saved_state import SAVED_FILE
 from zenmesh.agent.step_requests import MAX_SMALL, size_of
 from zenmesh.agent.step_results import split_value
+from zenmesh.agent.values import to_json
 from zenmesh.agent.variables import setting
 from zenmesh.agent.waiting import Changes, Runner, running_trio
-from zenmesh.agent_contract import CALL_RESULT_TOO_LARGE, HAS_HANDLERS, HISTORY, Tally, is_reserved, page_name
+from zenmesh.agent_contract import (
+    CALL_RESULT_TOO_LARGE,
+    HAS_HANDLERS,
+    HISTORY,
+    SESSION_STATE,
+    Tally,
+    is_reserved,
+    page_name,
+)
 from zenmesh.client.session import encode
 from zenmesh.client.stream import StreamRestart
 from zenmesh.client.typed_values import dump_input
@@ -105,6 +114,8 @@ class StartedTask(NamedTuple):
     """The delay, in seconds."""
     session: str | None = None
     """The name of its session."""
+    session: str | None = None
+    """The name of its session."""
 
 
 @dataclass(kw_only=True)
@@ -119,6 +130,8 @@ class WorkerRun:
     """The exception that failed the task, if it is one of those in `allow`."""
     saved: Any = None
     """The value of `task.saved` when the task ended."""
+    session_state: Any = None
+    """The session's state after the task. It changes only if the task succeeds."""
     saves: list[Any] = field(default_factory=list)
     """Each value that `task.save` stored."""
     progress: list[tuple[float, str]] = field(default_factory=list)
@@ -172,6 +185,8 @@ class Submission:
     agents: Mapping[str, Callable[[Any], object]]
     caller: str = "test"
     user: str | None = None
+    session: str | None = None
+    session_state: object = None
     answers: Answers = ()
     messages: Messages = field(default_factory=dict)
     retries: int = 0
@@ -205,6 +220,7 @@ class Execution:
         self.submission = submission
         self.crash = crash
         self.run = WorkerRun(task_id=hashlib.sha256(submission.key.encode()).hexdigest()[:32])
+        self.run.session_state = to_json(submission.session_state)
         self.possible_crashes: list[Crash] = []
         self.permits: dict[str, str] = {}  # the borrower's record of each once-only action: "unknown" or "done"
         self.steps: dict[tuple[bool, str], dict[str, Any]] = {}  # the borrower's steps, by `once` and name
@@ -356,9 +372,12 @@ class _SimulatedNode:
         flags["hosted"] = submission.agent.is_hosted
         flags["has_history"] = (False, page_name(0)) in execution.steps
         execution.waits.begin_attempt()
+        self._session_state = execution.run.session_state  # it is committed with the result
         self._answers: deque[dict[str, Any]] = deque()
         self.task = _ObservedTask(
-            self, {**message, "input": decoded, "user": submission.user, **flags}, resumed=resumed
+            self,
+            {**message, "input": decoded, "user": submission.user, "session": submission.session, **flags},
+            resumed=resumed,
         )
 
     def send(self, op: str, **members: object) -> None:
@@ -370,7 +389,7 @@ class _SimulatedNode:
         match op:
             case "result":
                 _check_result(encode(message["value"]))
-                run.result = message["value"]
+                run.result, run.session_state = message["value"], self._session_state
             case "progress":
                 run.progress.append((message["value"], message["note"]))
             case "output":
@@ -414,6 +433,9 @@ class _SimulatedNode:
     def _answer_step(self, message: dict[str, Any]) -> dict[str, Any]:
         """Look up or store a step, as the borrower does, and return the fields of the answer."""
         execution, name, once = self.execution, message["name"], message.get("once", False)
+        if name == SESSION_STATE:
+            self._session_state, count = message.get("value", self._session_state), execution.tally.repeatable
+            return {"value": copy.deepcopy(self._session_state), "found": True, "index": count, "count": count}
         if "question" in message and (once, name) not in execution.steps:
             if error := execution.waits.look_up(message):
                 return {"error": error}

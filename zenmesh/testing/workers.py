@@ -63,6 +63,8 @@ def run_worker(
     max_steps: int = MAX_STEPS,
     caller: str = "test",
     user: str | None = None,
+    session: str | None = None,
+    session_state: object = None,
     agents: Mapping[str, Callable[[Any], object]] | None = None,
     answers: Answers = (),
     messages: Messages | None = None,
@@ -85,6 +87,8 @@ def run_worker(
         max_steps: The most calls of `save`, `sleep` and `step` in one attempt. This stops an endless worker.
         caller: The value of `task.caller`.
         user: The value of `task.user`.
+        session: The name of the task's session.
+        session_state: With `session`, the state that the task starts from.
         agents: A plain function for each agent type that the worker passes to `task.call`. It receives the input as
             JSON data, or as the type that its parameter is annotated with, and returns the result. If it raises an
             exception, the call raises `TaskFailed`.
@@ -97,6 +101,7 @@ def run_worker(
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
+    submission = _in_session(submission, session, session_state)
     return Execution(replace(submission, user=user, messages=messages or {}, retries=retries)).execute()
 
 
@@ -114,6 +119,8 @@ def run_with_crashes(
     max_steps: int = MAX_STEPS,
     caller: str = "test",
     user: str | None = None,
+    session: str | None = None,
+    session_state: object = None,
     agents: Mapping[str, Callable[[Any], object]] | None = None,
     answers: Answers = (),
     messages: Messages | None = None,
@@ -144,6 +151,7 @@ def run_with_crashes(
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
+    submission = _in_session(submission, session, session_state)
     test = _CrashTest(reset, check)
     seeds = (None, *range(orders))
     references = [
@@ -298,8 +306,14 @@ def _submission(
     )
 
 
+def _in_session(submission: Submission, name: str | None, state: object) -> Submission:
+    if name is None and state is not None:
+        raise UsageError("session_state requires a session: pass its name as `session`")
+    return replace(submission, session=name, session_state=state)
+
+
 def _outcome(run: WorkerRun) -> object:
-    return run.result, run.files, Counter(run.actions), run.steps.keys(), run.started
+    return run.result, run.session_state, run.files, Counter(run.actions), run.steps.keys(), run.started
 
 
 def _compare(run: WorkerRun, expected: WorkerRun) -> None:
@@ -312,7 +326,7 @@ def _compare(run: WorkerRun, expected: WorkerRun) -> None:
     for key in [*(Counter(run.actions) - Counter(expected.actions)), *omitted]:
         times, normally = run.actions.count(key), expected.actions.count(key)
         raise AssertionError(f"the action {key!r} ran {times} time(s), but runs {normally} time(s) without a crash")
-    for name in ("result", "files", "started") if run.error is None else ():
+    for name in ("result", "session_state", "files", "started") if run.error is None else ():
         if (actual := getattr(run, name)) != (wanted := getattr(expected, name)):
             raise AssertionError(
                 f"{name}: got {reprlib.repr(actual)}, but a run without a crash produces {reprlib.repr(wanted)}"

@@ -43,6 +43,8 @@ def step_name(task: Task, effect: Effect) -> str:
 def task_entry(task: Task, total: Usage) -> TreeEntry:
     state = "suspended" if task.is_suspended else "waiting" if task.is_delayed else _STATES[task.state]
     entry = _entry("task", task.id, task.type, state, task.submitted_ms, task.true_end_ms, total)
+    if task.terms.session:
+        entry["session"] = task.terms.session
     return {**entry, "swarm": task.at or None, "error": _text(task.error) or None}
 
 
