@@ -67,11 +67,8 @@ class TaskWorkspace(Workspace):
     def remove(self) -> None:
         """Remove the task's directories. This is fast, and ignores errors."""
         for directory in (*self._of_task, *([self.sockets] if self._has_sockets else ())):
-            try:
-                directory.rmdir()
-            except OSError:
-                with suppress(OSError, ZenmeshError):
-                    self._trash.take(directory)
+            with suppress(OSError, ZenmeshError):
+                self._trash.discard(directory)
 
     def restore(self, root: bytes, *, with_work: bool) -> None:
         """Restore a checkpoint from another node. The working directory is shared, so it is never replaced."""

@@ -11,6 +11,7 @@ from pathlib import Path
 from wire.errors import ZenmeshError
 from zenmesh import files
 
+MAX_BACKLOG = 20_000  # entries that `discard` adds before the trash is next emptied
 _LOGGER = logging.getLogger("zenmesh.agents")
 
 
@@ -20,6 +21,7 @@ class Trash:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.filled = True  # a node that was killed may have left something
+        self._backlog = 0
 
     def take(self, path: Path) -> None:
         """Move the file or directory at `path` into the trash. A symlink is moved, not followed."""
@@ -29,6 +31,21 @@ class Trash:
             except OSError:  # a read-only directory, or a full disk
                 files.remove(path)
             self.filled = True
+
+    def discard(self, path: Path) -> None:
+        """Like `take`, for the event loop and for a path that is usually an empty directory or a symlink.
+
+        Deleting even those frees a block, which takes milliseconds on a disk that is mounted with `discard`. If the
+        trash cannot keep up, this deletes the path anyway, so that the caller slows down.
+        """
+        self._backlog += 1
+        if self._backlog > MAX_BACKLOG and _remove_one(path):
+            return
+        try:
+            os.rename(path, f"{self._directory}/{os.urandom(8).hex()}")
+            self.filled = True
+        except OSError:
+            self.take(path)
 
     def take_contents(self, directory: Path, spare: Set[str] = frozenset()) -> None:
         """Move a directory's contents to the trash, except for the entries named in `spare`.
@@ -51,11 +68,12 @@ class Trash:
 
     def empty(self) -> bool:
         """Empty the trash. Return False if something cannot be removed."""
-        self.filled, emptied = False, True
+        self.filled, self._backlog, emptied = False, 0, True
         with suppress(OSError):
             for path in self._directory.iterdir():
                 try:
-                    files.remove(path)
+                    if not _remove_one(path):
+                        files.remove(path)
                 except (OSError, ZenmeshError) as error:
                     _LOGGER.warning("failed to remove the files of a finished task: %s", error)
                     emptied = False
@@ -64,3 +82,12 @@ class Trash:
     def _free_name(self) -> Path:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         return self._directory / os.urandom(8).hex()
+
+
+def _remove_one(path: Path) -> bool:
+    """Remove a file, a symlink or an empty directory. Return False if that is not possible."""
+    for remove in (os.rmdir, os.unlink):
+        with suppress(OSError):
+            remove(path)
+            return True
+    return False

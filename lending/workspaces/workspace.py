@@ -211,7 +211,7 @@ class Workspace:
 
     def end_attempt(self) -> None:
         """Mark the attempt as finished, so that its files are not kept for a later attempt. This is fast."""
-        self._attempt.unlink(missing_ok=True)
+        self._trash.discard(self._attempt)
 
     def keep_attempt(self, interrupted: Interrupted) -> None:
         """Move an attempt's saved state to the cache. If that fails, the next attempt starts from scratch."""
