@@ -54,7 +54,7 @@ def run() -> Iterator[Figure]:
         name="1,000 at a time, beside 100",
         value=f"{ours[1000].seconds:.1f} s, {ours[1000].megabytes:.0f} MB",
         ratio=ours[1000].seconds / ours[100].seconds,
-        aim="2 ×",
+        aim="1.3 ×",
     )
     node = ours[100].lender_megabytes
     yield Figure(name="the lender's node with 100 busy slots", value=f"{node:.0f} MB", broken=over(node, 100, "MB"))

@@ -1,4 +1,4 @@
-"""The measurement that `task_queues` uses, and a program that runs it on Celery, Dask or Ray.
+"""The measurement that `task_queues` uses, and a program that runs it on Celery, Dask, Ray or a release of zenmesh.
 
 Only `task_queues` and `first_result` start this program: in a scratch directory, and in namespaces that have no
 network but loopback and that end all its processes. For `task_queues`, its standard input is a socket, where it
@@ -93,17 +93,18 @@ def _ray(workers: int = WORKERS) -> Queue:
     return Queue(lambda n: ray.get(task.remote(n)), lambda many: ray.get([task.remote(n) for n in many]))
 
 
-def _zenmesh(nodes: int) -> Queue:
+def _zenmesh(nodes: int = 2, workers: int = WORKERS) -> Queue:
     import zenmesh
 
     lender, borrower, *_ = zenmesh.LocalFederation(*(f"s{number}" for number in range(nodes))).start().nodes
-    lender.lend("echo", "workers:echo")
+    sys.path[:] = [os.getcwd(), *(one for one in sys.path if one != os.environ["PYTHONPATH"])]  # a small release
+    lender.lend("echo", "workers:echo", count=workers)
     return Queue(lambda n: borrower.submit("echo", n).result(), lambda many: borrower.map("echo", many))
 
 
 def _record_first_result(name: str) -> None:
     """Run one task on a new cluster of three. Record the time, and the CPU ticks of all processes so far."""
-    queue = {"zenmesh": _zenmesh, "Dask": _dask, "Ray": _ray}[name](3)
+    queue = _zenmesh(3, 1) if name == "zenmesh" else {"Dask": _dask, "Ray": _ray}[name](3)
     assert queue.one(7) == 7
     ended, ticks = time.time(), 0
     for file in Path("/proc").glob("[0-9]*/stat"):
@@ -118,7 +119,8 @@ if __name__ == "__main__":
     if FIRST_RESULT in sys.argv:
         _record_first_result(sys.argv[1])
         os._exit(0)
-    queue = {"Celery": _celery, "Dask": _dask, "Ray": _ray}[sys.argv[1]]()
+    queues: dict[str, Callable[[], Queue]] = {"Celery": _celery, "Dask": _dask, "Ray": _ray, "zenmesh": _zenmesh}
+    queue = queues[sys.argv[1]]()
     requester = socket.socket(fileno=os.dup(0))  # the queues write their logs to standard output
     for line in requester.makefile():
         requester.sendall(f"{json.dumps(queue.measure(int(line)))}\n".encode())

@@ -10,6 +10,8 @@ import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -28,13 +30,29 @@ def chosen_release(default: str = "") -> str:
     return release
 
 
+@contextmanager
+def last_release() -> Iterator[Path | None]:
+    """Yield the source tree of the commit to compare with, or None if there is none."""
+    if not (commit := chosen_release(earlier.SUPPORTED[-1])):
+        yield None
+        return
+    with tempfile.TemporaryDirectory() as directory:
+        yield _compiled(Path(directory), commit)
+
+
+def _compiled(directory: Path, commit: str) -> Path:
+    """Unpack and compile a commit. A node that compiles its own modules takes more memory."""
+    source = earlier.unpack(directory, commit)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", "."], cwd=source, stdout=subprocess.DEVNULL)
+    return source
+
+
 def figures_of(commit: str, benchmark: str, **variables: str) -> dict[str, float]:
     """Run a commit's own benchmark and return its figures by name. If it fails, the later figures are missing."""
     with tempfile.TemporaryDirectory() as directory:
-        source = earlier.unpack(Path(directory), commit)
+        source = _compiled(Path(directory), commit)
         env = os.environ | variables | {"PYTHONPATH": str(source), "ZENMESH_BENCH_RELEASE": ""}
         python = partial(subprocess.run, cwd=source, env=env, stdout=subprocess.PIPE, text=True)
-        python([sys.executable, "-m", "compileall", "-q", "."])  # a node that compiles its modules takes more memory
         lines = python([sys.executable, "-m", "benchmarks", benchmark]).stdout.splitlines()
     return {found[1]: number_in(found[2]) for line in lines for form in _LINES if (found := form.match(line))}
 

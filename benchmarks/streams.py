@@ -1,55 +1,77 @@
-"""The time from `task.write` to a reader on another node, for up to a hundred tasks that share a process."""
+"""The time from `task.write` to a reader on another node, and the CPU time of a token, beside the last release.
+
+All tasks share one worker process, and all readers share one `AsyncClient`. `benchmarks.engines.streaming` contains
+the workloads. `many_streams` measures more of them.
+"""
 
 from __future__ import annotations
 
-import asyncio
+import json
+import os
+import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from statistics import median
-from unittest.mock import patch
+from typing import Any
 
-import zenmesh
-from benchmarks.report import Figure, milliseconds, percentile
+from benchmarks.engines import streaming
+from benchmarks.engines.streaming import Case
+from benchmarks.releases import last_release
+from benchmarks.report import Figure, lacks, left_out, milliseconds, percentile
+from tests.support.loopback import loopback_only
 from tests.support.surroundings import ROOT
 
-PATIENCE_S = 300
-CASES = ((1, 500, 50), (10, 500, 50), (100, 200, 20))  # tasks, tokens per task, tokens per second and task
-WORKER = """
-import asyncio, random, time
-from zenmesh.agent import agent
+HUNDRED = Case(streams=100, tokens=200, rate=20)
+CASES = (Case(1, 250, 50), Case(10, 250, 50), HUNDRED)
+PATIENCE_S = 900
 
-@agent(concurrency=100)
-async def write(task):
-    count, rate = task.input
-    await asyncio.sleep(2)  # until all tasks have started
-    for number in range(count):
-        await asyncio.sleep(random.uniform(0.5, 1.5) / rate)
-        task.write([number, time.time()])
-"""
+Result = dict[str, Any]
 
 
 def run() -> Iterator[Figure]:
-    with tempfile.TemporaryDirectory() as project, zenmesh.LocalFederation("alpha", "beta") as federation:
-        Path(project, "tokens.py").write_text(WORKER)
-        # Without the repository on the path, the worker's release contains only its own module.
-        with patch.object(sys, "path", [project, *(one for one in sys.path if Path(one).resolve() != ROOT)]):
-            federation["beta"].lend("tokens", worker="tokens:write")
-        for tasks, count, rate in CASES:
-            took = asyncio.run(_delays(federation.directory / "alpha", tasks, count, rate))
-            name = f"write to reader, {tasks} × {rate} tokens a second"
-            yield Figure(name=f"{name}, p50", value=milliseconds(median(took)))
-            yield Figure(name=f"{name}, p99", value=milliseconds(percentile(took, 0.99)), aim="< 50 ms")
+    if why := lacks("bwrap", "bubblewrap"):
+        yield left_out("streams", why)
+        return
+    results = measure("on_zenmesh", CASES)
+    for case, result in zip(CASES, results, strict=True):
+        yield delay("zenmesh", case, result, aim="p99 under 50 ms")
+    with last_release() as source:
+        before = None if source is None else measure("on_zenmesh", [HUNDRED], source=source)[0]
+    yield cpu_time("zenmesh", HUNDRED, results[-1], before, aim="0.33 × the last release")
+    if before is not None:
+        yield delay("the last release", HUNDRED, before)
+        yield cpu_time("the last release", HUNDRED, before)
 
 
-async def _delays(home: Path, tasks: int, count: int, rate: int) -> list[float]:
-    async def read(node: zenmesh.AsyncClient) -> list[float]:
-        task = await node.submit("tokens", [count, rate])
-        received = [(number, time.time() - written) async for number, written in task.stream(PATIENCE_S)]
-        assert [number for number, _ in received] == list(range(count)), "the stream is incomplete"
-        return [delay for _, delay in received]
+def delay(name: str, case: Case, result: Result, aim: str = "") -> Figure:
+    """A case's tasks all end within a second, which is a burst of other work. The last figure leaves that out."""
+    p99, steady = (milliseconds(percentile(result[key], 0.99)) for key in ("delays", "delays_before_ends"))
+    value = f"{milliseconds(median(result['delays']))}, {p99} ({steady} until a task ends)"
+    return Figure(name=f"{name}, {case.streams} × {case.rate} tokens/s: p50, p99", value=value, aim=aim)
 
-    async with zenmesh.AsyncClient(home) as node:
-        return [delay for delays in await asyncio.gather(*(read(node) for _ in range(tasks))) for delay in delays]
+
+def cpu_time(name: str, case: Case, result: Result, baseline: Result | None = None, aim: str = "") -> Figure:
+    total = sum(result["cpu"].values())
+    roles = ", ".join(f"{role} {seconds * 1e6:.0f}" for role, seconds in result["cpu"].items())
+    return Figure(
+        name=f"{name}, {case.streams} streams: CPU per token",
+        value=f"{total * 1e6:.0f} µs" + (f" ({roles})" if len(result["cpu"]) > 1 else ""),
+        ratio=None if baseline is None else total / sum(baseline["cpu"].values()),
+        aim=aim,
+    )
+
+
+def measure(workload: str, cases: Sequence[Case], python: Path | None = None, source: Path = ROOT) -> list[Result]:
+    """Run a workload on the zenmesh in `source`, in a namespace with only loopback."""
+    command: list[str | Path] = [python or sys.executable, streaming.__file__, workload, json.dumps(cases)]
+    with tempfile.TemporaryDirectory() as name:
+        variables = {"PYTHONPATH": str(source), "TMPDIR": name}
+        isolated = loopback_only(
+            command, home=Path(name), path=os.environ["PATH"], environment=variables, starts_sandboxes=True
+        )
+        ran = subprocess.run(isolated, cwd=name, capture_output=True, text=True, timeout=PATIENCE_S)
+        if not (file := Path(name, streaming.RESULT_FILE)).exists():
+            raise RuntimeError(f"{workload} failed\n{ran.stdout}{ran.stderr}")
+        return list(json.loads(file.read_text()))
