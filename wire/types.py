@@ -124,6 +124,8 @@ class MessageType(IntEnum):
     COPIES_DELETED = 138
     WORK_COPY = 140
     WORK_COPIED = 141
+    STREAM_PARTS = 145
+    STREAM_ACKS = 146
     REQUEST_REPORT = 150
     REQUEST_ACK = 151
     REQUEST_CANCEL = 152
@@ -276,6 +278,8 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.MOVE_ABORT: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
     MessageType.TASK_OUTPUT: Spec((Channel.MESH,), 1 * MIB, _LINK, work=True),
     MessageType.OUTPUT_ACK: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
+    MessageType.STREAM_PARTS: Spec((Channel.MESH,), 1 * MIB, _LINK, work=True),
+    MessageType.STREAM_ACKS: Spec((Channel.MESH,), 128 * KIB, _LINK, work=True),
     MessageType.TASK_CALL: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.CALL_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.STEP: Spec((Channel.MESH,), 2 * MIB + 208 * KIB, _LINK, work=True),

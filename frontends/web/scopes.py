@@ -53,6 +53,7 @@ SCOPES: Mapping[str, Scope] = {
     "task/events": Scope.READ,
     "task/output": Scope.READ,
     "task/stream": Scope.READ,
+    "task/stream-many": Scope.READ,
     "task/find": Scope.READ,
     "task/input": Scope.READ,
     "task/wait-many": Scope.READ,

@@ -29,6 +29,7 @@ import trio
 
 from lending.agents.calls import CallServer
 from lending.agents.pacing import StartQueue
+from lending.agents.run.stream import StreamPacer
 from lending.coding.acp.vendor import PRELOAD
 from lending.common.log import AgentLog
 from lending.common.threads import in_thread
@@ -104,6 +105,7 @@ class Host:
         self.report = report
         self.call_server = call_server
         self.launcher = Launcher()
+        self.streams = StreamPacer(report)
         self.trash = Trash(self.private / "trash")
         self.cache = Cache(self.private, self.trash)
         self.interrupted = Interrupted(self.private / "interrupted", self.trash, self.cache)

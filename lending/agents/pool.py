@@ -199,6 +199,7 @@ class Agents:
                 self._nursery.start_soon(self._empty_trash)
                 self._nursery.start_soon(self._serve_deletions)
                 self._nursery.start_soon(self._host.cache.serve)
+                self._nursery.start_soon(self._host.streams.serve)
                 await self._watch_machine()
         finally:
             self._nursery = None

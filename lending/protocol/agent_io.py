@@ -825,6 +825,12 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
     written: Written | None = None  # the next lines of its stream
 
 
+class StreamsWritten(msgspec.Struct, frozen=True):
+    """The next lines of several runs' streams, each with its run's name."""
+
+    parts: tuple[tuple[str, Written], ...]
+
+
 class BasePacked(msgspec.Struct, frozen=True, kw_only=True):
     """Reports the snapshot of the lender's repository that a run starts from.
 

@@ -33,6 +33,8 @@ Wait = Annotated[int, Meta(ge=0, le=MAX_WAIT_S)]
 _NO_CURSOR = "must be the cursor of an item in the task's stream"
 _NO_ID = "{json} is not a valid ID or ID prefix: expected hexadecimal digits (0-9, a-f)"
 Root = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{64}\Z")]
+StreamCursor = Annotated[str, rule(_NO_CURSOR, pattern=r"^(?:[0-9a-f]{1,16}(?:-[0-9]{1,9})?)?\Z")]
+SeenQuestions = Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=50_001)]
 Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
 _NO_NAME = "must have at most 256 characters, and no control characters"
@@ -465,13 +467,13 @@ class TaskStream(ServiceOperation):
 
     task: Id
     """The task ID, or a prefix of it."""
-    after: Annotated[str, rule(_NO_CURSOR, pattern=r"^(?:[0-9a-f]{1,16}(?:-[0-9]{1,9})?)?\Z")] = ""
+    after: StreamCursor = ""
     """The `cursor` of the last item that was received, or an empty string to start from the beginning."""
     wait_s: Wait = 0
     """How long to wait for an item or for the end of the task, in seconds."""
     waiting: bool = False
     """After the last value, return a `waiting` item for each open question of the task and its subtasks."""
-    seen: Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=50_001)] = ()
+    seen: SeenQuestions = ()
     """The `seen` field of the previous response, so that no question is returned twice."""
 
     def patience_s(self) -> float:

@@ -36,6 +36,7 @@ class Sender(StrEnum):
     PERMITTED = "a node that is allowed by the borrower's permit"
     REVIEW_LENDER = "the lender that holds the review"
     REVIEW_BORROWER = "the borrower that requested the change"
+    EACH_PART = "each part is checked as the message that it stands for"
     SOURCE = "the source of the move"
     DESTINATION = "the destination of the move"
 
@@ -65,6 +66,8 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.EFFECT_ANSWER: Sender.RUN_BORROWER,
     MessageType.TASK_OUTPUT: Sender.RUN_LENDER,
     MessageType.OUTPUT_ACK: Sender.RUN_BORROWER,
+    MessageType.STREAM_PARTS: Sender.EACH_PART,
+    MessageType.STREAM_ACKS: Sender.EACH_PART,
     MessageType.TASK_CALL: Sender.RUN_LENDER,
     MessageType.CALL_ANSWER: Sender.RUN_BORROWER,
     MessageType.STEP: Sender.RUN_LENDER,

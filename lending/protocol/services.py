@@ -41,6 +41,8 @@ from lending.protocol.borrower.reruns import Reruns
 from lending.protocol.borrower.reservations import Reservations
 from lending.protocol.borrower.sessions.service import Sessions
 from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.stream_groups import StreamGroups
+from lending.protocol.borrower.stream_reading import StreamPages
 from lending.protocol.borrower.submission import Submission
 from lending.protocol.borrower.subtask_steps import SubtaskSteps
 from lending.protocol.borrower.task_socket.calls import Calls, OnCall
@@ -189,6 +191,7 @@ def borrower_services(
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents)
     operations = TaskOperations(context, store, tasks, answers, sent.cancel)
     reports = Reports(context, direct, files, ledger, store, tasks)
+    stream_groups = StreamGroups(context, store, tasks.waiters, StreamPages(store, tasks, answers))
     steps = Steps(context, direct, store)
     questions = DurableQuestions(context, store, tasks, answers, steps)
     mailboxes = Mailboxes(store, tasks, answers, steps, questions)
@@ -238,6 +241,7 @@ def borrower_services(
         *of_agents,
         *of_tasks,
         reports.streams,
+        stream_groups,
         StandbyRequests(context, direct, offers, borrowing, answers),
         schemas,
         calls,

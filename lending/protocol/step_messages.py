@@ -49,7 +49,8 @@ class StepRequest(Struct, frozen=True, array_like=True):
     subtask: SubtaskRequest | None = None  # a subtask computes the result
     question: StepQuestion | None = None  # in a lookup: if the step has no result, the borrower asks its user
     # The ID and the size of the run's stream. The borrower ignores the request until that much has arrived.
-    written: tuple[Natural, Natural] | None = None
+    stream: Natural = 0
+    written: Natural = 0
 
 
 class StepAnswer(Struct, frozen=True, array_like=True):

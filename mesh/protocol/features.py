@@ -104,6 +104,7 @@ class Feature(StrEnum):
     )
     STREAMS = "streams", "0.9", "`task.write` and `task.stream()`"
     STREAM_RESTARTS = "stream-restarts", "0.10", "removing a failed step's text from a task's stream"
+    STREAM_BATCHES = "stream-batches", "0.10", "sending the streams of many tasks in one message"
     SHARED_TASKS = "shared-tasks", "0.9", "storing, submitting and running shared tasks"
     LARGE_STEPS = "large-steps", "0.10", "steps whose results exceed 1 MiB"
     SHARED_UPGRADE = (
@@ -128,6 +129,7 @@ FEATURES = tuple(feature.value for feature in Feature)  # the features that this
 
 NEEDS = {  # unsolicited messages, and the feature that the receiver must support
     MessageType.TASK_OUTPUT: Feature.LIVE_OUTPUT,
+    MessageType.STREAM_PARTS: Feature.STREAM_BATCHES,
     MessageType.TASK_CALL: Feature.CALLS,
     MessageType.HOSTED_REQUEST: Feature.HOSTED,
     MessageType.STEP: Feature.STEPS,

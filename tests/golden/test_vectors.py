@@ -35,6 +35,7 @@ from lending.protocol.schemas import SchemaAnswer, SchemaRequest
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
 from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest
+from lending.protocol.stream_batches import StreamAcks, StreamParts
 from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
@@ -137,6 +138,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.MOVE_ABORT: migration_messages.MoveAbort,
     MessageType.TASK_OUTPUT: work_messages.TaskOutput,
     MessageType.OUTPUT_ACK: work_messages.OutputAck,
+    MessageType.STREAM_PARTS: StreamParts,
+    MessageType.STREAM_ACKS: StreamAcks,
     MessageType.FLEET_HOST: FleetHosting,
     MessageType.PROGRESS_COPIED: ProgressCopied,
     MessageType.ARCHIVE_REQUEST: ArchiveRequest,

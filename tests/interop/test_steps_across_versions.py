@@ -1,8 +1,9 @@
-"""Steps, calls and questions work between today's nodes and those of 0.9. A large step names the node to upgrade."""
+"""Steps, calls, questions and streams work between today's nodes and 0.9. A large step names the node to upgrade."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,11 @@ def work(task):
     receipt = task.step("pay", lambda: os.urandom(8).hex(), once=True)
     echoed = task.call_sync(task.input, "echo")
     return [echoed, task.ask("Approve?", answer_type=bool), token, receipt]
+
+async def chat(task):
+    for number in range(20):
+        task.write([task.input, number])
+        await task.sleep_async(0.02)
 """
 
 
@@ -53,6 +59,7 @@ def test_steps_work_in_both_directions_with_an_old_node(
         new.run().wait_ready(TURN_S)
         for home in old, new:
             typed(home, "lend", home.name, "--open", "--", "stepping:work")
+            typed(home, "lend", f"{home.name}-chat", "--open", "--concurrency", "10", "--", "stepping:chat")
         refusals = {"old": "exceeds the limit of 1 MiB", "new": "0.10 or newer: upgrade the borrower old"}
         for borrower, lender in (old, new), (new, old):
             borrower.wait_offered(lender.name)
@@ -64,6 +71,10 @@ def test_steps_work_in_both_directions_with_an_old_node(
                 stored = [entry["result"].strip('"') for entry in entries if entry["kind"] in ("step", "once")]
                 assert result == ["echo", True, *stored]
                 assert refusals[lender.name] in node.submit(lender.name, "large").wait(TURN_S)["error"]
+                chats = [node.submit(f"{lender.name}-chat", chat) for chat in range(10)]
+                with ThreadPoolExecutor(10) as threads:
+                    streams = list(threads.map(lambda chat: list(chat.stream(TURN_S)), chats))
+                assert streams == [[[chat, number] for number in range(20)] for chat in range(10)]
         for name in "double", "use_tool":
             typed(new, "lend", name, "--open", "--", f"stepping:{name}")
             old.wait_offered(name)

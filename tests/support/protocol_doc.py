@@ -40,7 +40,16 @@ from consensus.fields import Sealed
 from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
-from lending.protocol import agent_io, permits, request_messages, schemas, spending, step_messages, streams
+from lending.protocol import (
+    agent_io,
+    permits,
+    request_messages,
+    schemas,
+    spending,
+    step_messages,
+    stream_batches,
+    streams,
+)
 from lending.protocol import messages as work_messages
 from lending.protocol.backups import messages as backup_messages
 from lending.protocol.directory import catalog
@@ -75,6 +84,7 @@ _SPOKEN = (
     call_messages,
     schemas,
     step_messages,
+    stream_batches,
     hosted_messages,
     fleet_messages,
     log_messages,

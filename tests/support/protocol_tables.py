@@ -132,6 +132,8 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.MOVE_ABORT: "MoveAbort",
         MessageType.TASK_OUTPUT: "TaskOutput",
         MessageType.OUTPUT_ACK: "OutputAck",
+        MessageType.STREAM_PARTS: "StreamParts",
+        MessageType.STREAM_ACKS: "StreamAcks",
         MessageType.STEP: "StepRequest",
         MessageType.STEP_ANSWER: "StepAnswer",
         MessageType.STEP_PART: "StepPart",

@@ -7,17 +7,19 @@ import json
 import os
 import select
 import sys
-import threading
 from collections import deque
 from contextlib import suppress
 from functools import cache
 from typing import Any, BinaryIO
 
+from zenmesh.agent.line_writer import LineWriter
 from zenmesh.agent.task import Task
 from zenmesh.agent.values import dump_model
 from zenmesh.agent.waiting import Changes
 
 _LAST_WRITE_S = 1.0  # how long a process that is exiting waits for its task's history to be stored
+
+_encode = json.JSONEncoder(allow_nan=False, ensure_ascii=False, default=dump_model).encode
 
 
 def encode_message(op: str, members: dict[str, object]) -> bytes:
@@ -25,8 +27,7 @@ def encode_message(op: str, members: dict[str, object]) -> bytes:
 
     Invalid Unicode characters are replaced, except in a "result" message, where they raise an error.
     """
-    text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False, default=dump_model)
-    return text.encode(errors="strict" if op == "result" else "replace")
+    return _encode({"op": op, **members}).encode(errors="strict" if op == "result" else "replace")
 
 
 class _CooperativeInput(io.FileIO):
@@ -80,11 +81,11 @@ class Connection:
     """The connection to the node, over standard input and output."""
 
     def __init__(self) -> None:
-        self._input, self._output = claim_standard_streams()
+        self._input, output = claim_standard_streams()
+        self.writer = LineWriter(output)
         self._directory = ""
         with suppress(OSError):  # it has been deleted
             self._directory = os.getcwd()
-        self._writing = threading.RLock()
         self.changes = Changes()
         self.tasks: deque[Task | None] = deque()  # None: there will be no more
         self.draining = False
@@ -95,9 +96,7 @@ class Connection:
         self.write_line(encode_message(op, members))
 
     def write_line(self, line: bytes) -> None:
-        with self._writing:
-            self._output.write(line + b"\n")
-            self._output.flush()
+        self.writer.write(line)
 
     def take_task(self) -> Task | None:
         """Remove the next task from the queue, and undo any `os.chdir` of the previous task.

@@ -14,6 +14,7 @@ from zenmesh.agent.task import Task
 from zenmesh.agent.waiting import Changes
 
 _MAX_LINE = 64 * 1024  # bytes of output in one message
+_BATCH_FROM = 8  # running tasks; with fewer, each token is written immediately
 _LAST_OPERATIONS = ("result", "error", "suspend")
 
 ExitCodes = dict[int, Callable[[], int | None]]  # by process ID; each returns None while its process is running
@@ -85,7 +86,10 @@ class TaskChannel:
                 self.flush_output()
                 self.is_closed = True
                 self.connection.running.pop(self._id, None)
-            self.connection.write_line(line)
+            if op == "write" and len(self.connection.running) >= _BATCH_FROM:
+                self.connection.writer.write_soon(line)
+            else:
+                self.connection.write_line(line)
 
     def confirm_cancellation(self, task: Task) -> None:
         """Report that a cancelled task has stopped."""

@@ -13,6 +13,8 @@ from zenmesh.agent.errors import Failed, unstored
 from zenmesh.agent.variables import setting
 from zenmesh.agent_contract import exceeded_limit
 
+_encode = json.JSONEncoder(ensure_ascii=False).encode
+
 
 class _Write(NamedTuple):
     value: object
@@ -58,7 +60,7 @@ class Stream:
 
     def write(self, data: object) -> None:
         """Append JSON data. Raises `Failed` past a limit."""
-        write = _Write(data, len(json.dumps(data, ensure_ascii=False).encode()), _RECORDINGS.get())
+        write = _Write(data, len(_encode(data).encode()), _RECORDINGS.get())
         with self._lock:
             if write.is_withdrawn:  # it comes from a thread that its step has abandoned
                 return

@@ -25,9 +25,10 @@ async def resolve_awaitable(value: object) -> object:
 
 def running_trio() -> Any:
     """Return the trio module if the caller is a trio task, otherwise None."""
-    with suppress(KeyError, AttributeError, RuntimeError):  # another thread may be in the middle of importing it
-        (trio := sys.modules["trio"]).lowlevel.current_task()
-        return trio
+    if (trio := sys.modules.get("trio")) is not None:
+        with suppress(AttributeError, RuntimeError):  # another thread may be in the middle of importing it
+            trio.lowlevel.current_task()
+            return trio
     return None
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Ty
 from zenmesh.client.async_call import AsyncCall
 from zenmesh.client.async_iterator import AsyncItems
 from zenmesh.client.client import Client
+from zenmesh.client.event_loops import wait_for_page
 from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Message, Subscription
 from zenmesh.client.session import RECONNECT_S, Restrictions
@@ -129,9 +130,14 @@ class AsyncStream(_Wrapper[Stream]):
                 yield item
 
     async def __anext__(self) -> Any:
-        if self._sync._items:  # a call for each item would keep a busy reader from catching up
-            return next(self._sync)
-        self._sync._is_at_question = False  # also if this wait is cancelled before it begins
+        stream = self._sync
+        stream._is_at_question = False  # also if this wait is cancelled before it begins
+        if not (stream._items or stream._final_state or stream._is_closed) and (member := stream._member):
+            await wait_for_page(member, stream._deadline.left_s)
+            if member.pages:
+                stream._store(member.pages.popleft())
+        if stream._items:  # a call for each item would keep a busy reader from catching up
+            return next(stream)
         if (item := await AsyncCall(lambda: next(self._sync, self)).run()) is self:
             raise StopAsyncIteration
         return item

@@ -5,12 +5,15 @@ This does not use anyio, which may not be installed where an agent runs.
 
 from __future__ import annotations
 
+import math
+import os
 import socket
 import sys
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from zenmesh.agent.waiting import _wait_for_event, running_trio, thread_safe
+from zenmesh.client.stream_group import Member
 from zenmesh.common.waiting import Signal
 
 
@@ -46,6 +49,24 @@ async def wait_for(signal: Signal, seconds: float) -> None:
             await _wait_for_event(event, seconds)
     finally:
         signal.wake = None
+
+
+async def wait_for_page(member: Member, seconds: float) -> None:
+    """Wait until a stream's group has news for it, or for `seconds`."""
+    if trio := running_trio():
+        event, schedule = trio.Event(), trio.lowlevel.current_trio_token().run_sync_soon
+    else:
+        import asyncio
+
+        event, schedule = asyncio.Event(), asyncio.get_running_loop().call_soon_threadsafe
+    member.waiter = schedule, event.set
+    try:
+        if member.has_news or member.pid != os.getpid():
+            await checkpoint()
+        else:
+            await _wait_for_event(event, None if seconds == math.inf else seconds)
+    finally:
+        member.waiter = None
 
 
 async def wait_for_socket(sock: socket.socket, writable: bool, seconds: float) -> None:

@@ -88,6 +88,15 @@ class Session:
             operation, *self._post(operation, encode(self._with_shared(operation, fields or {})))
         )
 
+    def call_waiting(self, operation: str, fields: Fields) -> dict[str, Any]:
+        """Like `call`, but on the connection that this process's waits share, which is cheaper for each request."""
+        if isinstance(self.transport, SocketTransport):
+            with suppress(NoMultiplexing):
+                body = encode(self._with_shared(operation, fields))
+                if (answer := self.transport.request_multiplexed(f"/v1/{operation}", body, math.inf)) is not None:
+                    return _operation_result(operation, *answer)
+        return self.call(operation, fields)
+
     def _with_shared(self, operation: str, fields: Fields) -> Fields:
         """Apply this client's default to the field `shared`, and omit the field unless it is true.
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Self
 
 from zenmesh.client.session import Session
-from zenmesh.common.waiting import Deadline, finishing
+from zenmesh.client.stream_group import Member, group_of
+from zenmesh.common.waiting import Deadline, Signal, finishing, wait_for
 from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:
@@ -48,6 +51,7 @@ class Stream:
         deadline: Deadline,
         fail: Callable[[], object],
         *,
+        shared: bool = False,
         waiting: bool = False,
         cancel: Callable[[], object] | None = None,
     ) -> None:
@@ -55,6 +59,9 @@ class Stream:
         """The position after the last item that was returned. Pass it to `Task.stream` as `after` to resume there."""
         self._session, self._task, self._deadline, self._fail = session, task, deadline, fail
         self._cancel = cancel
+        self._shared = shared
+        self._member: Member | None = None
+        self._leave: Callable[[], object] = lambda: None
         self._items: deque[dict[str, Any]] = deque()
         self._seen: list[str] | None = [] if waiting else None  # the questions in the pages so far
         self._final_state = ""  # set with the last page
@@ -83,6 +90,7 @@ class Stream:
     def close(self) -> None:
         """Stop reading. With `cancel_on_close`, also cancel the task, unless the last item was a `Waiting` marker."""
         self._is_closed = True
+        self._leave()
         if self._cancel is not None and not (self._final_state or self._is_at_question):
             finishing(self._cancel)
         self._cancel = None
@@ -100,14 +108,34 @@ class Stream:
         return not self._items and self._final_state != "DONE"
 
     def _fetch(self) -> dict[str, Any]:
-        """Wait for the next page. This changes nothing, so that an asynchronous caller can abandon it."""
+        """Wait for the next page. An asynchronous caller can abandon the wait without losing an item."""
         if self._final_state:
             self._fail()
         fields: dict[str, object] = {"task": self._task, "after": self.cursor}
         if self._seen is not None:
             fields |= {"waiting": True, "seen": self._seen}
+        group = group_of(self._session, self._shared)
+        if self._member is None and self._deadline.left_s and (member := group.join(self._session, fields)):
+            self._member, self._leave = member, weakref.finalize(self, member.leave)
+        if (page := self._fetch_from_group()) is not None:
+            return page
         pages = self._session.poll("task/stream", lambda: fields, self._deadline)
-        return next(page for page in pages if page["items"] or page["ended"])
+        with group.reading_alone():
+            return next(page for page in pages if page["items"] or page["ended"])
+
+    def _fetch_from_group(self) -> dict[str, Any] | None:
+        """Wait for the group's next page. At the deadline, or if the group provides no more, leave it instead."""
+        if (member := self._member) is None:
+            return None
+        if member.pid == os.getpid():
+            member.waiter = None, (news := Signal()).set
+            if not member.has_news:
+                wait_for(news, self._deadline.left_s)
+            if member.pages:
+                return member.pages.popleft()
+        self._leave()
+        self._member = None
+        return None
 
     def _store(self, page: dict[str, Any]) -> None:
         self._items.extend(page["items"])

@@ -155,6 +155,7 @@ class Task:
             after or "",
             deadline,
             lambda: self._result(deadline, Any),
+            shared=bool(self.info.get("shared")),
             waiting=waiting,
             cancel=self.cancel if cancel_on_close else None,
         )

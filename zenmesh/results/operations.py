@@ -35,6 +35,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/events": (task_data.TaskEvents,),
     "task/output": (task_data.TaskOutput,),
     "task/stream": (task_data.StreamPage,),
+    "task/stream-many": (task_data.StreamPages,),
     "task/find": (tasks.TaskInfo,),
     "task/input": (task_data.TaskInput,),
     "task/retry": (task_data.Retried,),

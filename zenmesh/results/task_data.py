@@ -120,6 +120,21 @@ class StreamPage(TypedDict):
     """The task's state. The stream is complete only if it ends in the state `DONE`."""
     seen: NotRequired[list[str]]
     """With `waiting`: the value to pass as `seen` in the next request."""
+    reader: NotRequired[int]
+    """In `task/stream-many`: the reader that this page is for."""
+
+
+class StreamPages(TypedDict):
+    """The next pages of a group's streams."""
+
+    group: str
+    """The group ID, to pass in the next request."""
+    turn: int
+    """The number of this response, to pass in the next request."""
+    pages: list[StreamPage]
+    """At most one page for each reader."""
+    dropped: list[int]
+    """The readers that have left the group because of an error, which `task/stream` reports."""
 
 
 class CancelledBatch(TypedDict):

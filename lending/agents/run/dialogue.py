@@ -379,8 +379,9 @@ class Dialogue:
             if text or said is None:
                 texts.append(text + b"\n")
             if said is not None and said.op in HANDLERS:
-                self._log("stdout", b"".join(texts))
-                texts = []
+                if texts:
+                    self._log("stdout", b"".join(texts))
+                    texts = []
                 HANDLERS[said.op](self._addressee(said), said)
             elif said is None and (meant := _broken_answer(line)) and (run := self._run_of_line(line)):
                 self._on_broken(run, meant)

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 
 import trio
 
-from lending.agents.run.stream import RunStream
+from lending.agents.run.stream import RunStream, StreamPacer
 from lending.common.log import LINE_BYTES, plain
 from lending.protocol.agent_io import RunOutput
 from lending.protocol.task_events import Awaited, Event, Talk, Wait, encode
@@ -32,10 +32,11 @@ BATCH_CHARS = 256 * 1024
 class LiveOutput:
     """Batches an agent's output and events for the node. Lines beyond the limits are dropped and counted."""
 
-    def __init__(self, run: str, report: Callable[[RunOutput], None]) -> None:
+    def __init__(self, run: str, report: Callable[[RunOutput], None], pacer: StreamPacer | None = None) -> None:
         self.stream = RunStream()
         self._run = run
         self._report = report
+        self._pacer = pacer
         self._begun: dict[str, bytes] = {}  # by kind: an incomplete line
         self._lines: list[tuple[str, str]] = []
         self._chars = self._left_out = 0
@@ -82,12 +83,12 @@ class LiveOutput:
     def write_value(self, value: bytes) -> None:
         """Append one line of JSON to the task's stream. It is never dropped, unless `stream.error` is set."""
         self.stream.write(value)
-        self._more.set()
+        self._schedule_values()
 
     def replace_stream(self) -> None:
         """Start the task's stream again, so that its readers discard the values so far."""
         self.stream.replace()
-        self._more.set()
+        self._schedule_values()
 
     async def send(self) -> None:
         """Send buffered output lines to the node in batches, until cancelled.
@@ -121,6 +122,12 @@ class LiveOutput:
         self._lines.append((kind, text))
         self._chars += len(text)
         self._more.set()
+
+    def _schedule_values(self) -> None:
+        if self._batching and self._pacer is not None:
+            self._pacer.schedule(self._run, self.stream)
+        else:
+            self._more.set()
 
     def _send(self) -> None:
         if self._left_out:

@@ -94,7 +94,7 @@ class Run:
         self.notes: list[str] = []  # text that a coding agent receives before its prompt
         self.feedback = ""  # text that a coding agent receives in place of its prompt
         self.is_command = False  # the prompt is a coding agent's slash command, which may not need the model
-        self.live = LiveOutput(order.run, place.report)
+        self.live = LiveOutput(order.run, place.report, place.host.streams)
         self.talk = BorrowerInput(order, place)
         self.steps = DurableSteps(order, place.report)
         self.socket: TaskSocket | None = None

@@ -156,10 +156,11 @@ class Steps(Service):
             if not is_current:
                 self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=request.run), now, out)
             return StepAnswer(request.run, request.number, refused=True)
-        if request.written is not None:  # a question must not overtake the values before it, even after a crash
-            id_, size = request.written
-            if (arrived := self._store.live(task).stream.size_of(id_)) < size:
-                self._direct.send(peer, MessageType.OUTPUT_ACK, OutputAck(request.run, id_, arrived), now, out)
+        if request.written:  # a question must not overtake the values before it, even after a crash
+            if (arrived := self._store.live(task).stream.size_of(request.stream)) < request.written:
+                self._direct.send(
+                    peer, MessageType.OUTPUT_ACK, OutputAck(request.run, request.stream, arrived), now, out
+                )
                 return None  # the lender resends the request
             self._store.save_stream(task)
         if request.name == SESSION_STATE:

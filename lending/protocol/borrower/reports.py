@@ -103,6 +103,7 @@ class Reports(Service):
                 MessageType.TASK_OUTPUT: self._turn_away_output,
             },
         )
+        heard[MessageType.STREAM_PARTS] = self.streams.hear_parts(heard[MessageType.TASK_OUTPUT].handle)
         return self._direct.table({kind: Heard(row.body, _despite_damage(row.handle)) for kind, row in heard.items()})
 
     def _was_given(self, peer: PeerId, run: str) -> bool:

@@ -91,7 +91,8 @@ class StreamLog:
         if len(segment.data) + len(data) > MAX_STREAM:
             raise ValueError(f"it exceeds the limit of {MAX_STREAM >> 20} MiB")
         segment.data += data
-        self._evict()
+        if len(self._segments) > 1:
+            self._evict()
 
     def _evict(self) -> None:
         while len(self._segments) > MAX_SEGMENTS or sum(len(one.data) for one in self._segments) > MAX_STREAM:
@@ -99,6 +100,8 @@ class StreamLog:
             self._segments[0].follows_gap = True
 
     def _find(self, id_: int) -> int | None:
+        if self._segments and self._segments[-1].id == id_:
+            return len(self._segments) - 1
         return next((index for index, one in enumerate(self._segments) if one.id == id_), None)
 
     # storage

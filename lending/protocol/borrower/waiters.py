@@ -71,6 +71,9 @@ class Waiters:
         waiter = self._waiters.get(request_id)
         return [] if waiter is None else list(waiter.tasks.values())
 
+    def is_awaited(self, task_id: str) -> bool:
+        return task_id in self._by_task
+
     def changed(self, task: Task, now: Instant, out: Outbox) -> None:
         for observe in self.observers:
             observe(task, now)

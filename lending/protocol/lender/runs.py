@@ -39,6 +39,7 @@ from lending.protocol.agent_io import (
     RunUsage,
     StepAsked,
     StopRun,
+    StreamsWritten,
     changes_of,
     owner_of,
 )
@@ -54,6 +55,7 @@ from lending.protocol.lender.roster import Covers, LentLease, Run, run_name, tas
 from lending.protocol.lender.state import LenderState
 from lending.protocol.lender.steering import Steering
 from lending.protocol.lender.stopping import Stopping
+from lending.protocol.lender.streams import hear_acks
 from lending.protocol.lender.unfinished import RESTARTED, Turn, Unfinished
 from lending.protocol.messages import (
     CONVERSATION_S,
@@ -146,7 +148,8 @@ class Runs(Service):
             MessageType.OUTPUT_ACK: Heard(OutputAck, self._output.on_ack),
         }
         parties = {Sender.LEASE_BORROWER: self._has_lease, Sender.RUN_BORROWER: self._has_run}
-        return self._direct.table(guarded(self._context, heard, parties, {MessageType.TASK: self._turn_away}))
+        heard = guarded(self._context, heard, parties, {MessageType.TASK: self._turn_away})
+        return self._direct.table({**heard, MessageType.STREAM_ACKS: hear_acks(heard[MessageType.OUTPUT_ACK].handle)})
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {LentStop: reply_immediately(self._stop)}
@@ -155,6 +158,7 @@ class Runs(Service):
         return {
             RunProgress: self._of_run(self._run_progress),
             RunOutput: self._of_run(self._run_output),
+            StreamsWritten: self._streams_written,
             RunCall: self._of_run(self._questions.call),
             StepAsked: self._step_asked,
             EffectAsked: self._of_run(self._effect_asked),
@@ -682,6 +686,11 @@ class Runs(Service):
         progress = TaskProgress(run.order.run, run.permille, run.note, run.usage, release=run.release)
         progress = replace(progress, checkpoint=run.saved[-1]) if run.saved else progress
         self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
+
+    def _streams_written(self, notice: StreamsWritten, now: Instant, out: Outbox) -> None:
+        for name, written in notice.parts:
+            if (run := self._roster.runs.get(name)) is not None:
+                self._output.written.write(run, written, now, out)
 
     def _run_output(self, run: Run, notice: RunOutput, now: Instant, out: Outbox) -> None:
         if notice.written is not None:

@@ -76,7 +76,7 @@ class StepRelay:
 
     def __init__(self, context: Context, direct: Direct, grants: HeldGrants) -> None:
         # See `SentStreams.flush`.
-        self.flush_stream: Callable[[str, Instant, Outbox], tuple[int, int] | None] = lambda name, now, out: None
+        self.flush_stream: Callable[[str, Instant, Outbox], tuple[int, int]] = lambda name, now, out: (0, 0)
         self._context = context
         self._direct = direct
         self._grants = grants
@@ -213,7 +213,8 @@ class StepRelay:
             self.on_answer(peer, StepAnswer(request.run, request.number, error=error), now, out)
         elif self._admit(name, entry):
             if request.question is not None or (request.subtask is not None and request.subtask.action == "start"):
-                request = replace(request, written=self.flush_stream(name, now, out))
+                stream, written = self.flush_stream(name, now, out)
+                request = replace(request, stream=stream, written=written)
             body = request if entry.transfer is None else entry.transfer.message(request.number)
             kind = MessageType.STEP_PART if isinstance(body, StepPart) else MessageType.STEP
             if self._direct.send(peer, kind, body, now, out):

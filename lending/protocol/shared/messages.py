@@ -29,6 +29,7 @@ FROM_FLEET = frozenset(
     (
         *(MessageType.LEASE_REQUEST, MessageType.LEASE_RENEW, MessageType.LEASE_RELEASE, MessageType.SCHEMA_REQUEST),
         *(MessageType.TASK, MessageType.TASK_ACK, MessageType.TASK_CANCEL, MessageType.TASK_STEER),
+        MessageType.STREAM_ACKS,
         *(MessageType.EFFECT_ANSWER, MessageType.OUTPUT_ACK, MessageType.CALL_ANSWER, MessageType.STEP_ANSWER),
         *(MessageType.DELETE_COPIES, MessageType.HOSTED_REQUEST),
     )

@@ -1,4 +1,4 @@
-"""Readers of streams on real nodes: questions and disconnects."""
+"""Readers of streams on real nodes: questions, disconnects, and many streams at a time."""
 
 from __future__ import annotations
 
@@ -6,13 +6,15 @@ import json
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import anyio
 import pytest
 
 import zenmesh
-from tests.support.processes import ZENMESH
+from tests.support.processes import ZENMESH, patiently
 from tests.support.processes import zenmesh as cli
+from zenmesh.client.stream_group import StreamGroup
 from zenmesh.testing import Federation
 
 pytestmark = pytest.mark.processes
@@ -23,6 +25,11 @@ from zenmesh.agent import agent
 
 @agent(concurrency=20)
 async def chat(task):
+    if isinstance(task.input, int):
+        for number in range(20):
+            task.write([task.input, number])
+            await task.sleep_async(0.02)
+        return await task.ask_async("Done?", answer_type=bool)
     task.write("Hello")
     task.write("\\x1b, world")
     if task.input == "hang":
@@ -82,6 +89,56 @@ def test_a_cancelled_handler_cancels_its_task(mesh, backend):
             assert (await task.refresh())["state"] == "CANCELLED"
 
     anyio.run(handle, backend=backend)
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_grouped_readers_receive_their_own_values_and_questions(mesh, backend, monkeypatch):
+    pages, deliver = [], StreamGroup._deliver
+    monkeypatch.setattr(StreamGroup, "_deliver", lambda group, more: (pages.extend(more), deliver(group, more)))
+
+    async def chat(node: zenmesh.AsyncClient, number: int) -> None:
+        task, shown = await node.submit("chat", number), []
+        async for item in task.stream(PATIENCE_S, waiting=True):
+            if isinstance(item, zenmesh.Waiting):
+                assert shown == [[number, token] for token in range(20)]
+                await task.answer(item.question["id"], value=True)
+            else:
+                shown = [] if item == zenmesh.StreamRestart() else [*shown, item]
+        assert len(shown) == 20
+
+    async def chat_concurrently() -> None:
+        async with zenmesh.AsyncClient(mesh.directory / "shop") as node, anyio.create_task_group() as chats:
+            for number in range(12):
+                chats.start_soon(chat, node, number)
+
+    anyio.run(chat_concurrently, backend=backend)
+    assert pages
+
+
+def test_grouped_readers_time_out_fail_and_survive_a_restart(mesh):
+    def read_until_cancelled(stream: zenmesh.Stream) -> list:
+        items = []
+        with pytest.raises(zenmesh.TaskCancelled):
+            items.extend(stream)
+        return items
+
+    tasks = [mesh["shop"].submit("chat", "hang") for _ in range(6)]
+    streams = [task.stream(PATIENCE_S) for task in tasks]
+    assert [[next(stream), next(stream)] for stream in streams] == [GREETING] * 6
+    with ThreadPoolExecutor(6) as threads:
+        waits = [threads.submit(read_until_cancelled, stream) for stream in streams]
+        try:
+            assert any(any(stream._member for stream in streams) for _ in patiently(PATIENCE_S))
+            with pytest.raises(zenmesh.WaitTimeout):
+                next(tasks[0].stream(0.2, after=streams[0].cursor))
+            with pytest.raises(zenmesh.UsageError, match="not a cursor"):
+                next(tasks[0].stream(PATIENCE_S, after=streams[0].cursor.partition("-")[0] + "-2"))
+            mesh.kill("shop").undo()
+        finally:
+            for task in tasks:
+                task.cancel()
+        for wait in waits:  # a node that is killed may lose the latest values of a task that does not succeed
+            assert wait.result() in ([], [zenmesh.StreamGap()])
 
 
 def test_a_terminated_command_cancels_its_task(mesh):

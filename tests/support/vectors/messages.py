@@ -78,6 +78,7 @@ from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
 from lending.protocol.spending import Allowance, Usage
 from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
+from lending.protocol.stream_batches import StreamAcks, StreamPart, StreamParts
 from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
 from mesh.protocol.messages import (
@@ -414,6 +415,8 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.MOVE_ABORT: [MoveAbort(_OTHER, "it was cancelled")],
         MessageType.TASK_OUTPUT: [TaskOutput(run, 7, 0, (OutputLine("tool", "pytest"), OutputLine("text", "Done.")))],
         MessageType.OUTPUT_ACK: [OutputAck(run, 7, 2)],
+        MessageType.STREAM_PARTS: [StreamParts((StreamPart(run, 9, 0, b'"Hel"\n'),))],
+        MessageType.STREAM_ACKS: [StreamAcks((OutputAck(run, 9, 6),))],
         MessageType.SHARED_CALL: [
             SharedCall(bytes(range(32)), bytes(16), "task/show", b'{"task":"9f2c"}'),
             SharedCall(bytes(range(32)), bytes(16), offset=262_144),
