@@ -42,6 +42,7 @@ _KEPT_BY_SWITCH = (
 )  # their data survives a switch of federations
 _TASK_IDS = ("task", "tasks", "parent")
 _NEWER_FIELDS = {
+    "delay_s": "--delay",
     "session": "sessions",
     "session_prefix": "sessions",
     "strict_key": "--strict-key",

@@ -140,7 +140,7 @@ class TaskStore(Service):
         self._live: dict[str, Live] = {}
         self._counted: dict[str, tuple[TaskState, int]] = {}  # state and size of each task that is not in `_totals`
         self._states: Counter[TaskState] = Counter()
-        self._suspended: set[str] = set()
+        self._resting: set[str] = set()  # the suspended and the delayed tasks
         self._bytes = 0
         # Names a node that could take over these tasks but would misread a history or a large step, or returns "".
         self.older_successor: Callable[[], str] = str
@@ -243,10 +243,10 @@ class TaskStore(Service):
     def load_in_memory(self) -> tuple[int, int]:
         """Return the number of waiting tasks, and the size in bytes of the task data in memory.
 
-        Queued tasks count as waiting, unless they are suspended. While archive writes are failing, ended tasks that
-        have not been archived also count as waiting.
+        Queued tasks count as waiting, unless they are suspended or delayed. While archive writes are failing, ended
+        tasks that have not been archived also count as waiting.
         """
-        queued = self._states[TaskState.QUEUED] - len(self._suspended)
+        queued = self._states[TaskState.QUEUED] - len(self._resting)
         return queued + (len(self._unarchived) if self._error else 0), self._bytes
 
     def archive_full_message(self, *, batch: bool) -> str:
@@ -532,7 +532,7 @@ class TaskStore(Service):
             self._counted[task.id] = task.state, size
             self._states[task.state] += 1
             self._bytes += size
-        (self._suspended.add if task.is_suspended else self._suspended.discard)(task.id)
+        (self._resting.add if task.is_suspended or task.is_delayed else self._resting.discard)(task.id)
         if task.ended:
             self._live.pop(task.id, None)
             self._unarchived[task.id] = task

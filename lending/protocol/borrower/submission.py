@@ -609,7 +609,6 @@ class Submission(Service):
         delays = self._tasks.delays
         if tasks[0].is_delayed and (full := delays.why_full(tasks)):
             raise Refused(FailureKind.REJECTED, f"the task was rejected: {full}")
-        waiting -= len(delays)
         full = self._store.archive_full_message(batch=batch)
         if waiting + len(tasks) > MAX_QUEUE and not tasks[0].is_delayed:
             full = f"the queue is limited to {MAX_QUEUE} tasks and already contains {waiting}"
