@@ -114,8 +114,6 @@ class StartedTask(NamedTuple):
     """The delay, in seconds."""
     session: str | None = None
     """The name of its session."""
-    session: str | None = None
-    """The name of its session."""
 
 
 @dataclass(kw_only=True)
