@@ -19,7 +19,7 @@ from msgspec import Struct
 from lending.protocol.agent_io import StepResult
 from lending.protocol.borrower.derivation import derive_rerun
 from lending.protocol.borrower.durable_steps import StepLimit, Steps
-from lending.protocol.borrower.notices import HandlersRegistered, TaskEnded
+from lending.protocol.borrower.notices import HandlersRegistered, RunStopped, TaskEnded
 from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.task import STOP_MS, Task
 from lending.protocol.borrower.tasks import Tasks
@@ -45,7 +45,7 @@ class Cleanups(Service):
         self._steps = steps
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
-        return dict.fromkeys((TaskEnded, HandlersRegistered), self._on_notice)
+        return dict.fromkeys((TaskEnded, HandlersRegistered), self._on_notice) | {RunStopped: self._on_stopped}
 
     def begin(self, now: Instant, out: Outbox) -> None:
         for task in self._store.unarchived():  # a crash may have come between a cancellation and its cleanup
@@ -53,6 +53,17 @@ class Cleanups(Service):
 
     def _on_notice(self, notice: TaskEnded | HandlersRegistered, now: Instant, out: Outbox) -> None:
         self._consider(notice.task, now, out)
+
+    def _on_stopped(self, notice: RunStopped, now: Instant, out: Outbox) -> None:
+        with suppress(StoreError):
+            cleanup = self._store.with_key(notice.task.key)
+            if (
+                cleanup is not None
+                and cleanup.cleans_up == notice.task.id
+                and not (cleanup.attempts or cleanup.ended)
+            ):
+                self._tasks.unblock(cleanup, now, out)
+                self._tasks.may_begin(now, out)
 
     def _consider(self, task: Task, now: Instant, out: Outbox) -> None:
         if task.state is not TaskState.CANCELLED or not (task.attempts or task.reuses_key):

@@ -86,6 +86,12 @@ class HandlersRegistered(Struct, frozen=True):
     task: Task
 
 
+class RunStopped(Struct, frozen=True):
+    """The lender has confirmed that the last run of an ended task is no longer executing."""
+
+    task: Task
+
+
 class TaskSuspended(Struct, frozen=True):
     """A task has given up its slot. `questions` holds the names of the questions that it is waiting for."""
 

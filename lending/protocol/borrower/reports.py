@@ -20,7 +20,7 @@ from lending.protocol.borrower.attempt import Attempt, task_of
 from lending.protocol.borrower.checkpoints import Checkpoints
 from lending.protocol.borrower.grants import Grants
 from lending.protocol.borrower.live import next_line
-from lending.protocol.borrower.notices import TaskAsks
+from lending.protocol.borrower.notices import RunStopped, TaskAsks
 from lending.protocol.borrower.outcomes import Outcomes
 from lending.protocol.borrower.resolutions import Resolutions
 from lending.protocol.borrower.started_limits import payers
@@ -258,6 +258,8 @@ class Reports(Service):
         if task.ended:
             self._record_release(task, attempt, result.release, now)
             self._tasks.sessions.on_run_ended(task, result.run, now)
+            if task.state is TaskState.CANCELLED and result.run == task.run:
+                out.notify(RunStopped(task))
         else:  # it is saved with the result
             attempt.release = result.release or attempt.release
         self._book(task, attempt, result.usage, now, out, works=False)

@@ -758,7 +758,15 @@ class Runs(Service):
             self._finish(run, notice, now, out)
         elif (turn := self._unfinished.get(notice.run)) is not None:
             self._conclude_turn(turn, notice, now, out)
+        elif (run := self._lender.metering.run(notice.run)) is not None and (run.has_history or run.order.session):
+            self._confirm_stop(run, now, out)
         self._lender.metering.close(notice.run, now, out)
+
+    def _confirm_stop(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Tell the borrower that a cancelled run has stopped, so that its cleanup or the next turn need not wait."""
+        if run.is_stopping and now < run.lent.ends:
+            stopped = TaskResult(run.order.run, None, "cancelled", lost=True, usage=run.usage)
+            self._direct.send(run.borrower, MessageType.TASK_RESULT, stopped, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
         """Handle a notice that an agent is idle or has exited.

@@ -16,8 +16,9 @@ from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, pool, refused, show, sim_of, wait
 from tests.support.lenders import forget_feature, tell
-from tests.unit.lending.protocol.test_durable_steps import Worker
+from tests.unit.lending.protocol.test_durable_steps import Worker, drop
 from wire.time import SECOND
+from wire.types import MessageType
 from zenmesh import agent_contract
 from zenmesh.agent.history import ERROR, STARTED, Entry
 from zenmesh.agent.stored_errors import describe_error
@@ -121,8 +122,7 @@ def test_a_withdrawn_timer_never_ends() -> None:
 
 
 def cleanup_run(worker: Worker):
-    before = len(worker.agents.runs)
-    worker.sim.world.run_until(lambda: len(worker.agents.runs) > before)
+    worker.sim.world.run_until(lambda: worker.agents.runs[-1].order.cleanup)
     worker.run = worker.agents.runs[-1]
     return worker.run.order
 
@@ -190,6 +190,7 @@ def test_only_an_explicit_request_stops_a_cleanup() -> None:
     sim, abandon = worker.sim, TaskStop(task=worker.task["id"], abandon_cleanup=True)
     worker.put(HAS_HANDLERS, b"null")
     refused(sim, "alpha", abandon)
+    drop(sim, MessageType.TASK_RESULT)  # the cleanup then waits for the cancelled run
     worker.cancel()
     cleanup = newest(worker)["id"]
     assert ask(sim, "alpha", TaskStop(task=cleanup))["state"] == "QUEUED"
