@@ -14,6 +14,8 @@ class SessionInfo(TypedDict):
     """The name that its tasks were submitted with."""
     caller: str | None
     """At the owner of a hosted agent, the swarm whose session it is; otherwise null."""
+    hosted_by: str | None
+    """The swarm whose hosted agent serves the session, and keeps its state private; otherwise null."""
     shared: bool
     """Whether the session belongs to the fleet, instead of to this node."""
     tasks: list[str]

@@ -32,4 +32,4 @@ def pin_to_pool(task: Task, pool: Pool, own_swarm: bytes) -> None:
         memory_prefix=task.memory_prefix or pool.memory_prefix or None,
         topic_prefix=task.options.topic_prefix or pool.topic_prefix or None,
     )
-    task.terms = structs.replace(task.terms, is_hosted=True)
+    task.terms = structs.replace(task.terms, is_hosted=True, session_prefix=task.terms.session_prefix or "")

@@ -452,7 +452,7 @@ class ReceivedOffers:
         """Explain why no agent is available."""
         matching, candidates = dict(self.matching(want)), self.candidates(want)
         if want.owner:
-            return f"its key belongs to the hosted agent of {self.name_of(want.owner)}"
+            return f"it waits for {self.name_of(want.owner)}, whose hosted agent has its key or its session"
         if not matching:
             return self._why_none(want)
         if want.lease is not None:

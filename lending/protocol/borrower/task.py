@@ -395,7 +395,7 @@ class Task(Struct, array_like=True, kw_only=True):
     def may_be_hosted(self) -> bool:
         """True if a hosted agent can run the task. It receives no files, so those of a subtask's parent stay here."""
         has_files = self.input_files or (self.files and not self.parent) or self.want_files or self.attachments
-        is_tied = self.after or self.continues or self.lease or self.cleans_up or self.terms.session
+        is_tied = self.after or self.continues or self.lease or self.cleans_up
         return not (has_files or is_tied or self.read_only)
 
     @property

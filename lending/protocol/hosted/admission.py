@@ -23,13 +23,14 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import Instant, seconds
-from wire.types import MIB
+from wire.types import KIB, MIB
 from zenmesh.codes import Code, Coded, code_in
 
 # The limits for each caller. A request is unsettled until the caller has acknowledged its outcome.
 MAX_ACTIVE = 1000  # queued or running
 MAX_UNSETTLED = 20_000
 MAX_UNSETTLED_BYTES = 32 * MIB  # of input
+BYTES_PER_REQUEST = 4 * KIB  # a larger input counts as several of the day's requests, since an agent may store it
 RECOUNT_AFTER = seconds(60)
 
 _KEY_ROOM = 88  # what remains of a key's 128 characters after its prefix
@@ -101,7 +102,7 @@ class Admission:
         except Refused as refused:
             raise _without_details(refused) from None
         self._store.commit(now, out)  # or it could start, be lost in a crash, and then be refused
-        self._today[caller, pool.type] += 1
+        self._today[caller, pool.type] += 1 + len(work.input) // BYTES_PER_REQUEST
         account.add(task)
         self.track(task)
         return task
@@ -183,6 +184,7 @@ def _options(work: HostedWork, key: str) -> TaskSubmit:
         input=b"null" if work.raw else work.input,
         data=work.input if work.raw else None,
         user=work.user or None,
+        session=work.session or None,
         schema=work.schema.hex() or None,
         priority=PRIORITIES[min(work.priority, len(PRIORITIES) - 1)],
         traceparent=work.traceparent,

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.offers import ReceivedOffers, Requirements
+from lending.protocol.borrower.sessions.records import Head
 from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.task import YEAR_S, Task
 from lending.protocol.borrower.tasks import RESTORED, Tasks
@@ -58,6 +59,10 @@ _HAS_ACTED = Coded(
     Code.NO_LENDER,
     "an ordinary agent has started a once-only action for this key, which a hosted agent would repeat: use a new key",
 )
+_HAS_STATE = Coded(
+    Code.NO_LENDER,
+    "an ordinary agent has stored this session's state, which a hosted agent cannot use: remove the session first",
+)
 
 
 class PendingCancel(Struct, frozen=True, array_like=True):
@@ -87,7 +92,7 @@ class HostedCalls(Service):
         self._channels: dict[SwarmId, Channel] = {}
         self._calls: dict[str, Call] = {}  # by key
         self._cancels: dict[str, PendingCancel] = {}  # by key
-        self._busy_until: dict[tuple[PeerId, str], Instant] = {}  # by owner and type
+        self._busy_until: dict[tuple[SwarmId, str], Instant] = {}  # by owner and type
         tasks.hosted = self
         tasks.waiters.observers.append(self._on_change)
 
@@ -143,14 +148,12 @@ class HostedCalls(Service):
 
     def restrict(self, task: Task, want: Requirements) -> Requirements:
         """Return a queued task's requirements, given what has happened to its key."""
-        if _may_have_acted(task):
-            try:
-                choice = load_choice(self._store, task.key)
-            except StoreError:  # `send` reads it again
-                return want._replace(hosted=True) if self._offers.matching(want._replace(hosted=True)) else want
-            if choice is not None:
-                return want._replace(hosted=True, owner=choice.owner)
-        return want
+        try:
+            choice = load_choice(self._store, task.key) if _may_have_acted(task) else None
+            owner = self._tasks.sessions.head_of(task).owner if choice is None else choice.owner
+        except StoreError:  # `send` reads it again
+            return want._replace(hosted=True) if self._offers.matching(want._replace(hosted=True)) else want
+        return want._replace(hosted=True, owner=owner) if owner else want
 
     def send(self, task: Task, want: Requirements, now: Instant, out: Outbox) -> bool:
         """Take a task out of the queue if a hosted agent can have it. Return False if it must wait."""
@@ -159,14 +162,17 @@ class HostedCalls(Service):
             return False
         try:
             choice = load_choice(self._store, task.key)
-            has_acted = choice is None and _may_have_acted(task) and has_once_records(self._store, task.key)
+            head = self._tasks.sessions.head_of(task)
+            why_ordinary = "" if choice else self._why_ordinary(task, head)
         except StoreError:
             return False
-        owner = owner if choice is None else choice.owner
-        if has_acted and self._offers.matching(want._replace(hosted=False)):
+        owner = SwarmId(head.owner) or owner if choice is None else choice.owner
+        if why_ordinary and self._offers.matching(want._replace(hosted=False)):
             self._tasks.queue.put(task, want._replace(hosted=False))
-        elif why := _HAS_ACTED if has_acted else self._obstacle(task, owner):
+        elif why := why_ordinary or self._obstacle(task, owner, head):
             self._tasks.terminate(task, TaskState.FAILED, why, now, out)
+        elif now < self._busy_until.get((owner, task.type), 0):
+            return False
         elif (channel := self._channel(owner)).has_room and (peer := channel.peer) is not None:
             self._tasks.hand_to_owner(task, owner, peer, now, out)
             self._bind(task, choice, now, out)
@@ -175,6 +181,12 @@ class HostedCalls(Service):
         else:
             return False
         return True
+
+    def _why_ordinary(self, task: Task, head: Head) -> str:
+        """Return why a task that no owner has seen needs an ordinary agent, or "". Raises StoreError."""
+        if head.size:
+            return _HAS_STATE
+        return _HAS_ACTED if _may_have_acted(task) and has_once_records(self._store, task.key) else ""
 
     def _bind(self, task: Task, choice: Choice | None, now: Instant, out: Outbox) -> None:
         """Store the owner of a task's key. The task takes over from an earlier one whose cancellation is pending."""
@@ -200,14 +212,14 @@ class HostedCalls(Service):
         owners = {
             peer: swarm
             for peer in self._offers.candidates(want._replace(hosted=True))
-            if now >= self._busy_until.get((peer, want.type), 0)
-            and (swarm := self._context.swarm_of(peer))
+            if (swarm := self._context.swarm_of(peer))
+            and now >= self._busy_until.get((swarm, want.type), 0)
             and self._channel(swarm).has_room
         }
         two = self._context.rng.sample(list(owners), min(2, len(owners)))
         return owners[min(two, key=lambda peer: self._offers.terms(peer, want.type))] if two else None
 
-    def _obstacle(self, task: Task, owner: SwarmId) -> str:
+    def _obstacle(self, task: Task, owner: SwarmId, head: Head) -> str:
         """Return why a task can never be sent to the owner of its key, or ""."""
         name, membership = self._context.name_of(owner), self._context.chain.state.membership
         if task.restored:
@@ -215,9 +227,14 @@ class HostedCalls(Service):
         if older := self._store.older_successor():
             why = f"a hosted agent requires {needed_for(Feature.HOSTED)} on every node that could take over the task"
             return Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}")
-        if membership.member(owner) is None and not membership.has_expired(owner):
+        has_left = membership.member(owner) is None and not membership.has_expired(owner)
+        is_barred = not (task.admits(owner) and task.may_be_hosted) or self._offers.why_blocked(task, owner)
+        if head.owner and (head.owner != owner or has_left or is_barred):
+            why = f"this session is hosted by {self._offers.name_of(head.owner)}, which this task cannot use"
+            return Coded(Code.NO_LENDER, f"{why}: remove the session to start again without its state")
+        if has_left:
             return _unknown(name, "has left the federation")
-        if not (task.admits(owner) and task.may_be_hosted) or self._offers.why_blocked(task, owner):
+        if is_barred:
             why = f"this key was sent to a hosted agent of {name}, which this task may not use: use a new key"
             return Coded(Code.KEY_REUSED, why)
         return ""
@@ -253,12 +270,33 @@ class HostedCalls(Service):
             key=call.key,
             number=number,
             token=self._channel(call.owner).token,
-            work=None if task is None or call.is_accepted else _work_of(task, self._context.wall_ms(now)),
+            work=None if task is None or call.is_accepted else self._work_of(task, now),
             was_accepted=(choice is not None and choice.is_accepted) or (task is not None and task.is_uncertain),
             may_leave=choice is None or choice.is_undone_by_refusal(call.run),
             cancel=call.is_cancelled,
             answers=tuple(answers),
             stream=None if task is None else self._mirror.position(task),
+        )
+
+    def _work_of(self, task: Task, now: Instant) -> HostedWork:
+        wall_ms = self._context.wall_ms(now)
+        free, (traceparent, tracestate) = task.budget.allowance or Allowance(), task.trace_context or ("", "")
+        left_s = None if task.deadline_ms is None else min(YEAR_S, max(1, -(-task.left_ms(wall_ms) // 1000)))
+        return HostedWork(
+            type=task.type,
+            input=task.input,
+            raw=task.raw,
+            user=task.terms.user,
+            schema=bytes.fromhex(task.terms.schema),
+            priority=task.priority,
+            deadline_s=left_s,
+            max_tokens=free.tokens,
+            max_micro_usd=free.micro_usd,
+            traceparent=traceparent,
+            tracestate=tracestate,
+            hops=task.terms.hops,
+            session=task.terms.session,
+            resets_session=self._tasks.sessions.head_of(task).was_removed,
         )
 
     def _answers(self, call: Call, task: Task) -> list[HostedAnswer]:
@@ -319,6 +357,7 @@ class HostedCalls(Service):
                 task.warn(Code.CANCEL_TOO_LATE, why)
             self._store.save(task, now)
             self._tasks.release(task, call.run, now, out)
+            self._tasks.sessions.on_run_ended(task, call.run, now)
             self._store.commit(now, out)
         self._close(call, out)
 
@@ -370,7 +409,7 @@ class HostedCalls(Service):
             self._fail(call, error_of(report), now, out)
         elif is_free:
             self._close(call, out)
-            self._busy_until[peer, task.type] = now + BUSY_FOR
+            self._busy_until[call.owner, task.type] = now + BUSY_FOR
             self._offers.refused(peer, task.type, report.error[:512])
             self._context.timers.set("hosted refusals", now + BUSY_FOR, self._tasks.may_begin)
             self._tasks.take_from_owner(task, now, out)
@@ -436,22 +475,3 @@ def _may_have_acted(task: Task) -> bool:
 
 def _unknown(owner: str, what: str) -> str:
     return Coded(Code.UNKNOWN_OUTCOME, f"{owner} {what}, and may have run it: check with them before using a new key")
-
-
-def _work_of(task: Task, wall_ms: int) -> HostedWork:
-    free, (traceparent, tracestate) = task.budget.allowance or Allowance(), task.trace_context or ("", "")
-    left_s = None if task.deadline_ms is None else min(YEAR_S, max(1, -(-task.left_ms(wall_ms) // 1000)))
-    return HostedWork(
-        type=task.type,
-        input=task.input,
-        raw=task.raw,
-        user=task.terms.user,
-        schema=bytes.fromhex(task.terms.schema),
-        priority=task.priority,
-        deadline_s=left_s,
-        max_tokens=free.tokens,
-        max_micro_usd=free.micro_usd,
-        traceparent=traceparent,
-        tracestate=tracestate,
-        hops=task.terms.hops,
-    )

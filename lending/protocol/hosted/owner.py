@@ -14,6 +14,7 @@ from itertools import count
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.archive_io import session_key
 from lending.protocol.borrower.answers import Refused
 from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.borrower.store import TaskStore
@@ -156,7 +157,7 @@ class Hosting(Service):
         if known is not None and known.terms.caller != caller:
             raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, "the owner has used this key: use another one"))
         if known is not None and work is not None and not _is_same(known, work):
-            why = "this key was used for a request with a different type, input or user: use a new key"
+            why = "this key was used for a request with a different type, input, user or session: use a new key"
             raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, why))
         if known is not None and (work is None or not _reruns(request, known)):
             return known
@@ -166,6 +167,10 @@ class Hosting(Service):
             raise Refusal(Status.STALE, "")
         if work is None or request.cancel or (caller, request.id) in self._refused:
             raise Refusal(Status.BUSY, "it has already refused this request")
+        if work.session and work.resets_session:
+            if self._tasks.sessions.count(session := session_key(work.type, work.session, caller)):
+                raise Refusal(Status.BUSY, "the removed session still has unfinished tasks")
+            self._tasks.sessions.remove(session, now, out)
         return self._admission.accept(peer, caller, key, request, now, out)
 
     def _refuse(
@@ -342,7 +347,8 @@ class Hosting(Service):
 
 def _is_same(task: Task, work: HostedWork) -> bool:
     """Return True if the request is the one that the task was made for. Its steps would be wrong for any other."""
-    return task.digest == work_digest(work.type, work.raw, work.input) and task.terms.user == work.user
+    is_same_work = task.digest == work_digest(work.type, work.raw, work.input)
+    return is_same_work and (task.terms.user, task.terms.session) == (work.user, work.session)
 
 
 def _reruns(request: HostedRequest, task: Task) -> bool:

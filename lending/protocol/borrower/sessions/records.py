@@ -31,6 +31,8 @@ class Head(Struct, frozen=True, array_like=True, kw_only=True):
     digest: bytes = state_digest(NO_STATE)
     size: int = 0  # of the state; 0 if no task has stored one
     may_be_running: bool = False  # that task ended before its lender reported the end of its run
+    owner: bytes = b""  # the swarm whose hosted agent has the session's state
+    was_removed: bool = False  # an owner may have the state from before a removal, until a task succeeds
 
 
 _HEAD = msgpack.Decoder(Head)
@@ -73,7 +75,7 @@ class SessionRecords:
 
     def remove(self, key: str, head: Head, wall_ms: int, now: Instant, out: Outbox) -> Head:
         """Erase a session. An empty head remains until it expires, so that a backup learns of the removal."""
-        self.write_head(key, empty := Head(turn=head.turn, updated_ms=wall_ms), now, out)
+        self.write_head(key, empty := Head(turn=head.turn, updated_ms=wall_ms, was_removed=True), now, out)
         for slot in SLOTS:
             self._write(key, slot, b"", now, out)
         return empty

@@ -154,6 +154,7 @@ class Sessions(Service):
             "type": type_,
             "name": name,
             "caller": unique_name(self._context.chain, SwarmId(caller)) if caller else None,
+            "hosted_by": unique_name(self._context.chain, SwarmId(head.owner)) if head.owner else None,
             "shared": self._store.is_shared,
             "tasks": [task.id for task in self._turns.open_tasks(key)],
             "last_task": head.task or None,

@@ -148,10 +148,15 @@ class SessionTurns:
 
     # the state
 
+    def head_of(self, task: Task) -> Head:
+        """Return the head of a task's session. It is empty if the task has none. Raises StoreError."""
+        key = task.session_key
+        return self._head(key, self._lines.get(key, _Line())) if key else Head()
+
     def read_state(self, task: Task) -> bytes | None:
         """Return the state that a task started from, or None if this node no longer has it. Raises StoreError."""
-        head = self._head(key := task.session_key, self._lines.get(key, _Line()))
-        return self.records.read_state(key, head) if head.digest == task.terms.start_state else None
+        head = self.head_of(task)
+        return self.records.read_state(task.session_key, head) if head.digest == task.terms.start_state else None
 
     def offer_state(self, task: Task, state: bytes) -> None:
         """Keep the state that the current run of a task wants to commit with its result. Raises StoreError."""
@@ -214,6 +219,8 @@ class SessionTurns:
         line.holder = line.new_state = None
         if head.turn < task.terms.turn:
             ended = replace(head, turn=task.terms.turn, task=task.id, updated_ms=task.ended_ms)
+            was_removed = head.was_removed and task.state is not TaskState.DONE
+            ended = replace(ended, owner=head.owner or task.terms.owner, was_removed=was_removed)
             line.head = replace(ended, may_be_running=_may_be_running(task))
             if state is None:
                 self.records.write_head(key, line.head, now, out)

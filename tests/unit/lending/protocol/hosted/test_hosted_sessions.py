@@ -1,0 +1,69 @@
+"""The sessions of a hosted agent stay with one owner, which keeps their state for each caller."""
+
+from lending.protocol.borrower.sessions.service import RemoveSession, ShowSession
+from lending.protocol.commands import Drain
+from tests.support.borrower import pool, show, sim_of, submit, wait
+from tests.support.hosting import hosted
+from tests.support.lenders import ask
+from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
+from wire.time import SECOND
+from zenmesh.agent_contract import HAS_HANDLERS, SESSION_STATE
+
+
+def start(gamma=None, **fields):
+    pools = {"beta": (hosted(count=3),), "gamma": (gamma or hosted(cost_milli=1),)}
+    return Chat(*sim_of(pools), **fields)
+
+
+def test_turns_run_in_order_at_one_owner_and_callers_do_not_share_state():
+    chat = start()
+    second = chat.queue("second")
+    ask(chat.sim, "beta", Drain())
+    chat.end(b'"one"')
+    chat.sim.restart("alpha")
+    chat.sim.world.run(10 * SECOND)
+    assert "waits for beta" in show(chat.sim, second)["reason"]
+    ask(chat.sim, "beta", Drain(undo=True))
+    assert (chat.follow(), chat.run.host, chat.get(SESSION_STATE)) == ("second", "beta", b'"one"')
+    submit(chat.sim, "gamma", session="chat", swarms=("beta",))
+    chat.follow()
+    assert (chat.run.order.caller, chat.get(SESSION_STATE)) == ("gamma", b"null")
+    seen = ask(chat.sim, "alpha", ShowSession(**CHAT))
+    assert (seen["hosted_by"], seen["state"]) == ("beta", None)
+    assert ask(chat.sim, "beta", ShowSession(**CHAT, caller="alpha"))["state"] == "one"
+
+
+def test_a_removed_session_starts_again_without_the_owners_state():
+    chat = start()
+    chat.end(b'"old"')
+    ask(chat.sim, "alpha", RemoveSession(**CHAT))
+    for key, before in (("second", b"null"), ("third", b'"new"')):
+        chat.queue(key)
+        assert (chat.follow(), chat.get(SESSION_STATE)) == (key, before)
+        chat.end(b'"new"')
+
+
+def test_a_new_turn_cancels_the_running_one_at_the_owner():
+    chat = start()
+    first, began = chat.run, chat.sim.world.now
+    chat.queue("second", if_busy="cancel")
+    assert chat.follow() == "second"
+    assert first.ended <= chat.run.began < began + 2 * SECOND
+
+
+def test_a_session_never_changes_between_hosted_and_ordinary_agents():
+    for first, second in (("beta", "gamma"), ("gamma", "beta")):
+        chat = start(pool(), swarms=(first,))
+        chat.end(b"1")
+        assert "remove the session" in wait(chat.sim, chat.queue("second", swarms=(second,)))["error"]
+
+
+def test_a_cleanup_starts_as_soon_as_the_cancelled_run_has_stopped():
+    chat = start()
+    chat.put(HAS_HANDLERS, b"null")
+    first, began = chat.run, chat.sim.world.now
+    chat.queue("second", if_busy="cancel")
+    assert (chat.follow(), chat.run.order.cleanup) == ("order", True)
+    assert first.ended <= chat.run.began < began + 2 * SECOND
+    chat.end()
+    assert chat.follow() == "second"
