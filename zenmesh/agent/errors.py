@@ -29,10 +29,8 @@ class Failed(Exception):
         self.retry_after_s = retry_after_s
         if not retry:
             self.retry = False
-        if (
-            not sys._getframe(1).f_globals.get("__name__", "").startswith("zenmesh.")
-        ):  # those name steps and questions
-            self.is_public = True
+        # zenmesh's own errors name steps and questions. Even False is set here, so that a copy or a pickle keeps it.
+        self.is_public = not sys._getframe(1).f_globals.get("__name__", "").startswith("zenmesh.")
 
 
 class InvalidInput(Failed):

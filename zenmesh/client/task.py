@@ -392,6 +392,8 @@ class Task:
         code = field_code(info, "error")
         if info["state"] == "CANCELLED":
             message = info["error"] if info.get("cleans_up") else None
+            if info.get("hosted") and info["error"]:  # the owner may have cancelled it, or refused a retry
+                message = f"task {self.id[:8]}: {printable(' '.join(info['error'].splitlines()))}"
             raise TaskCancelled(Coded(code, message or f"task {self.id[:8]} was cancelled"), self.id)
         if info["state"] == "FAILED":
             message = f"task {self.id[:8]} failed: {printable(' '.join((info['error'] or '').splitlines()))}"
