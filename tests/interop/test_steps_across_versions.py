@@ -11,13 +11,17 @@ import pytest
 import zenmesh
 from tests.support.coding import TURN_S, typed
 from tests.support.earlier import BEFORE_LARGE_STEPS, Earlier
-from tests.support.processes import Federation
+from tests.support.processes import Federation, Home, patiently
 from tests.support.waiting_tasks import open_question
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 WORKER = """
 import os
+
+def wait(task):
+    task.save("started")
+    task.sleep(600)
 
 def double(task, number: int) -> int:
     return 2 * number
@@ -80,4 +84,22 @@ def test_steps_work_in_both_directions_with_an_old_node(
             old.wait_offered(name)
         with zenmesh.connect(old.directory) as node:  # it cannot require a schema for a remote tool's call
             assert node.submit("use_tool", subtask_depth=1).result(TURN_S) == "42"
+        check_hosted_agent_is_out_of_reach(old, new)
         assert "offence" not in old.log_path.read_text() + new.log_path.read_text()
+
+
+def check_hosted_agent_is_out_of_reach(old: Home, new: Home) -> None:
+    """The old node is not offered a hosted agent, and can neither lease it nor move a task to it."""
+    typed(new, "lend", "wait", "--hosted", "--open", "--", "stepping:wait")
+    typed(new, "lend", "later", "--open", "--", "stepping:double")
+    old.wait_offered("later")
+    assert "wait" not in [offer["type"] for offer in old.call("agents")["offers"]]
+    with zenmesh.connect(old.directory) as node:
+        with pytest.raises(zenmesh.Rejected, match="offers no agents of type 'wait'"):
+            node.lease("wait", to="new")
+        typed(old, "lend", "wait", "--open", "--", "stepping:wait")
+        task = node.submit("wait")
+        assert any(task.refresh()["state"] == "RUNNING" for _ in patiently(TURN_S))
+        with pytest.raises(zenmesh.Rejected, match="offers no agents of type 'wait'"):
+            node.migrate(task.info["agent"], to="new")
+        assert task.refresh()["swarm"] == "old"
