@@ -35,7 +35,7 @@ SECTIONS = {
     "Messages": ("publish", "subscribe"),
     "Manage lent agents": ("lent", "usage", "reload", "drain", "migrate", "migration"),
     "Coding agents": (*FIRST_SCREEN["Coding agents"], "conversation", "pr", "project"),
-    "Integrations": ("acp", "mcp", "hive", "access"),
+    "Integrations": ("acp", "mcp", "a2a", "a2a-token", "hive", "access"),
     "Manual setup and networking": ("init", "ticket", "join", "run", "relay", "discover", "leave"),
     "Maintenance and recovery": ("service", "home", "backup", "renew", "recover", "takeover"),
     "Fault injection": FIRST_SCREEN["Fault injection"],

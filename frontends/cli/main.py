@@ -184,6 +184,10 @@ COMMANDS = _Commands(
         "chaos timeline": "chaos.timeline.timeline",
         "hive attach": "programs.hive.attach",
         "mcp": "programs.mcp_server.mcp",
+        "a2a": "programs.a2a_server.a2a",
+        "a2a-token add": "programs.a2a_tokens.add",
+        "a2a-token list": "programs.a2a_tokens.list_",
+        "a2a-token revoke": "programs.a2a_tokens.revoke",
         "acp": "programs.acp_server.acp",
         "demo": "first_steps.demo.demo",
         "version": "maintenance.homes.version",
@@ -202,6 +206,7 @@ FORMER_NAMES = {
 
 GROUPS = {
     "access": "Manage access to this node for programs on other hosts.",
+    "a2a-token": "Manage the bearer tokens of A2A clients.",
     "hive": "Connect a claude-flow or ruflo Hive Mind.",
     "lent": "Monitor and manage the agents that you lend.",
     "review": "Review changes that others request in your project.",

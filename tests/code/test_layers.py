@@ -76,7 +76,12 @@ def test_adapter_needs_nothing_that_its_sandbox_hides() -> None:
 def test_node_starts_without_importing_optional_modules() -> None:
     rare = {"tomlkit", "zenmesh.files.project", "zenmesh.files.borrower.survey"}
     rare |= {"httpx", "rich", "certifi", "urllib.request"}  # 10 MB, of the gateway's own process
-    assert not rare & loaded_by("bootstrap.daemon.daemon")
+    assert not (rare | {"a2a", "mcp"}) & loaded_by("bootstrap.daemon.daemon")
+
+
+def test_the_commands_work_without_the_optional_sdks() -> None:
+    commands = [source.module for source in modules("frontends/cli/programs")]
+    assert not {"a2a", "mcp"} & loaded_by(", ".join([*commands, "frontends.a2a.tokens"]))
 
 
 def test_importing_the_client_and_the_agent_library_loads_no_code_for_coding_agents() -> None:

@@ -67,7 +67,7 @@ def test_every_line_of_a_lock_is_pinned_and_hashed(lock: str) -> None:
     assert lines == hashed
 
 
-@pytest.mark.parametrize(("lock", "extras"), [(LOCKS[0], ()), (LOCKS[1], ("dev", "mcp"))], ids=LOCKS)
+@pytest.mark.parametrize(("lock", "extras"), [(LOCKS[0], ()), (LOCKS[1], ("dev", "a2a", "mcp"))], ids=LOCKS)
 def test_the_lock_covers_what_is_declared(lock: str, extras: tuple[str, ...]) -> None:
     assert declared(*extras) - pins(lock).keys() == set()
 
@@ -128,7 +128,7 @@ def test_every_imported_dependency_is_declared(folders: tuple[str, ...], extras:
     ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks", *in_sample_projects}
     of_the_application = {"opentelemetry"}  # imported only if the user's code has already imported it
     foreign = imported(*folders) - ours - of_the_application - sys.stdlib_module_names
-    known = declared("mcp", "ray", *extras) | (on_demand() if extras else set())
+    known = declared("a2a", "mcp", "ray", *extras) | (on_demand() if extras else set())
     undeclared = {name for name in foreign if not {normal(one) for one in distributions.get(name, [name])} & known}
     assert undeclared == set()
 

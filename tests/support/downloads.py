@@ -17,6 +17,7 @@ if __name__ == "__main__":
     pypi.pre_commit()
     pypi.litellm()
     pypi.frameworks()
+    pypi.agent_framework()
     pypi.tracing()
     registry.tools()
     small_model.weights()

@@ -78,6 +78,11 @@ def frameworks() -> Path:
     return installed("frameworks", *agents, *graphs, "fastapi==0.170.9", "uvicorn==0.58.0")
 
 
+def agent_framework() -> Path:
+    """Return a Python with Microsoft Agent Framework's A2A client. Run it with `loopback_only`."""
+    return installed("agent-framework", "agent-framework-a2a==1.0.0b261215", "agent-framework-core==1.29.0")
+
+
 def patched_libraries() -> Path:
     """Return a Python with the optional libraries that a shared process patches."""
     return installed("patched-libraries", "aiohttp==3.14.5", "uvloop==0.24.0")

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
 
@@ -12,6 +10,7 @@ import typer
 
 from frontends.cli.asking import warn
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.programs.extras import missing_extra
 from frontends.cli.work.task_options import option
 from frontends.cli.work.user_settings import NoSettingsOption
 from wire.errors import UsageError
@@ -49,9 +48,7 @@ def mcp(
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] != "mcp":
             raise
-        raise UsageError(
-            f"this command requires the zenmesh[mcp] extra: install it with `{_install_command()}`"
-        ) from None
+        raise missing_extra("mcp", REQUIREMENT) from None
     if sys.stdin.isatty():
         warn(
             "this command is normally started by a coding agent, for example after `claude mcp add zenmesh --"
@@ -69,13 +66,3 @@ def mcp(
         serve()
     except* (BrokenPipeError, ConnectionResetError):
         pass  # the client exited without reading a response
-
-
-def _install_command() -> str:
-    """Return the command that installs the MCP extra into this Python environment.
-
-    The command depends on the environment, because environments created by uv do not include pip.
-    """
-    python = sys.executable
-    installer = [python, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", python]
-    return shlex.join([*installer, REQUIREMENT])
