@@ -29,7 +29,7 @@ import trio
 
 from lending.agents.calls import CallServer
 from lending.agents.pacing import StartQueue
-from lending.agents.run.stream import StreamPacer
+from lending.agents.stream_pacer import StreamPacer
 from lending.coding.acp.vendor import PRELOAD
 from lending.common.log import AgentLog
 from lending.common.threads import in_thread

@@ -17,7 +17,8 @@ from contextlib import contextmanager
 
 import trio
 
-from lending.agents.run.stream import RunStream, StreamPacer
+from lending.agents.run.stream import RunStream
+from lending.agents.stream_pacer import StreamPacer
 from lending.common.log import LINE_BYTES, plain
 from lending.protocol.agent_io import RunOutput
 from lending.protocol.task_events import Awaited, Event, Talk, Wait, encode
@@ -125,7 +126,7 @@ class LiveOutput:
 
     def _schedule_values(self) -> None:
         if self._batching and self._pacer is not None:
-            self._pacer.schedule(self._run, self.stream)
+            self._pacer.schedule(self._run, self.stream.take_new)
         else:
             self._more.set()
 

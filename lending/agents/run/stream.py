@@ -3,37 +3,9 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
 
-import trio
-
-from lending.protocol.agent_io import StreamsWritten
 from lending.protocol.streams import MAX_STREAM, Written, check_lines
 from zenmesh.agent_contract import exceeded_limit
-
-BATCH_S = 0.015  # shorter than a worker's own interval, whose batches therefore do not wait again
-
-
-class StreamPacer:
-    """Reports the new values of all runs together: immediately after a pause, and then every `BATCH_S`."""
-
-    def __init__(self, report: Callable[[StreamsWritten], None]) -> None:
-        self._report = report
-        self._due: dict[RunStream, str] = {}  # with the names of their runs
-        self._more = trio.Event()
-
-    def schedule(self, run: str, stream: RunStream) -> None:
-        if not self._due:
-            self._more.set()
-        self._due[stream] = run
-
-    async def serve(self) -> None:
-        while True:
-            await self._more.wait()
-            due, self._due, self._more = self._due, {}, trio.Event()
-            parts = tuple((run, written) for stream, run in due.items() if (written := stream.take_new()))
-            self._report(StreamsWritten(parts))
-            await trio.sleep(BATCH_S)
 
 
 class RunStream:
