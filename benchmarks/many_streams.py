@@ -16,7 +16,7 @@ from benchmarks.streams import cpu_time, delay, measure
 from tests.support import pypi
 
 FIVE_HUNDRED = Case(streams=500, tokens=200, rate=20)
-ON_DBOS = (Case(1, 250, 50), Case(100, 50, 20), Case(500, 20, 20))  # shorter, because it cannot keep up the rate
+ON_DBOS = (Case(1, 250, 50), Case(100, 20, 20), Case(500, 5, 20))  # shorter, because it cannot keep up the rate
 WITH_MODEL = (Case(1, 250, 50), Case(10, 200, 20), Case(100, 200, 20))
 
 
@@ -33,13 +33,13 @@ def run() -> Iterator[Figure]:
         yield delay("the last release", FIVE_HUNDRED, before)
         yield cpu_time("the last release", FIVE_HUNDRED, before)
 
+    for case, result in zip(WITH_MODEL, measure("with_model", WITH_MODEL, pypi.frameworks()), strict=True):
+        yield delay("from the model", case, result)
+    yield cpu_time("from the model", case, result)
+    yield Figure(name="and for the gateway and pydantic-ai", value=f"{result['cpu_without_writes'] * 1e6:.0f} µs")
+
     for case, result in zip(
         ON_DBOS, measure("on_dbos", ON_DBOS, pypi.installed("durable-engines", *PINS)), strict=True
     ):
         yield delay("DBOS", case, result)
         yield cpu_time("DBOS", case, result)
-
-    for case, result in zip(WITH_MODEL, measure("with_model", WITH_MODEL, pypi.frameworks()), strict=True):
-        yield delay("from the model", case, result)
-    yield cpu_time("from the model", case, result)
-    yield Figure(name="and for the gateway and pydantic-ai", value=f"{result['cpu_without_writes'] * 1e6:.0f} µs")
