@@ -132,6 +132,9 @@ class Mailboxes(Service):
         if task.cleans_up:
             why = f"task {task.cleans_up[:8]} was cancelled, so it cannot receive the message"
             raise Refused(FailureKind.REJECTED, Coded(Code.TASK_ENDED, why))
+        if task.terms.owner:
+            why = f"task {short} is a request to a hosted agent of {task.at}, which receives no messages from callers"
+            raise Refused(FailureKind.REJECTED, why)
         if older := self._store.older_successor():
             why = f"messages require {needed_for(Feature.TASK_MESSAGES)} on every node that could take over the task"
             raise Refused(FailureKind.USAGE, Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}"))
