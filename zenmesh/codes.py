@@ -152,6 +152,7 @@ class Code(StrEnum):
     WAITS_FOR_REVIEW = auto()
     WAITS_FOR_ANSWER = auto()
     WAITS_FOR_OWNER = auto()
+    WAITS_FOR_CALLER = auto()
     WAITS_FOR_SESSION = auto()
     WAITS_FOR_MESSAGE = auto()
     SLEEPING = auto()

@@ -190,7 +190,13 @@ class Pools:
                     return Failure(kind=FailureKind.FAILED, message=message)
                 early = partial(start_early, self.agents, sandbox, lambda: number != self._reloads)
                 deployment = Deployment(
-                    self._releases, sandbox, self.agents.pools, is_cancelled, early, schemas.check
+                    self._releases,
+                    sandbox,
+                    self.agents.pools,
+                    is_cancelled,
+                    early,
+                    schemas.check,
+                    schemas.check_ordinary,
                 )
                 try:
                     pools = await trio.to_thread.run_sync(deployment.deploy, pools, deploy)

@@ -58,6 +58,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Common options": "--to --add --remove --count --about --stop",
         "Program": "--mode --concurrency --standby --runs-code",
         "Offer": "--available --cost --move-to --tag",
+        "Hosted agents": "--hosted --requests-per-day --subtask-depth --memory-prefix --topic-prefix --force",
         "Sandbox": "--read --env --open --allow-host --add-host --tool --add-tool",
         "Limits per agent": "--max-duration --memory-mib --disk-mib --max-processes",
         "Model access": "--key-file --key-env --model-url --model-api --model-header --model",

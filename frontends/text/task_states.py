@@ -42,8 +42,8 @@ def is_sleeping(task: Mapping[str, Any]) -> bool:
 
 
 def is_resting(task: Mapping[str, Any]) -> bool:
-    """Return True if a task is sleeping or waiting for a message, and so needs neither an agent nor the user."""
-    return task.get("reason_code") in (Code.SLEEPING, Code.WAITS_FOR_MESSAGE)
+    """Return True if a task is sleeping, or waiting for a message or its caller, and so needs no attention."""
+    return task.get("reason_code") in (Code.SLEEPING, Code.WAITS_FOR_MESSAGE, Code.WAITS_FOR_CALLER)
 
 
 def reason_text(task: Mapping[str, Any]) -> str | None:

@@ -28,6 +28,7 @@ from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Message, Receive, Send
 from starlette.types import Scope as Connection
 
+from frontends.text.users import login_name
 from frontends.web import openapi
 from frontends.web.connections import MAX_CONNECTIONS
 from frontends.web.logins import Logins
@@ -42,6 +43,7 @@ from zenmesh import Client
 from zenmesh.client.restrictions import restricted_request
 from zenmesh.client.session import session_of
 from zenmesh.client.task import check_next_turn
+from zenmesh.codes import Code
 from zenmesh.common.settings import offered_by
 from zenmesh.errors import UsageError, ZenmeshError, code_of
 
@@ -183,7 +185,11 @@ class App:
             await self._in_thread(partial(_check_next_turn, self._peeking, asked))
         if name == "task/submit" and request.state.certificate is None:  # remote clients apply their own settings
             asked = await self._in_thread(partial(_restricted, self._peeking, asked))
-        status, body = await self._in_thread(partial(node.request, method, PREFIX + name, asked))
+        send = partial(node.request, method, PREFIX + name)
+        if name == "task/answer":
+            status, body = await self._in_thread(partial(_answer_as, send, asked, self._logins.name_of(request)))
+        else:
+            status, body = await self._in_thread(partial(send, asked))
         raw = name in FILE_OPERATIONS and status == 200
         return Response(body, status, media_type="application/octet-stream" if raw else "application/json")
 
@@ -199,6 +205,19 @@ def _restricted(node: Client, body: bytes) -> bytes:
         return body  # the node reports the invalid request
     bound = restricted_request(session_of(node), fields)
     return body if bound == fields else msgspec.json.encode(bound)
+
+
+def _answer_as(send: Callable[[bytes], tuple[int, bytes]], body: bytes, grant: str | None) -> tuple[int, bytes]:
+    """Send `task/answer` in the name of the client's grant. Without a grant, the default is the login name."""
+    try:
+        fields = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return send(body)  # the node reports the invalid request
+    given = fields.pop("user", None)
+    status, reply = send(msgspec.json.encode({**fields, "user": grant or given or login_name()}))
+    if status != 200 and json.loads(reply)["error"].get("error_code") in (Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD):
+        return send(msgspec.json.encode(fields))  # an older node records no name; any other error recurs
+    return status, reply
 
 
 def _check_next_turn(node: Client, body: bytes) -> None:

@@ -106,6 +106,11 @@ class Logins:
             )
         return Scope(claims["scope"])
 
+    def name_of(self, request: Request) -> str | None:
+        """Return the name of the client's grant, or None for a browser that has used the login link."""
+        grant = self._grant(request)
+        return None if grant is None else grant.name
+
     def require_for_page(self, request: Request) -> None:
         """Reject a request for a web UI file unless it has the login cookie or a valid token."""
         self._grant(request)

@@ -327,6 +327,8 @@ class TaskList(ServiceOperation):
     unresolved: bool = False
     """Only list failures that need attention: those that `task/retry` applies to, and that have not been run again.
     `state` defaults to `FAILED`, and may also be `CANCELLED`."""
+    caller: Type | None = None
+    """Only list this swarm's requests to hosted agents. `key` and `key_prefix` then refer to `caller_key`."""
 
 
 @operation("task/rm")
@@ -429,6 +431,8 @@ class TaskAnswer(ServiceOperation):
     """An idempotency key. Repeating it does not start a second turn."""
     value: bytes = b""
     """For a question from `task.ask`: the answer as JSON, instead of `answers`, `text` or `approve`."""
+    user: User | None = None
+    """For a question from `task.ask`: who is answering. For a remote client, it is the name of its grant."""
 
 
 @operation("task/show")

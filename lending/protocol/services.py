@@ -133,7 +133,7 @@ def work_services(
         Standby(context, direct, parts),
         OwnAgents(context, parts),
         OwnSchemas(context, direct, parts),
-        UnfinishedInputs(context, find_service(TaskStore, borrower), parts.roster.schemas),
+        UnfinishedInputs(context, find_service(TaskStore, borrower), parts.roster),
     )
     revisions = Revisions(context, parts, lending, runs)
     reporting = RequestReporting(context, direct, parts, runs, revisions)

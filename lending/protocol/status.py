@@ -59,6 +59,7 @@ class WorkStatus(Service):
                 "efforts": list(offer.efforts),
                 "about": escaped(offer.about) or None,
                 "works_on": offer.works_on,
+                "hosted": offer.hosted,
                 "images": list(map(escaped, offer.images)),
                 "project": offer.project or None,
                 "commit": offer.commit or None,

@@ -387,7 +387,7 @@ class ReloadAgents(ServiceOperation):
     deploy: tuple[str, ...] | None = None
     """The agent types whose edited code is deployed. If null, the code of all types is deployed."""
     force: bool = False
-    """Deploy a hosted agent even if its new schema does not fit the input of an unfinished task."""
+    """Deploy a hosted agent even if an unfinished task does not fit its new schema, or it stops being hosted."""
 
     def patience_s(self) -> float:
         return RELOAD_S

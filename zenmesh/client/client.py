@@ -287,15 +287,18 @@ class Client:
         until: datetime | timedelta | None = None,
         unresolved: bool = False,
         shared: bool | None = None,
+        caller: str | None = None,
     ) -> Generator[results.TaskInfo]:
         """Yield information about the matching tasks, newest first, without their results.
 
         Filter by `state`, agent `type`, the `swarm` that runs the task, the ID of the `parent` task, the exact
         `key`, or a `key_prefix`. `since` and `until` select tasks by when they ended, and accept a `datetime`, or a
         `timedelta` before now. With `unresolved`, yield only the failed tasks that have not been run again.
-        With `shared`, search the fleet's shared tasks instead of this node's own.
+        With `shared`, search the fleet's shared tasks instead of this node's own. With `caller`, yield only that
+        swarm's requests to your hosted agents; `key` and `key_prefix` then refer to its keys.
         """
         fields = without_none(state=state, type=type, swarm=swarm, parent=parent, unresolved=unresolved or None)
+        fields |= without_none(caller=caller)
         yield from finding.matching(
             self._session, fields | finding.filters(key, key_prefix, since, until) | {"shared": shared}
         )
@@ -325,13 +328,14 @@ class Client:
         chosen = finding.unresolved_ids(self._session, {**fields, "shared": shared}) if ids is None else as_list(ids)
         return finding.retry(self._session, chosen, dry_run=dry_run)
 
-    def questions(self, *, shared: bool | None = None) -> Generator[results.OpenQuestion]:
+    def questions(self, *, shared: bool | None = None, for_callers: bool = False) -> Generator[results.OpenQuestion]:
         """Yield the open questions that workers have asked with `task.ask`, oldest first.
 
         With `shared`, list those of the fleet's shared tasks instead. To answer one, call
-        `client.task(question["task"]).answer(question["id"], value=...)`.
+        `client.task(question["task"]).answer(question["id"], value=...)`. Questions that your hosted agents have
+        sent to their callers are listed only with `for_callers`.
         """
-        yield from open_questions(self._session, shared=shared)
+        yield from open_questions(self._session, shared=shared, for_callers=for_callers)
 
     def session(
         self, type: str, name: str, *, caller: str | None = None, shared: bool | None = None
@@ -588,6 +592,11 @@ class Client:
         read: StrPath | Sequence[StrPath] | None = None,
         env: str | Sequence[str] | None = None,
         force: bool = False,
+        hosted: bool | None = None,
+        requests_per_day: int | None = None,
+        subtask_depth: int | None = None,
+        memory_prefix: str | None = None,
+        topic_prefix: str | None = None,
         **settings: object,
     ) -> dict[str, Any]:
         """Lend agents of the given `type`, like `zenmesh lend`, and return the same result as `zenmesh lend --json`.
@@ -605,7 +614,11 @@ class Client:
         - `closed`: whether to run the agents in the closed sandbox. Defaults to True, except in a `LocalFederation`.
         - `read`: additional paths that the sandbox exposes.
         - `env`: the names of the node's environment variables to pass to the agents.
-        - `force`: deploy a hosted agent even if its new schema does not fit the input of an unfinished task.
+        - `force`: deploy a hosted agent even if an unfinished task does not fit its new schema, or it stops being
+          hosted.
+        - `hosted`: run other swarms' requests as this node's own tasks, like `@agent(hosted=True)`.
+        - `requests_per_day`: a hosted agent's limit for each calling swarm, or 0 for no limit.
+        - `subtask_depth`, `memory_prefix`, `topic_prefix`: a hosted agent's access to this node, as in `submit`.
         - `settings`: any other fields of a pool in config.toml, such as `cost` or `max_duration_s`. A pool that
           uses a model gets a daily quota for each borrower, and a warning reports it unless you pass `usd_per_day` or
           `tokens_per_day`.
@@ -617,7 +630,8 @@ class Client:
         lists = {"lend_to": to, "readable": read, "environment": env}
         settings |= without_none(**{name: lending.as_list(value) for name, value in lists.items()})
         settings |= without_none(command=worker and lending.command_of(worker), count=count, closed=closed)
-        settings |= without_none(concurrency=concurrency)
+        settings |= without_none(concurrency=concurrency, hosted=hosted, requests_per_day=requests_per_day)
+        settings |= without_none(subtask_depth=subtask_depth, memory_prefix=memory_prefix, topic_prefix=topic_prefix)
         lent = lending.change_pool(self._home, self._helper, type, settings, force=force)
         for warning in (*warnings_in(lent), *lending.environment_warnings(self._helper, lent["pool"])):
             self._session.warn(warning)

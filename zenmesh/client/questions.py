@@ -15,9 +15,11 @@ NO_VALUE: Any = ...  # the default of `value`, because None is a valid answer
 _PAGE = 200
 
 
-def open_questions(session: Session, task: str | None = None, shared: bool | None = None) -> Iterator[OpenQuestion]:
+def open_questions(
+    session: Session, task: str | None = None, shared: bool | None = None, *, for_callers: bool = False
+) -> Iterator[OpenQuestion]:
     """Yield the open questions of all tasks, or of one task and its subtasks, oldest first."""
-    fields = without_none(task=task, shared=shared, limit=_PAGE)
+    fields = without_none(task=task, shared=shared, limit=_PAGE, for_callers=for_callers or None)
     while True:
         page = session.retry("question/list", fields)
         yield from page["questions"]

@@ -258,6 +258,7 @@ class Task:
         approve: bool | None = None,
         value: object = NO_VALUE,
         key: str | None = None,
+        user: str | None = None,
     ) -> Task:
         """Answer the agent's question, and return the turn that receives the answer.
 
@@ -269,6 +270,7 @@ class Task:
         pydantic model. An answer of the wrong type raises `UsageError`, and the question stays open. The first valid
         answer is final: repeating it succeeds, and a different one raises `Rejected`. If several questions are open,
         `id` is required. An answer with an idempotency `key` never answers a second question, even without an `id`.
+        `user` names the person who is answering, and appears in the task's `tree`.
 
         Your own node may also ask for permission, for example to let the agent request a change. To approve such a
         request, you must specify its `id`.
@@ -282,7 +284,15 @@ class Task:
                 raise UsageError(f"task {self.id[:8]} has several open questions: specify `id`")
         by_field = answers and {name: as_list(one) for name, one in answers.items()}
         fields = without_none(id=id, answers=by_field, text=text, approve=approve, key=key or new_key())
-        return self._steer("task/answer", fields if value is NO_VALUE else {**fields, "value": json_answer(value)})
+        fields |= {} if value is NO_VALUE else {"value": json_answer(value)}
+        try:
+            return self._steer("task/answer", fields | without_none(user=user))
+        except UsageError as error:
+            if user is None or error.error_code not in (Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD):
+                raise
+        turn = self._steer("task/answer", fields)
+        self._session.warn(Coded(Code.NODE_TOO_OLD, "the node is too old to record who answered"))
+        return turn
 
     def send(self, name: str, value: object = None, *, key: str | None = None) -> None:
         """Store a message for this task, which its worker takes with `task.receive(name)`, now or later.

@@ -31,3 +31,10 @@ def chosen_key(row: Mapping[str, Any]) -> str:
     """Return the key in a task's row if the user chose it. Return "" for a generated key or a subtask's hash."""
     key = row.get("key") or ""
     return "" if row.get("parent") or row.get("started_by") or key == row["id"] or is_default_key(key) else key
+
+
+def shown_key(row: Mapping[str, Any]) -> str:
+    """Like `chosen_key`, but for a request to a hosted agent, return the key that its caller chose."""
+    if key := row.get("caller_key"):
+        return "" if is_default_key(key) else str(key)
+    return chosen_key(row)

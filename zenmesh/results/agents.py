@@ -25,6 +25,8 @@ class _Abilities(TypedDict, total=False):
     """The lender's description of what the agents are for; null if there is none."""
     works_on: bool
     """Whether the agents work on the lender's own project. The lender reviews each change."""
+    hosted: bool
+    """Whether other swarms' tasks run as the lender's own, which keeps their steps and approvals with the lender."""
     images: list[str]
     """The registries, repositories and digests that are allowed for a project's container image."""
     project: str | None

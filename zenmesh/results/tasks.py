@@ -264,6 +264,12 @@ class OpenQuestion(TypedDict):
     """`caller` if the agent has addressed the question to its caller; otherwise null."""
     key: NotRequired[str | None]
     """The key that you gave that task, or its top-level task if it is a subtask; null if you gave none."""
+    user: NotRequired[str | None]
+    """The person for whom that task was submitted, as its submitter claims; null if none was given."""
+    caller: NotRequired[str | None]
+    """If that task serves a request to this node's hosted agent, the swarm that sent the request; otherwise null."""
+    caller_key: NotRequired[str | None]
+    """The key of the request at `caller`."""
 
 
 class QuestionList(TypedDict):
@@ -503,6 +509,17 @@ class TaskInfo(TypedDict):
     """The hash of the schema that the task requires of its agent; null if it requires none."""
 
 
+class Answerer(TypedDict):
+    """Who has answered a question."""
+
+    swarm: str
+    """The swarm whose node received the answer."""
+    user: str | None
+    """The name that was given with the answer; null if there was none."""
+    is_caller: bool
+    """Whether the answer came from the caller of a hosted agent. `user` is then only that swarm's claim."""
+
+
 class TreeEntry(TypedDict):
     """A task, an attempt, a step, a once-only action, a question or a message in a task's tree."""
 
@@ -540,6 +557,10 @@ class TreeEntry(TypedDict):
     """Whether this is a task that the task above it has started with `task.start`."""
     session: NotRequired[str]
     """For a task that has a session, its name."""
+    answered_by: NotRequired[Answerer]
+    """Who answered a question. Absent if the answer was stored by a node older than 0.10."""
+    for_caller: NotRequired[bool]
+    """Whether this is an open question that was sent to the caller of a hosted agent."""
 
 
 class TaskTree(TypedDict):

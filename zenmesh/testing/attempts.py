@@ -188,6 +188,7 @@ class Submission:
     answers: Answers = ()
     messages: Messages = field(default_factory=dict)
     retries: int = 0
+    hosted: bool = False
     order: int | None = None  # seeds the order in which concurrent steps finish
 
 
@@ -367,7 +368,7 @@ class _SimulatedNode:
         except ValueError as error:
             raise UsageError(f"a node would reject the input: {error}") from None
         flags = {"steps": True, "large_steps": True, "restarts_stream": True, "cleanup": execution.run.cancelled}
-        flags["hosted"] = submission.agent.is_hosted
+        flags["hosted"] = submission.hosted or submission.agent.is_hosted
         flags["has_history"] = (False, page_name(0)) in execution.steps
         execution.waits.begin_attempt()
         self._session_state = execution.run.session_state  # it is committed with the result

@@ -69,6 +69,7 @@ def run_worker(
     answers: Answers = (),
     messages: Messages | None = None,
     retries: int = 0,
+    hosted: bool = False,
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
 
@@ -98,11 +99,14 @@ def run_worker(
         messages: The messages for `task.receive`: a list for each name. Each arrives when the worker is waiting for
             it. `TimeoutError` lets a timeout or a named sleep end first, as does the end of the list.
         retries: How many times to retry the task if the worker raises an exception.
+        hosted: Run the worker as a hosted agent, as `lend --hosted` does. `@agent(hosted=True)` implies it.
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
     submission = _in_session(submission, session, session_state)
-    return Execution(replace(submission, user=user, messages=messages or {}, retries=retries)).execute()
+    return Execution(
+        replace(submission, user=user, messages=messages or {}, retries=retries, hosted=hosted)
+    ).execute()
 
 
 def run_with_crashes(
@@ -126,6 +130,7 @@ def run_with_crashes(
     messages: Messages | None = None,
     retries: int = 0,
     orders: int = 0,
+    hosted: bool = False,
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
@@ -155,7 +160,9 @@ def run_with_crashes(
     test = _CrashTest(reset, check)
     seeds = (None, *range(orders))
     references = [
-        test.run_reference(replace(submission, user=user, messages=messages or {}, retries=retries, order=seed))
+        test.run_reference(
+            replace(submission, user=user, messages=messages or {}, retries=retries, order=seed, hosted=hosted)
+        )
         for seed in seeds
     ]
     has_one_outcome = all(_outcome(one.run) == _outcome(references[0].run) for one in references)

@@ -6,7 +6,13 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 
-from bootstrap.daemon.releases.startup import Outcome, declared_concurrency, declared_schema, startup_problem
+from bootstrap.daemon.releases.startup import (
+    Outcome,
+    declared_concurrency,
+    declared_schema,
+    declares_hosted,
+    startup_problem,
+)
 from bootstrap.daemon.releases.store import Release, ReleaseStore
 from bootstrap.daemon.worker_code import code_version, function_of
 from bootstrap.home.config import concurrency_conflict
@@ -23,7 +29,7 @@ class Deployment:
 
     `running` lists the pools that are serving. When `is_cancelled` returns True, the current test fails.
     `start_early` is tried first for a new pool: see `early_start.py`. `check_schema` receives the schema of each
-    tested pool, and may raise ZenmeshError.
+    tested pool, and `check_ordinary` each pool that may have stopped being hosted. Both may raise ZenmeshError.
     """
 
     def __init__(
@@ -34,7 +40,9 @@ class Deployment:
         is_cancelled: Callable[[], bool] = lambda: False,
         start_early: Callable[[Pool], Outcome | None] = lambda pool: None,
         check_schema: Callable[[Pool, bytes], None] = lambda pool, schema: None,
+        check_ordinary: Callable[[Pool], None] = lambda pool: None,
     ) -> None:
+        self._check_ordinary = check_ordinary
         self._check_schema = check_schema
         self._start_early = start_early
         self._store = store
@@ -67,7 +75,7 @@ class Deployment:
         """
         with self._changing(pools):
             pools = tuple(self._with_code(pool, is_deployed=types is None or pool.type in types) for pool in pools)
-            return tuple(self._test(pool) if self._needs_test(pool, types) else pool for pool in pools)
+            return tuple(self._test(pool) if self._needs_test(pool, types) else self._check(pool) for pool in pools)
 
     def deploy_one(self, pool: Pool) -> None:
         """Give one pool of a stopped node a new release, if it runs a Python function. Raises ZenmeshError."""
@@ -104,10 +112,16 @@ class Deployment:
         # `lend` tests other programs itself. Outside a closed sandbox, a test could modify the user's files.
         return types is None and before is not None and restarts and pool.mode is Mode.LINES and pool.confined
 
+    def _check(self, pool: Pool) -> Pool:
+        """Check the settings of a pool whose agents are not started for a test, and return the pool."""
+        if (before := self._running.get(pool.type)) is not None and before.hosted and not pool.hosted:
+            self._check_ordinary(pool)
+        return pool
+
     def _test(self, pool: Pool) -> Pool:
-        """Start one of the pool's agents, and return the pool with the concurrency that its function declares."""
+        """Start one of the pool's agents, and return the pool with the settings that its function declares."""
         if pool.engine is not Engine.LOCAL:
-            return pool
+            return self._check(pool)
         outcome = (pool.type not in self._running and self._start_early(pool)) or self._start_apart(pool)
         if self._is_cancelled():
             raise UsageError(
@@ -120,14 +134,19 @@ class Deployment:
             if pool.confined:
                 hint += ". If it needs more files, add --read PATH"
             raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}. {hint}")
+        if (release := self._releases.get(pool.type)) is not None:
+            release.record_hosted(outcome.hosted)
         pool = self._with_concurrency(pool, outcome.concurrency)
-        self._check_schema(pool, outcome.schema)
+        if not (is_hosted := pool.hosted or outcome.hosted):
+            self._check_ordinary(pool)
+        self._check_schema(replace(pool, hosted=is_hosted), outcome.schema)
         return pool
 
     def _start_apart(self, pool: Pool) -> Outcome:
         outputs: list[str] = []
         problem = startup_problem(pool, self._sandbox, self._is_cancelled, outputs.append)
-        return Outcome(problem, declared_concurrency("".join(outputs)), declared_schema("".join(outputs)))
+        output = "".join(outputs)
+        return Outcome(problem, declared_concurrency(output), declared_schema(output), declares_hosted(output))
 
     def _with_concurrency(self, pool: Pool, declared: int) -> Pool:
         unchanged, release = f"{pool.type} was not deployed, and nothing was changed", self._releases.get(pool.type)

@@ -1,4 +1,4 @@
-"""Check a release's schema against the node's unfinished tasks, before the release serves."""
+"""Check a release against the node's unfinished tasks, before the release serves."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from lending.protocol.agent_io import Pool
 from lending.protocol.directory.unfinished_inputs import GetUnfinished, Unfinished
 from mesh.protocol.commands import Failure, Outcome
 from wire.errors import UsageError
+from wire.text import counted
 from zenmesh.codes import Code, Coded
 
 MAX_NAMED = 3  # tasks in one message
@@ -30,17 +31,38 @@ class SchemaCheck:
     def check(self, pool: Pool, schema: bytes) -> None:
         """Raise UsageError if a hosted agent's release would break a task. Call this in a trio worker thread."""
         self.schemas[pool.type] = schema
-        if self._execute is None:
-            return
-        refusal = f"{pool.type} was not deployed, and nothing was changed"
-        outcome = trio.from_thread.run(self._execute, GetUnfinished(type=pool.type))
-        if isinstance(outcome, Failure):
-            raise UsageError(f"{refusal}: {outcome.message}")
-        if not (broken := list(cast("Unfinished", outcome.result["unfinished"]).broken_by(schema))):
+        if not (broken := list(self._unfinished(pool).broken_by(schema))):
             return
         named = [f"{id_[:8]}: {why}" for id_, why in broken[:MAX_NAMED]] + ["..."] * (len(broken) > MAX_NAMED)
         tasks = f"{len(broken):,} unfinished task{'s' * (len(broken) > 1)} ({'; '.join(named)})"
         if pool.hosted and not self._force:
             remedy = "Finish or cancel them, make the change compatible, or use --force (in Python: force=True)"
-            raise UsageError(Coded(Code.SCHEMA_MISMATCH, f"{refusal}: its new schema does not fit {tasks}. {remedy}"))
+            why = f"its new schema does not fit {tasks}. {remedy}"
+            raise UsageError(Coded(Code.SCHEMA_MISMATCH, _refusal(pool, why)))
         self.warnings.append(f"the new schema of {pool.type} does not fit {tasks}")
+
+    def check_ordinary(self, pool: Pool) -> None:
+        """Raise UsageError if an ordinary pool would replace a hosted one that has unfinished requests."""
+        if not (count := self._unfinished(pool).requests):
+            return
+        requests = counted(count, "unfinished request")
+        if not self._force:
+            why = (
+                f"it has {requests} and would no longer be hosted, so borrowers could read and supply the steps and"
+                " answers of new tasks. Keep it hosted, finish or cancel its requests, or use --force (in Python:"
+                " force=True)"
+            )
+            raise UsageError(_refusal(pool, why))
+        self.warnings.append(f"{pool.type} is no longer hosted, and still has {requests}")
+
+    def _unfinished(self, pool: Pool) -> Unfinished:
+        if self._execute is None:
+            return Unfinished([], b"", [])
+        outcome = trio.from_thread.run(self._execute, GetUnfinished(type=pool.type))
+        if isinstance(outcome, Failure):
+            raise UsageError(_refusal(pool, outcome.message))
+        return cast("Unfinished", outcome.result["unfinished"])
+
+
+def _refusal(pool: Pool, why: str) -> str:
+    return f"{pool.type} was not deployed, and nothing was changed: {why}"

@@ -46,6 +46,7 @@ class Outcome(NamedTuple):
     problem: str  # empty if the agent became ready
     concurrency: int  # as it has declared; 0 if it cannot share its process
     schema: bytes = b""  # as in `AgentReady`
+    hosted: bool = False  # the same
 
 
 def not_ready() -> str:
@@ -148,6 +149,14 @@ def declared_concurrency(output: str) -> int:
             concurrency = json.loads(line[line.find("{") :]).get("concurrency")
             return concurrency if type(concurrency) is int and 0 < concurrency <= MAX_AGENTS else 0
     return 0
+
+
+def declares_hosted(output: str) -> bool:
+    """Return True if the `ready` message in an agent's output says that the agent must be hosted."""
+    for line in filter(READY.search, output.split("\n")):
+        with suppress(ValueError, RecursionError):
+            return json.loads(line[line.find("{") :]).get("hosted") is True
+    return False
 
 
 def declared_schema(output: str) -> bytes:

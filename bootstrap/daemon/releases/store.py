@@ -37,6 +37,7 @@ from zenmesh.common.release_imports import FILES, MANIFEST
 
 _CURRENT = "current.json"
 _CONCURRENCY = "concurrency"  # in the directory of a release
+_HOSTED = "hosted"  # the same
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,9 +75,24 @@ class Release:
     def record_concurrency(self, concurrency: int) -> None:
         """Store the concurrency that the function declares. Raises StoreError."""
         if concurrency != self.concurrency:
-            with disk_errors(self.directory):
-                replace_file(path := self.directory / _CONCURRENCY, [b"%d" % concurrency])
-                _give_to_owner(self.directory.parents[3], [path])
+            self._record(_CONCURRENCY, concurrency)
+
+    @property
+    def is_hosted(self) -> bool:
+        """Whether the function declares that it is hosted. It is known only once the release has been started."""
+        with suppress(OSError):
+            return (self.directory / _HOSTED).read_bytes() == b"1"
+        return False
+
+    def record_hosted(self, is_hosted: bool) -> None:
+        """Store whether the function declares that it is hosted. Raises StoreError."""
+        if is_hosted != self.is_hosted:
+            self._record(_HOSTED, is_hosted)
+
+    def _record(self, name: str, value: int) -> None:
+        with disk_errors(self.directory):
+            replace_file(path := self.directory / name, [b"%d" % value])
+            _give_to_owner(self.directory.parents[3], [path])
 
     def fits(self, pool: Pool) -> bool:
         """Return True if this release was made for a pool with the same function, search path and sandbox."""
@@ -84,7 +100,7 @@ class Release:
 
     def applied_to(self, pool: Pool) -> Pool:
         """Return `pool` with the settings that make its agents run this release."""
-        manifest, pool = self.manifest, replace(pool, code_version=self.id)
+        manifest, pool = self.manifest, replace(pool, code_version=self.id, hosted=pool.hosted or self.is_hosted)
         if pool.engine is Engine.LOCAL:
             pool = replace(pool, release=str(self.directory))
         if not (pool.sets_concurrency or concurrency_conflict(shared := replace(pool, concurrency=self.concurrency))):

@@ -41,7 +41,7 @@ def _option(spelled: str, text: str) -> Any:
 
 
 _Force = Annotated[
-    bool, typer.Option("--force", help="Deploy a hosted agent even if its schema does not fit an unfinished task.")
+    bool, typer.Option("--force", help="Change a hosted agent even if that affects its unfinished tasks.")
 ]
 
 
@@ -211,6 +211,21 @@ def lend(
     hosted: Annotated[
         Switch, _option("--hosted/--no-hosted", "Run requests as your own tasks, whose steps callers cannot see.")
     ] = None,
+    requests_per_day: Annotated[
+        Number,
+        _option(
+            "--requests-per-day N", "Limit each caller to N requests per day. Default: 100000. 0 means no limit."
+        ),
+    ] = None,
+    subtask_depth: Annotated[
+        Number, _option("--subtask-depth N", "Allow the agent to start N levels of subtasks. Default: 2.")
+    ] = None,
+    memory_prefix: Annotated[
+        Text, _option("--memory-prefix PREFIX", "Allow the agent to use the shared memory keys with this prefix.")
+    ] = None,
+    topic_prefix: Annotated[
+        Text, _option("--topic-prefix PREFIX", "Allow the agent to publish on the topics with this prefix.")
+    ] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -228,6 +243,10 @@ def lend(
         "count": count,
         "concurrency": concurrency,
         "hosted": hosted,
+        "requests_per_day": requests_per_day,
+        "subtask_depth": subtask_depth,
+        "memory_prefix": memory_prefix,
+        "topic_prefix": topic_prefix,
         "lend_to": to or None,
         "move_to": move_to or None,
         "key_file": key_file and _absolute(key_file),
@@ -389,6 +408,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "reviews": f"kept for {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
             "notifies": shlex.join(pool.notify) or None,
             "lent to": borrowers or "only your own swarm; add others with --to SWARM",
+            "hosted": _hosting_lines(pool) if pool.hosted else None,
             "blocked": ", ".join(pool.blocked) or None,
             "terms": _TERMS if pool.lend_to and (pool.key_file or pool.key_env) else None,
             "available": pool.available or None,
@@ -412,9 +432,28 @@ def _show_pool(pool: Pool, result: Result) -> None:
     )
     if "code_changed" in result:
         console.say(restart_notice(result["code_changed"]))
+    if pool.hosted:
+        console.say(
+            f"see its requests with `zenmesh task list --type {pool.type}`,"
+            " and its questions with `zenmesh task questions`"
+        )
     sys.stdout.flush()
     for warning in result["warnings"]:
         warn(warning)
+
+
+def _hosting_lines(pool: Pool) -> list[str]:
+    limit = f"up to {pool.requests_per_day:,}" if pool.requests_per_day else "any number of"
+    allowed = [
+        f"{counted(pool.subtask_depth, 'level')} of subtasks",
+        pool.memory_prefix and f"the memory prefix {pool.memory_prefix}",
+        pool.topic_prefix and f"the topic prefix {pool.topic_prefix}",
+    ]
+    return [
+        "requests run as your own tasks, whose steps and approvals callers cannot see",
+        f"each caller may send {limit} requests per day",
+        f"the agent may use {', '.join(filter(None, allowed))}",
+    ]
 
 
 def _show_removed(result: Result) -> None:

@@ -50,6 +50,7 @@ from zenmesh.common.version import node_too_old
 
 LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # defaults for new closed pools
 _PROGRAM = ("preset", "command", "mode", "readable", "efforts")
+_OF_HOSTED = ("subtask_depth", "memory_prefix", "topic_prefix", "requests_per_day")
 _KEY = ("key_file", "key_env")
 _MODEL = ("model_api", "model_url", "models", "model_headers", "context_window", "prices")
 _OPTIONS = {  # config field to option, where their names differ
@@ -91,6 +92,8 @@ class Lent(TypedDict):
     """The swarms that can no longer borrow this agent type."""
     code_changed: NotRequired[list[str]]
     """The agent types whose workers restart because their code was edited. Omitted if there are none."""
+    hosted: NotRequired[bool]
+    """True if the pool's table or its function makes the agent hosted. Omitted otherwise."""
 
 
 def change_pool(
@@ -112,7 +115,7 @@ def change_pool(
 
     `python` is the interpreter and module search path for a `module:function` command, and defaults to those of the
     user's shell. `trusted` means that all borrowers are the user's own programs, so a new pool defaults to an open
-    sandbox. `force` deploys a hosted agent even if its new schema does not fit an unfinished task.
+    sandbox. `force` overrides the checks of a hosted agent's unfinished tasks.
     """
     if names_function(command := given.get("command", ())):
         if given.get("mode", "lines") != "lines":
@@ -196,7 +199,9 @@ def change_pool(
             f" {'it' if len(unset) == 1 else 'them'} set"
         )
     if function_of(pool.command)[0] and (release := ReleaseStore(home).current().get(type_)):
-        pool = replace(pool, concurrency=release.applied_to(pool).concurrency)
+        declared = release.applied_to(pool)
+        pool = replace(pool, concurrency=declared.concurrency, hosted=declared.hosted)
+    warnings += _hosting_warnings(pool, given)
     if wants_closed(pool) and "command" in given and not trusted:
         warnings[:0] = _release_warnings(home, pool)
     lost = losing(old, pool, members)
@@ -209,7 +214,16 @@ def change_pool(
     lent = Lent(type=type_, pool=table, running=running, warnings=warnings, trial=trial, lost=lost)
     if edited_types:
         lent["code_changed"] = edited_types
+    if pool.hosted:
+        lent["hosted"] = True
     return pool, lent
+
+
+def _hosting_warnings(pool: Pool, given: Mapping[str, Any]) -> Iterator[str]:
+    if pool.hosted and given.get("hosted") is False:
+        yield f"{pool.type} is still hosted, because its function has @agent(hosted=True)"
+    if not pool.hosted and (unused := [name for name in _OF_HOSTED if given.get(name)]):
+        yield f"only a hosted agent uses {' and '.join(unused)}: add --hosted (in Python: hosted=True)"
 
 
 def remove_pool(home: Home, type_: str) -> Lent:

@@ -38,12 +38,17 @@ def show_documentation(result: Result) -> None:
     schemas = result.get("schemas", ())
     shown = {swarm for schema in schemas for swarm in schema["swarms"]}
     others = {row["swarm"]: row for row in (*result["agents"], *result["offers"]) if row["swarm"] not in shown}
-    sections = [(one["type"], ", ".join(one["swarms"]), _document(one)) for one in schemas]
-    sections += [(row["type"], swarm, _without_schema(row)) for swarm, row in others.items()]
+    hosts = {row["swarm"] for row in (*result["agents"], *result["offers"]) if row.get("hosted")}
+    sections = [(one["type"], one["swarms"], _document(one)) for one in schemas]
+    sections += [(row["type"], [swarm], _without_schema(row)) for swarm, row in others.items()]
     for number, (type_, swarms, lines) in enumerate(sections):
         if number:
             say("")
-        say(f"{type_}, lent by {swarms}")
+        offered = {
+            "lent": [one for one in swarms if one not in hosts],
+            "hosted": [one for one in swarms if one in hosts],
+        }
+        say(f"{type_}, " + "; ".join(f"{how} by {', '.join(names)}" for how, names in offered.items() if names))
         for line in lines:
             show_text(f"{line}\n")
 

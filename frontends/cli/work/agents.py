@@ -185,6 +185,8 @@ def _show_agents(result: Result) -> None:
         table(["lent by", "type", "free", "cost per hour", "tags", "hosts", "tools"], rows)
         say("a lender can read what you send, and can see your tasks' commands, changed files and hosts")
     pools = {(row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"])}
+    if hosted := [f"{type_} at {swarm}" for (swarm, type_), row in pools.items() if row.get("hosted")]:
+        say(f"hosted, so the owner keeps the steps and approvals: {', '.join(hosted)}")
     if projects := result.get("projects", []):
         _show_projects(projects)
     shown = {(project["owner"], project["type"]) for project in projects}

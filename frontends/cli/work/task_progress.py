@@ -203,7 +203,8 @@ def _where(task: Result) -> str:
     if task["state"] == "QUEUED":
         why = "; ".join(filter(None, (reason_text(task), expected_text(task.get("expected_ms")))))
         return f"{task['type']}: waiting ({why or 'for an agent'})"
+    agent = f"{task['type'] if task.get('hosted') else task['agent']} on {task['swarm']}"
     if task.get("question"):
-        return f"{task['agent']} on {task['swarm']} is waiting for your answer"
+        return f"{agent} is waiting for your answer"
     note = f": {task['note']}" if task["note"] else ""
-    return f"{task['agent']} on {task['swarm']}{note}"
+    return f"{agent}{note}"

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, cast
 from frontends.cli.asking import Result, warn
 from frontends.text.controls import replace_control_chars
 from frontends.text.turns import numbered_options
+from frontends.text.users import login_name
 from zenmesh import Rejected, Task, UsageError
 from zenmesh.common.consent import CONSENT, DURABLE
 
@@ -55,7 +56,12 @@ def open_question(task: Task, id_: str | None) -> TaskEvent | None:
     return next((cast("TaskEvent", {**one, "kind": "question"}) for one in others if one["id"] == id_), None)
 
 
-def ask(task: Task, id_: str | None = None) -> None:
+def answering_user(task: Task, given: str | None) -> str | None:
+    """Return the name to record with an answer. A node whose rows lack `hosted` is too old to record one."""
+    return login_name() if given is None and "hosted" in task.info else given or None
+
+
+def ask(task: Task, id_: str | None = None, user: str | None = None) -> None:
     """Prompt the user to answer an open question. Return once the user or another client has answered."""
     task.refresh()
     if not (question := open_question(task, id_)):
@@ -64,7 +70,10 @@ def ask(task: Task, id_: str | None = None) -> None:
         if not has_keyboard():
             raise EOFError
         termios.tcflush(sys.stdin, termios.TCIFLUSH)  # an earlier keypress must not approve anything
-        (_judge if question["kind"] == "plan" else _answer_until_valid)(task, question)
+        if question["kind"] == "plan":
+            _judge(task, question)
+        else:
+            _answer_until_valid(task, question, answering_user(task, user))
     except EOFError:
         warn(f"the agent is waiting: {how_to_answer({**task.info, 'question': question})}")
     except Rejected:
@@ -79,20 +88,20 @@ def _judge(task: Task, plan: TaskEvent) -> None:
         task.answer(plan["id"], approve=False, text=typed)
 
 
-def _answer_until_valid(task: Task, question: TaskEvent) -> None:
+def _answer_until_valid(task: Task, question: TaskEvent, user: str | None) -> None:
     while True:
         try:
-            return _answer(task, question)
+            return _answer(task, question, user)
         except UsageError as error:
             if isinstance(error, Rejected) or "schema" not in question:  # Rejected: the question has been closed
                 raise
             warn(str(error))
 
 
-def _answer(task: Task, question: TaskEvent) -> None:
+def _answer(task: Task, question: TaskEvent, user: str | None) -> None:
     fields: Sequence[QuestionField] = question["fields"]
     if not fields:
-        task.answer(question["id"], text=_read(task, question, "Your answer: "))
+        task.answer(question["id"], text=_read(task, question, "Your answer: "), user=user)
         return
     answers = {}
     other = "an option" if "schema" in question else "text"  # a typed question accepts only its options
@@ -102,7 +111,7 @@ def _answer(task: Task, question: TaskEvent) -> None:
         is_optional = field["name"] in question.get("optional", ())
         typed = _read(task, question, f"{name}{how}{' (optional)' * is_optional}: ", is_optional)
         answers[field["name"]] = chosen(field, typed)
-    task.answer(question["id"], answers=answers)
+    task.answer(question["id"], answers=answers, user=user)
 
 
 def _read(task: Task, question: TaskEvent, prompt: str, may_be_empty: bool = False) -> str:

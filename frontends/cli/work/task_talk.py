@@ -13,13 +13,16 @@ from frontends.cli.asking import node_of, print_result, typed_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.shared_hint import suggest_shared
-from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer, open_question
+from frontends.cli.work.task_questions import answering_user, ask, chosen, has_keyboard, how_to_answer, open_question
 from frontends.cli.work.tasks import deliver_turns
 from frontends.text.times import ago
 from frontends.text.turns import question_lines
 from wire.text import shortened
 from zenmesh import Client, Rejected, Task, UsageError
+from zenmesh.client.questions import open_questions
+from zenmesh.client.session import session_of
 from zenmesh.common.consent import CONSENT, DURABLE
+from zenmesh.common.keys import shown_key
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
@@ -77,6 +80,10 @@ def answer(
     ] = None,
     key: shared.KeyOption = None,
     is_shared: shared.SharedOption = False,
+    user: Annotated[
+        str | None,
+        typer.Option("--user", metavar="NAME", help="Record that NAME answered. Default: your login name."),
+    ] = None,
 ) -> int:
     """Answer an agent's question, or approve or reject its plan. If you give no answer, you are prompted for one."""
     if approve and reject:
@@ -100,7 +107,7 @@ def answer(
         if as_json or not has_keyboard():
             raise UsageError(f"an answer is required: {how_to_answer({**last.info, 'question': question})}")
         console.show_text("\n".join(line for line, _ in question_lines(question)))
-        ask(last, question["id"])
+        ask(last, question["id"], user)
         return deliver_turns(node, last, as_json) if wait else 0
     answers = _answers(question, field or [])
     if question and len(fields := question.get("fields", [])) == 1 and text and not answers:
@@ -115,7 +122,11 @@ def answer(
         )
     verdict = approve if approve or reject else None
     turn = last.answer(
-        question["id"] if question else named or None, answers=answers or None, text=text, approve=verdict
+        question["id"] if question else named or None,
+        answers=answers or None,
+        text=text,
+        approve=verdict,
+        user=answering_user(last, user),
     )
     if wait:
         return deliver_turns(node, turn, as_json)
@@ -140,10 +151,15 @@ def questions(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     is_shared: shared.SharedOption = False,
+    for_callers: Annotated[
+        bool,
+        typer.Option("--for-callers", help="List the questions that your hosted agents have sent to their callers."),
+    ] = False,
 ) -> int:
     """List the questions that workers are waiting on."""
     node = node_of(home, credentials, shared=is_shared)
-    found = list(islice(node.questions() if task is None else node.task(task).questions(), limit + 1))
+    id_ = None if task is None else node.task(task).id
+    found = list(islice(open_questions(session_of(node), id_, for_callers=for_callers), limit + 1))
 
     def show(_: object) -> None:
         if not found:
@@ -162,14 +178,20 @@ def questions(
             for one in found[:limit]
         ]
         columns = ["task", "question", "type", "asked", "text"]
-        if any(keys := [one.get("key") for one in found[:limit]]):
-            columns.insert(2, "key")
-            for cells, key in zip(rows, keys, strict=True):
-                cells.insert(2, key or "-")
+        optional = {
+            "key": [shown_key(one) for one in found[:limit]],
+            **{name: [one.get(name) for one in found[:limit]] for name in ("user", "caller")},
+        }
+        for column, values in optional.items():
+            if any(values):
+                columns.insert(2, column)
+                for cells, value in zip(rows, values, strict=True):
+                    cells.insert(2, str(value or "-"))
         console.table(columns, rows)
         if len(found) > limit:
             console.say("more questions are open: increase --limit to list them")
-        console.say("to answer one, run `zenmesh task answer TASK --question QUESTION`")
+        if not for_callers:
+            console.say("to answer one, run `zenmesh task answer TASK --question QUESTION`")
 
     print_result({"questions": found[:limit]}, as_json, show)
     return 0

@@ -22,7 +22,7 @@ from wire.text import shortened
 from zenmesh import Task
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import field_code
-from zenmesh.common.keys import chosen_key
+from zenmesh.common.keys import chosen_key, shown_key
 from zenmesh.common.times import expected_text
 
 CHECK_LINES = 20
@@ -73,7 +73,7 @@ def show_failure(task: Result, with_output: bool) -> None:
             show_text("\n".join(f"    {line}".rstrip() for line in _output_of(check)))
     error = " ".join((task["error"] or "").splitlines())
     what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {error}"
-    hint = f"; run `zenmesh task logs {short}` to see its log" if task["agent"] else ""
+    hint = f"; run `zenmesh task logs {short}` to see its log" if task["agent"] and not task.get("hosted") else ""
     if not (cleanup := cleanup_text(task)) or task["state"] == "FAILED":
         warn(f"task {short} {what}{hint}")
     if cleanup:
@@ -114,7 +114,10 @@ def show_task(task: Result) -> None:
             "task": task["id"],
             "type": task["type"],
             "shared": "yes" if task.get("shared") else None,
-            "key": chosen_key(task) or None,
+            "hosted": f"by {task['swarm']}, which keeps its steps and log" if task.get("hosted") else None,
+            "caller": task.get("caller"),
+            "user": _user(task),
+            "caller's key" if task.get("caller_key") else "key": shown_key(task) or None,
             "input": _shown_input(task),
             "state": state,
             "cleanup": cleanup_text(task) or None,
@@ -164,6 +167,11 @@ def show_task(task: Result) -> None:
         say(how_to_answer(task))
 
 
+def _user(task: Result) -> str | None:
+    user = task.get("user")
+    return f"{user!r}, as claimed by {task['caller']}" if user and task.get("caller") else user
+
+
 def _words(words: Result) -> str:
     return f"{' '.join(words['text'].split())[: 2 * BRIEF]}{'' if words['said'] else ' (not delivered)'}"
 
@@ -208,13 +216,13 @@ def show_tasks(result: Result, filtered: bool) -> None:
             say("to see what others have run on your agents, use `zenmesh lent list`")
         return
     rows = [
-        [row["id"][:8], row["type"], row["state"], row["swarm"], row["agent"], f"{row['progress']:.0%}", _brief(row)]
+        [row["id"][:8], row["type"], row["state"], row["swarm"], _agent(row), f"{row['progress']:.0%}", _brief(row)]
         for row in result["tasks"]
     ]
     columns = ["task", "type", "state", "swarm", "agent", "progress", "note"]
     optional = {
-        "session": [row.get("session") for row in result["tasks"]],
-        "key": [chosen_key(row) or None for row in result["tasks"]],
+        **{name: [row.get(name) for row in result["tasks"]] for name in ("caller", "user", "session")},
+        "key": [shown_key(row) or None for row in result["tasks"]],
     }
     for column, values in optional.items():
         if any(values):
@@ -224,6 +232,10 @@ def show_tasks(result: Result, filtered: bool) -> None:
     table(columns, rows)
     if result.get("next") is not None:
         warn(f"to see older tasks, add --before {result['next']}")
+
+
+def _agent(task: Result) -> str | None:
+    return "(hosted)" if task.get("hosted") else task["agent"]
 
 
 def _brief(task: Result) -> str | None:

@@ -106,12 +106,28 @@ def _note(entry: TreeEntry, error_of_task: str) -> str:
     if entry["kind"] == "attempt":
         release = f", release {entry['release']}" if entry["release"] else ""
         cause = "" if error_of_task.startswith(error) else f": {_brief(error, MAX_NOTE)}"
-        return f"{entry['agent']} on {entry['swarm']}{release}{cause}"
+        return f"{_runner(entry)}{release}{cause}"
     if entry["kind"] == "question" and entry["result"]:
-        return f"answer: {_brief(entry['result'], MAX_NOTE)}"
+        return f"answer{_origin(entry)}: {_brief(entry['result'], MAX_NOTE)}"
+    if entry.get("for_caller"):
+        return "sent to the caller"
     if entry["kind"] == "message":
         return _brief(error or entry["result"] or "", MAX_NOTE)
     return _brief(error, MAX_NOTE) if entry["depth"] else ""
+
+
+def _runner(attempt: TreeEntry) -> str:
+    return f"{attempt['agent']} on {attempt['swarm']}" if attempt["agent"] else f"hosted by {attempt['swarm']}"
+
+
+def _origin(question: TreeEntry) -> str:
+    """Say who answered. A caller is named before its own text, so that it cannot pass for anyone else."""
+    if (by := question.get("answered_by")) is None:
+        return ""
+    user = by["user"] and _brief(by["user"], MAX_NAME)
+    if by["is_caller"]:
+        return f" from the caller {by['swarm']}" + (f" (as {user!r})" if user else "")
+    return f" from {user} at {by['swarm']}" if user else f" from {by['swarm']}"
 
 
 def _brief(text: str, length: int) -> str:

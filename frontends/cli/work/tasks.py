@@ -327,11 +327,25 @@ def list_(
         bool, typer.Option("--unresolved", help="Include only failed tasks that have not been run again.")
     ] = False,
     is_shared: shared.SharedOption = False,
+    caller: Annotated[
+        str | None,
+        typer.Option(
+            "--caller",
+            metavar="SWARM",
+            help="Include only this swarm's requests to your hosted agents. --key then refers to its keys.",
+        ),
+    ] = None,
 ) -> None:
     """List the tasks that this node submitted, newest last."""
     node = node_of(home, credentials, shared=is_shared)
     fields = without_none(
-        state=shared.state_of(state), type=type_, swarm=swarm, parent=parent, limit=limit, before=before
+        state=shared.state_of(state),
+        type=type_,
+        swarm=swarm,
+        parent=parent,
+        limit=limit,
+        before=before,
+        caller=caller,
     )
     fields |= filters.fields_of(key, key_prefix, since, until) | without_none(unresolved=unresolved or None)
     brief = {} if as_json else without_none(results=False, limit=PAGE if on_terminal() else None)

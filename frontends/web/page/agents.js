@@ -78,9 +78,10 @@ function own({ agents, pools = [] }, status) {
     ]);
 }
 
-function about({ about, works_on, swarm }) {
+function about({ about, works_on, hosted, swarm }) {
     return [
         about && h("p.wrapped", {}, visible(about)),
+        hosted && h("p.muted.wrapped", {}, `Hosted: ${swarm} keeps the steps and approvals of each request.`),
         works_on && h("p.muted.wrapped", {}, `Works on ${swarm}'s project. ${swarm} reviews each change.`),
     ];
 }

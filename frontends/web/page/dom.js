@@ -1,4 +1,7 @@
 // Builds and updates the document. Strings only ever become text nodes or attribute values, never markup.
+// Their control characters are spelled out, because most text comes from agents or other swarms.
+
+import { visible } from "./format.js";
 
 /** Creates an HTML element: `h("a.button", {href}, "Open")`. Children that are null or false are left out. */
 export const h = builder("http://www.w3.org/1999/xhtml");
@@ -19,14 +22,15 @@ function builder(namespace) {
             else if (name === "style")
                 Object.assign(element.style, value); // the CSP forbids style attributes
             else if (name === "key" || HANDLERS.includes(name)) element[name] = value;
-            else element.setAttribute(name, value === true ? "" : value);
+            else element.setAttribute(name, value === true ? "" : name === "title" ? shown(value) : value);
         }
         if (classes.length) element.setAttribute("class", classes.join(" "));
-        for (const child of children.flat(Infinity).filter(present)) element.append(child);
+        for (const child of children.flat(Infinity).filter(present)) element.append(shown(child));
         return element;
     };
 }
 
+const shown = (value) => (typeof value === "string" ? visible(value) : value);
 const present = (value) => value !== null && value !== undefined && value !== false;
 
 /** Creates an element. Skips its children if the document already has this `version`, unless `version` is false. */

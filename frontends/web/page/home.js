@@ -6,7 +6,7 @@ import { hasPlan } from "./conversations.js";
 import { size } from "./diff.js";
 import { h } from "./dom.js";
 import { ago, briefError, cost, duration, headline, keyOf, plural, pretty } from "./format.js";
-import { shortId, shorten, sum, title, visible } from "./format.js";
+import { requestOf, shortId, shorten, sum, title, visible } from "./format.js";
 import { fromBoth, listTasks, sharedProblem } from "./listing.js";
 import { alarms } from "./overview.js";
 import { checkBadge, stateBadge, subject } from "./reviews.js";
@@ -192,8 +192,8 @@ function failureItem(tasks, mayBeMore) {
     return item(href, badge("failed"), name, `Latest: ${joined(keyOf(task), about)}`);
 }
 
-function workerQuestionItem({ task, type, swarm, summary, text, asked_ms }) {
-    const about = joined(`${type} at ${swarm}`, ago(asked_ms), shorten(summary, 80));
+function workerQuestionItem({ task, type, swarm, summary, text, asked_ms, caller, user }) {
+    const about = joined(`${type} at ${swarm}`, requestOf({ caller, user }), ago(asked_ms), shorten(summary, 80));
     return item(`#/tasks/${task}`, badge("queued", "question"), text, about);
 }
 

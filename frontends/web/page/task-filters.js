@@ -24,12 +24,13 @@ const SUBTASKS = [
 const MAX_KEY = 128; // characters
 
 /** Returns the fields of `task/list` for the URL's parameters. Unused filters are undefined. */
-export function fieldsOf({ state, type, swarm, key, match, period, since, until, subtasks }) {
+export function fieldsOf({ state, type, swarm, caller, key, match, period, since, until, subtasks }) {
     const at = (text) => (period === "range" && Date.parse(text) >= 0 ? Date.parse(text) : undefined);
     return {
         ...(state === "unresolved" ? { unresolved: true } : { state }),
         type,
         swarm,
+        caller,
         top_level: subtasks === "hide" || undefined,
         [match === "exact" ? "key" : "key_prefix"]: key,
         since_ms: Number(period) > 0 ? Math.max(0, Math.round(Date.now() - 1000 * period)) : at(since),
@@ -37,7 +38,7 @@ export function fieldsOf({ state, type, swarm, key, match, period, since, until,
     };
 }
 
-export function filterBar(query, types, swarms) {
+export function filterBar(query, types, swarms, hasCallers) {
     const onchange = ({ target }) => location.replace(withQuery({ [target.name]: target.value, ...FIRST_PAGE }));
     const choice = (name, label, options) => select({ name, "aria-label": label, onchange }, options, query[name] ?? "");
     const oneOf = (name, known) =>
@@ -57,6 +58,7 @@ export function filterBar(query, types, swarms) {
         h("div.joined", {}, choice("match", "How to match the key", MATCHES), input("key", "Key", key)),
         oneOf("type", types),
         oneOf("swarm", swarms),
+        (hasCallers || Boolean(query.caller)) && oneOf("caller", swarms),
         choice("period", "Filter by end time", PERIODS),
         choice("subtasks", "Subtasks", SUBTASKS),
         query.period === "range" && h("div.row", {}, range),

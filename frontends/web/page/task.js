@@ -8,7 +8,7 @@ import { hasChanges, taskDiff } from "./diff.js";
 import { h } from "./dom.js";
 import { eventsCard, merged } from "./events.js";
 import { clock, cost, dollars, duration, headline, keyOf, number, plain, pretty } from "./format.js";
-import { shortId, shorten, visible } from "./format.js";
+import { requestOf, shortId, shorten, visible } from "./format.js";
 import { questionCard } from "./questions.js";
 import { rerunButton } from "./rerun.js";
 import { askedReview } from "./reviews.js";
@@ -19,6 +19,7 @@ const MAX_RESULT = 100_000; // characters
 const MAX_HEADING = 160;
 const MAX_AFTER = 20; // links to earlier tasks
 const UNSUCCESSFUL = ["FAILED", "CANCELLED"];
+const RESTING = ["waits_for_message", "waits_for_caller", "waits_for_owner"];
 const TREE_EVERY_MS = 2000; // while the task is unchanged, since a step does not change its revision
 
 export async function task({ id, memo, redraw }) {
@@ -40,6 +41,8 @@ export async function task({ id, memo, redraw }) {
             canRerun && standsAlone && rerunButton(task),
         ),
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
+        task.caller && notice("idle", "Hosted.", `This task serves a ${requestOf(task)}.`),
+        task.hosted && notice("idle", "Hosted.", `${task.swarm} runs this task, and keeps its steps, log and subtasks.`),
         questions.map((question) => h("div", { key: question.id }, questionCard(question, task, act))),
         memo.problem && h("div", { role: "alert" }, notice("bad", "The answer was refused.", memo.problem)),
         task.state === "QUEUED" &&
@@ -49,7 +52,7 @@ export async function task({ id, memo, redraw }) {
                 : task.starts_ms
                   ? notice("idle", "Delayed until", new Date(task.starts_ms).toLocaleString())
                   : notice(
-                      task.reason_code === "waits_for_message" ? "idle" : "warn",
+                      RESTING.includes(task.reason_code) ? "idle" : "warn",
                       "Waiting:",
                       task.reason ?? "looking for an agent",
                   )),
@@ -179,7 +182,9 @@ function details(task) {
         "Estimated cost": cost(task),
         Limits: limits(task),
         "Exit status": task.exit_status,
-        Key: keyOf(task) && h("span.mono", {}, keyOf(task)),
+        Caller: task.caller,
+        [task.caller ? "Claimed user" : "User"]: task.user,
+        [task.caller ? "Caller's key" : "Key"]: keyOf(task) && h("span.mono", {}, keyOf(task)),
         Shared: task.shared && "with the fleet",
         Continues: link(task.continues),
         Session: task.session && visible(task.session),

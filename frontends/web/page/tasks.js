@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { h } from "./dom.js";
 import { ago, briefError, cost, distinct, duration, keyOf, number, shortId, title, tokens } from "./format.js";
-import { visible } from "./format.js";
+import { requestOf, visible } from "./format.js";
 import { FIRST_PAGE, hasShared, listTasks, sharedProblem } from "./listing.js";
 import { rerunAllButton } from "./rerun.js";
 import { stateBadge } from "./reviews.js";
@@ -20,6 +20,7 @@ export async function tasks({ status, query, memo }) {
         listTasks(status, fields, PAGE, query),
         memo.types ? [] : call("agents").then(({ agents, offers }) => [...agents, ...offers]),
     ]);
+    memo.hosts ||= page.tasks.some((row) => row.caller) || pools.some((row) => row.agent && row.hosted);
     memo.types = distinct([...(memo.types ?? []), ...[...pools, ...page.tasks].map((row) => row.type)]);
     const isPaged = Object.keys(FIRST_PAGE).some((name) => query[name]);
     const { state, unresolved, ...others } = fields;
@@ -54,7 +55,7 @@ export async function tasks({ status, query, memo }) {
             "section.card",
             {},
             header,
-            filterBar(query, memo.types, swarms),
+            filterBar(query, memo.types, swarms, memo.hosts),
             page.tasks.length ? taskTable(page.tasks) : nothing,
         ),
         h(
@@ -87,6 +88,8 @@ function taskTable(rows) {
               : h("span.clip", { title: keyOf(task) }, keyOf(task) || muted(shortId(task.id)));
     const about = (task) => [
         h("a", { href: `#/tasks/${task.id}` }, title(task)),
+        task.caller && h("small.clip.muted", {}, requestOf(task)),
+        task.hosted && h("small.clip.muted", {}, `hosted by ${task.swarm}`),
         task.session && h("small.clip.muted", {}, `session ${visible(task.session)}`),
         task.state === "FAILED" &&
             h("small.clip", { class: task.retried_as ? "muted" : "error" }, briefError(task)),

@@ -1,7 +1,7 @@
 // A task's tree of attempts, steps, questions and subtasks, with a bar for each on a common time axis.
 
 import { h } from "./dom.js";
-import { clock, cost, duration, number, percent, plain, shortId, visible } from "./format.js";
+import { clock, cost, duration, number, percent, plain, sender, shortId, visible } from "./format.js";
 import { card, muted, tone } from "./widgets.js";
 
 const TONES = {
@@ -50,7 +50,8 @@ export function treeCard(tree) {
             "li",
             { key, "data-kind": kind },
             h("div.entry", {}, cells),
-            kind === "question" && entry.result !== null && note("small.muted", `Answer: ${entry.result}`),
+            kind === "question" && entry.result !== null && note("small.muted", `Answer${origin(entry)}: ${entry.result}`),
+            entry.for_caller && note("small.muted", "Sent to the caller"),
             kind === "message" && entry.result !== null && note("small.muted", entry.result),
             entry.error && !isRepeated && note("small.problem", entry.error),
         );
@@ -64,6 +65,11 @@ export function treeCard(tree) {
     );
 }
 
+function origin({ answered_by: by }) {
+    if (!by) return "";
+    return by.is_caller ? ` from the caller ${sender(by)}` : ` from ${by.user ? `${by.user} at ` : ""}${by.swarm}`;
+}
+
 function nameOf({ kind, task, name, swarm, agent, release, detached, session }, isRoot) {
     const shown = visible(name);
     if (kind === "task") {
@@ -72,7 +78,8 @@ function nameOf({ kind, task, name, swarm, agent, release, detached, session }, 
         return isRoot ? label : [detached && [muted("start"), " "], h("a", { href: `#/tasks/${task}` }, label)];
     }
     if (kind !== "attempt") return [muted(kind), " ", h("span", { title: shown }, shown)];
-    const place = visible([`${agent} on ${swarm}`, release && `release ${release}`].filter(Boolean).join(", "));
+    const runner = agent ? `${agent} on ${swarm}` : `hosted by ${swarm}`;
+    const place = visible([runner, release && `release ${release}`].filter(Boolean).join(", "));
     return [shown, " ", h("small.muted.place", { title: place }, place)];
 }
 

@@ -216,7 +216,7 @@ class Answers:
         return next(event_rows([Line(self._store.live(task).question_seq, *encode(asked))]))
 
     def has_durable_question(self, task: Task) -> bool:
-        return not all(question.is_timer for question in self._tasks.questions.of(task.id))
+        return any(question.is_for_user for question in self._tasks.questions.of(task.id))
 
     def reason(self, task: Task) -> str | None:
         """Return why the task is waiting, and what ended its previous attempt."""
@@ -235,6 +235,9 @@ class Answers:
         if task.is_suspended:
             if self._tasks.questions.answerable(task.id):
                 return Coded(Code.WAITS_FOR_ANSWER, "it waits for an answer")
+            if any(one.is_forwarded for one in self._tasks.questions.under(task.id)):
+                caller = self._tasks.offers.name_of(task.terms.caller)
+                return Coded(Code.WAITS_FOR_CALLER, f"it waits for an answer from its caller, {caller}")
             if names := [
                 repr(escaped(one.text[:100])) for one in self._tasks.questions.of(task.id) if one.awaits_message
             ]:

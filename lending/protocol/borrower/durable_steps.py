@@ -24,7 +24,7 @@ from lending.protocol.borrower.attempt import task_of
 from lending.protocol.borrower.notices import HandlersRegistered
 from lending.protocol.borrower.step_parts import StepParts
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.borrower.task import Answerer, Effect, Task
 from lending.protocol.large_steps import PARTS_MISSING, is_part, too_old_message
 from lending.protocol.messages import OutputAck, TaskCancel
 from lending.protocol.senders import Sender, guarded
@@ -79,23 +79,49 @@ class Steps(Service):
         stored = None if effect is None else effect.step
         return stored if stored and self._parts.is_complete(task, stored.result, once=False) else None
 
+    def answerer_of(self, task: Task, name: str) -> Answerer | None:
+        """Return who answered the question whose step is `name`, if that is known. Raises StoreError."""
+        effect = self._store.effect(task.key, task.step_key(name))
+        return None if effect is None else effect.answerer
+
     def outcome(self, task: Task, name: str) -> StoredStep | None:
         """Like `get`, but also find the failure of a call or question. Raises StoreError."""
         return self.get(task, name) or self.get(task, _failure_name(task, name))
 
     def settle(
-        self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox, question: str = ""
+        self,
+        task: Task,
+        name: str,
+        result: StepResult,
+        now: Instant,
+        out: Outbox,
+        question: str = "",
+        answerer: Answerer | None = None,
     ) -> StoredStep:
         """Like `put`, for the outcome of a call or question."""
         stored_as = _failure_name(task, name) if result.failed else name
-        return self.outcome(task, name) or self.put(task, stored_as, result, now, out, question)
+        return self.outcome(task, name) or self.put(task, stored_as, result, now, out, question, answerer)
 
     def put(
-        self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox, question: str = ""
+        self,
+        task: Task,
+        name: str,
+        result: StepResult,
+        now: Instant,
+        out: Outbox,
+        question: str = "",
+        answerer: Answerer | None = None,
     ) -> StoredStep:
         """Persist a step unless it already exists, and return the stored step. Raises StepLimit and StoreError."""
         if (stored := self.get(task, name)) is None:
-            effect = Effect(task_key=task.key, key=task.step_key(name), run=task.run, number=0, question=question)
+            effect = Effect(
+                task_key=task.key,
+                key=task.step_key(name),
+                run=task.run,
+                number=0,
+                question=question,
+                answerer=answerer,
+            )
             stored = self._save(task, effect, result, now, out)
             self._tally(task).repeatable += 1
         return stored

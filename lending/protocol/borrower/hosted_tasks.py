@@ -11,7 +11,11 @@ from lending.protocol.agent_io import Pool
 from lending.protocol.borrower.offers import Requirements
 from lending.protocol.borrower.task import Task
 from mesh.protocol.outbox import Outbox
+from wire.ids import sha256
 from wire.time import Instant
+
+KEY_PREFIX = "hosted/"
+_KEY_ROOM = 88  # what remains of a key's 128 characters after its prefix
 
 
 class Owners(Protocol):
@@ -22,6 +26,17 @@ class Owners(Protocol):
     def send(self, task: Task, want: Requirements, now: Instant, out: Outbox) -> bool: ...
 
     def reason(self, task: Task) -> str | None: ...
+
+
+def key_prefix(namespace: bytes) -> str:
+    return f"{KEY_PREFIX}{namespace.hex()}/"
+
+
+def owner_key(namespace: bytes, key: str) -> str:
+    """Return the key of the owner's task for a caller's key. No two callers share one."""
+    if len(key) >= _KEY_ROOM:
+        key = key[: _KEY_ROOM - 33] + "#" + sha256(key.encode())[:16].hex()
+    return key_prefix(namespace) + key
 
 
 def pin_to_pool(task: Task, pool: Pool, own_swarm: bytes) -> None:

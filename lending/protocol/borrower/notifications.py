@@ -31,6 +31,7 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
+from wire.ids import SwarmId
 from wire.text import shortened
 from wire.time import SECOND, Instant, seconds
 
@@ -154,8 +155,12 @@ class Notifications(Service):
         """Return the body of a notification: the task's title and the command that opens the task.
 
         For a change request, the title and command are those of the chat that created the request. The title is
-        always the user's first prompt, because a later prompt may quote untrusted text from a lender.
+        always the user's first prompt, because a later prompt may quote untrusted text from a lender. The
+        input of a request to a hosted agent is untrusted too, so only its caller is named.
         """
+        if task.terms.caller:
+            caller = self._context.name_of(SwarmId(task.terms.caller))
+            return f"A request from {caller.translate(_NO_MARKUP)}: zenmesh task show {task.id[:8]}"
         first = None
         with suppress(StoreError):
             task = (self._store.get(task.charged_to) if task.requested else None) or task

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from lending.protocol.archive_io import Search
 from lending.protocol.borrower.answers import Answers, Refused, output_of, refusable
 from lending.protocol.borrower.failures import is_unresolved
+from lending.protocol.borrower.hosted_tasks import KEY_PREFIX, key_prefix, owner_key
 from lending.protocol.borrower.live import event_rows, plain_lines
 from lending.protocol.borrower.notices import Attached
 from lending.protocol.borrower.store import TaskStore
@@ -36,6 +37,7 @@ from lending.protocol.commands import (
 )
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.fleet_borrower import FLEET_SWARM
 from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.events import RequestWithdrawn
@@ -139,6 +141,8 @@ class TaskOperations(Service):
             tests.append(partial(is_unresolved, self._store, now=now))
         if operation.swarm is not None:
             search = self._at_swarm(operation.swarm, search, tests)
+        if operation.caller is not None:
+            search = self._of_caller(operation.caller, search, tests)
         found = self._search(search, tests, operation.limit + 1)
         page: Iterable[Task] = found[: operation.limit]
         if operation.results:
@@ -171,6 +175,23 @@ class TaskOperations(Service):
             nodes = {term.peer for term in member.terms.values()}
             tests.append(lambda task: self._lender_of(task) in nodes)
         return replace(search, swarm=text if member is None else member.name)
+
+    def _of_caller(self, text: str, search: Search, tests: list[Callable[[Task], bool]]) -> Search:
+        """Narrow a search to one swarm's requests, and apply its key filters to that swarm's own keys."""
+        if (unclear := ambiguity(self._context.chain, text)) is not None:
+            raise Refused(unclear.kind, unclear.message)
+        caller = swarm_named(self._context.chain, text)
+
+        def matches(task: Task) -> bool:
+            if task.terms.request is None or task.terms.caller != caller:
+                return False
+            key = task.terms.request.key
+            return search.key in (None, key) and key.startswith(search.key_prefix or "")
+
+        tests.append(matches)
+        if caller == FLEET_SWARM:  # its keys have a namespace of their own, which can change
+            return replace(search, key=None, key_prefix=KEY_PREFIX)
+        return replace(search, key=search.key and owner_key(caller, search.key), key_prefix=key_prefix(caller))
 
     def _lender_of(self, task: Task) -> str:
         """Return the peer ID of the lender that API results show in the task's `swarm` field."""

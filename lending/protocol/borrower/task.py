@@ -652,6 +652,14 @@ class Holder(Struct, frozen=True, array_like=True):
     released: bool = False
 
 
+class Answerer(Struct, frozen=True, array_like=True):
+    """Who has answered a question."""
+
+    swarm: str  # its name at that time
+    user: str = ""  # as that swarm claims
+    is_caller: bool = False  # the answer came from the caller of a hosted agent
+
+
 class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     """The body of an EFFECT record: a once-only action that a task was permitted to perform, or a finished step."""
 
@@ -663,6 +671,7 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     holder: Holder | None = None  # None in a record of an earlier version: the holder is `run`
     step: StoredStep | None = None  # the result, if this is a step (see `durable_steps.py`)
     question: str = ""  # the start of the question that the step answers
+    answerer: Answerer | None = None  # who gave that answer; None in a record of an earlier version
 
     @property
     def size(self) -> int:

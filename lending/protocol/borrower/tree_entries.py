@@ -78,7 +78,8 @@ def _attempt_state(task: Task, index: int) -> EntryState:
 
 def question_entry(question: AskedQuestion) -> TreeEntry:
     kind: EntryKind = "message" if question.awaits_message else "step" if question.is_timer else "question"
-    return _entry(kind, question.task, question.text, "waiting", question.asked_ms, None)
+    entry = _entry(kind, question.task, question.text, "waiting", question.asked_ms, None)
+    return {**entry, "for_caller": True} if question.is_forwarded else entry
 
 
 def message_entry(task: Task, message: Message, receipt: Receipt) -> TreeEntry:
@@ -104,6 +105,8 @@ def effect_entry(task: Task, effect: Effect, run: str) -> TreeEntry:
     elif result.kind == "ask":
         kind, name, state = "question", effect.question or name, "timed_out" if result.failed else "done"
     entry = _entry(kind, task.id, name, state, max(0, at_ms - result.duration_ms), at_ms)
+    if (by := effect.answerer) is not None:
+        entry["answered_by"] = {"swarm": by.swarm, "user": escaped(by.user) or None, "is_caller": by.is_caller}
     return {**entry, "reused": not run, "result": None if result.failed else _preview(result)}
 
 

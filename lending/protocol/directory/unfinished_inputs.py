@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.lender.published_schemas import PublishedSchemas, honored_by
+from lending.protocol.lender.published_schemas import honored_by
+from lending.protocol.lender.roster import Roster
 from lending.protocol.schemas import hash_schema
 from lending.protocol.schemas.inputs import UNCHECKED, input_problems
 from mesh.protocol.commands import Outcome, ServiceOperation, Success
@@ -42,6 +43,7 @@ class Unfinished(NamedTuple):
     tasks: list[UnfinishedTask]
     serving: bytes  # the schema of the code that is serving
     history: list[bytes]
+    requests: int = 0  # how many of the tasks are other swarms' requests, if the pool is hosted
 
     def broken_by(self, schema: bytes) -> Iterator[tuple[str, str]]:
         """Yield the ID of each task that fits the serving code but not code with `schema`, and the reason."""
@@ -61,22 +63,26 @@ class Unfinished(NamedTuple):
 class UnfinishedInputs(Service):
     """Handles `GetUnfinished`."""
 
-    def __init__(self, context: Context, store: TaskStore, schemas: PublishedSchemas) -> None:
+    def __init__(self, context: Context, store: TaskStore, roster: Roster) -> None:
         self._context = context
         self._store = store
-        self._schemas = schemas
+        self._roster = roster
+        self._schemas = roster.schemas
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {GetUnfinished: reply_immediately(self._get)}
 
     def _get(self, request: GetUnfinished, now: Instant, out: Outbox) -> Outcome:
+        me = self._context.me.swarm
+        found = [task for task in self._store.all_active() if task.type == request.type and task.admits(me)]
+        is_hosted = any(self._roster.is_hosted(agent.pool) for agent in self._roster.of_type(request.type)[:1])
+        requests = sum(task.terms.request is not None for task in found) if is_hosted else 0
         tasks = [
             UnfinishedTask(
                 task.id, None if task.input_files else task.input, task.raw, bytes.fromhex(task.terms.schema)
             )
-            for task in self._store.all_active()
-            if task.type == request.type and task.admits(self._context.me.swarm)
+            for task in found
         ]
         history, serving = self._schemas.history(request.type), self._schemas.current(request.type)
         serving = next(iter(history), b"") if serving is None else serving
-        return Success(result={"unfinished": Unfinished(tasks, serving, history)})
+        return Success(result={"unfinished": Unfinished(tasks, serving, history, requests)})

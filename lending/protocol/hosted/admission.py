@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from lending.protocol.agent_io import Pool
 from lending.protocol.archive_io import Retention, Search
 from lending.protocol.borrower.answers import Refused
-from lending.protocol.borrower.hosted_tasks import pin_to_pool
+from lending.protocol.borrower.hosted_tasks import KEY_PREFIX, pin_to_pool
 from lending.protocol.borrower.reports import is_json
 from lending.protocol.borrower.store import DAY_MS, TaskStore
 from lending.protocol.borrower.submission import MAX_BYTES, MAX_QUEUE, Submission
@@ -21,7 +21,7 @@ from lending.protocol.hosted.messages import MAX_HOPS, HostedRequest, HostedWork
 from lending.protocol.lender.lending import Lending
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
-from wire.ids import PeerId, SwarmId, sha256
+from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 from wire.types import KIB, MIB
 from zenmesh.codes import Code, Coded, code_in
@@ -32,8 +32,6 @@ MAX_UNSETTLED = 20_000
 MAX_UNSETTLED_BYTES = 32 * MIB  # of input
 BYTES_PER_REQUEST = 4 * KIB  # a larger input counts as several of the day's requests, since an agent may store it
 RECOUNT_AFTER = seconds(60)
-
-_KEY_ROOM = 88  # what remains of a key's 128 characters after its prefix
 
 
 class Refusal(Exception):
@@ -55,17 +53,6 @@ class _Account:
         if task.terms.request is not None and task.id not in self.unsettled:
             self.unsettled[task.id] = task.terms.request.size
             self.size += task.terms.request.size
-
-
-def key_prefix(namespace: bytes) -> str:
-    return f"hosted/{namespace.hex()}/"
-
-
-def owner_key(namespace: bytes, key: str) -> str:
-    """Return the key of the owner's task for a caller's key. No two callers share one."""
-    if len(key) >= _KEY_ROOM:
-        key = key[: _KEY_ROOM - 33] + "#" + sha256(key.encode())[:16].hex()
-    return key_prefix(namespace) + key
 
 
 class Admission:
@@ -123,7 +110,7 @@ class Admission:
             self._day, self._today = day, Counter()
         account = self._accounts.get(caller)
         if account is None or (_is_full(account, size) and now >= account.counted + RECOUNT_AFTER):
-            account = self._accounts[caller] = self._count(key[: key.index("/", len("hosted/")) + 1], now)
+            account = self._accounts[caller] = self._count(key[: key.index("/", len(KEY_PREFIX)) + 1], now)
         waiting, in_memory = self._store.load_in_memory()
         is_used_up = 0 < pool.requests_per_day <= self._today[caller, pool.type]
         rules = {

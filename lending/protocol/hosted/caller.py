@@ -305,7 +305,7 @@ class HostedCalls(Service):
         for question in call.questions:
             value = None if question in still_open else self._mirror.answer_to(task, question)
             if value is not None and (room := room - len(value)) >= 0:
-                answers.append(HostedAnswer(question, value))
+                answers.append(HostedAnswer(question, value, self._mirror.answering_user(task, question)))
         return answers
 
     def _on_change(self, task: Task, now: Instant) -> None:

@@ -54,6 +54,7 @@ class HostedAnswer(Struct, frozen=True, array_like=True):
 
     question: QuestionId
     value: Value  # JSON text
+    user: User = ""  # who gave it, as the caller claims
 
 
 class StreamPosition(Struct, frozen=True, array_like=True):

@@ -56,6 +56,11 @@ class Mirror:
         stored = self._steps.get(task, _QUESTION + question)
         return None if stored is None else stored.result.value
 
+    def answering_user(self, task: Task, question: str) -> str:
+        """Return the name that was given with that answer, or "". Raises StoreError."""
+        answerer = self._steps.answerer_of(task, _QUESTION + question)
+        return "" if answerer is None else answerer.user
+
     def follow(self, task: Task, report: HostedReport, now: Instant, out: Outbox) -> None:
         """Apply a report on a request that has not ended. Raises StoreError."""
         self._progress(task, report, now, out)

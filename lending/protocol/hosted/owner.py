@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from lending.protocol.archive_io import session_key
 from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.hosted_tasks import owner_key
 from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.stream_log import StreamLog
@@ -23,7 +24,7 @@ from lending.protocol.borrower.task import Task, work_digest
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskAnswer, TaskState
 from lending.protocol.hosted import views
-from lending.protocol.hosted.admission import Admission, Refusal, owner_key
+from lending.protocol.hosted.admission import Admission, Refusal
 from lending.protocol.hosted.messages import (
     ENDS,
     HostedAnswer,
@@ -232,8 +233,8 @@ class Hosting(Service):
         if any(one.id == answer.question for one in private) or not answer.question.startswith(DURABLE):
             return False
         try:
-            operation = TaskAnswer(task=task.id, id=answer.question, value=answer.value)
-            return self._questions.answer(task, operation, now, out)
+            operation = TaskAnswer(task=task.id, id=answer.question, value=answer.value, user=answer.user)
+            return self._questions.answer(task, operation, now, out, from_caller=True)
         except Refused:
             return False
 

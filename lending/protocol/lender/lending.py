@@ -240,6 +240,7 @@ class Lending(Service):
                 "efforts": list(efforts_of(agent.pool)),
                 "about": agent.pool.about or None,
                 "works_on": bool(agent.pool.works_on),
+                "hosted": self._roster.is_hosted(agent.pool),
                 "images": list(agent.pool.images),
                 "project": agent.pool.project or None,
                 "commit": self._roster.commit_of(agent.pool) or None,

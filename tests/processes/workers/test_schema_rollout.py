@@ -23,6 +23,50 @@ def forward(task):
     return task.call_sync("refund", {{"user": "u1"}}, schema=task.input)
 '''
 
+HOSTED = """
+from pydantic import BaseModel
+from zenmesh.agent import agent
+
+class Request(BaseModel):
+    {field}: str
+
+@agent(hosted={hosted})
+def refund(task, request: Request) -> str:
+    return task.ask("Refund?", to="caller")
+"""
+
+
+def test_a_function_that_declares_itself_hosted_protects_its_unfinished_requests(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def deploy(field: str = "user", *, declared: bool = True, **options):
+        (tmp_path / "hosted_refunds.py").write_text(HOSTED.format(field=field, hosted=declared))
+        return billing.lend("refund", "hosted_refunds:refund", **options)
+
+    with zenmesh.LocalFederation("shop", "billing") as mesh:
+        shop, billing = mesh.nodes
+        lent = deploy(requests_per_day=5)
+        assert (lent["hosted"], lent["pool"]["requests_per_day"], "hosted" in lent["pool"]) == (True, 5, False)
+        task = shop.submit("refund", {"user": "u1"})
+        task.wait_for_question(timeout=60)
+
+        with pytest.raises(zenmesh.UsageError, match="new schema does not fit 1 unfinished task"):
+            deploy("customer")
+        with pytest.raises(zenmesh.UsageError, match="1 unfinished request and would no longer be hosted"):
+            deploy(declared=False)
+        assert deploy(declared=False, hosted=True)["hosted"]
+        with pytest.raises(zenmesh.UsageError, match="would no longer be hosted"):
+            deploy(declared=False, hosted=False)
+        summary = cli("lend", "refund", "--memory-prefix", "refunds/", "--home", str(billing._home)).out
+        assert "up to 5 requests per day" in summary
+        assert "the memory prefix refunds/" in summary
+
+        forced = deploy(declared=False, hosted=False, force=True)
+        assert "hosted" not in forced
+        assert "refund is no longer hosted, and still has 1 unfinished request" in forced["warnings"]
+        task.answer(value="paid")
+        assert task.result(60) == "paid"
+
 
 def test_a_deploy_is_checked_against_a_suspended_task(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)

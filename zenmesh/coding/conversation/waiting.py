@@ -54,6 +54,7 @@ def _question_items(client: Client, *, shared: bool) -> Iterator[Waiting]:
         return
     for position, row in enumerate(page["questions"]):
         text = f'{row["type"]} asks "{_brief(row["text"])}"'
+        text += f" about a request from {row['caller']}" if row.get("caller") else ""
         command = f"zenmesh task answer {row['task'][:8]} --question {row['id']}"
         if position == QUESTIONS and page["next"] is not None:
             text += f", and {page['total'] - position - 1:,} more are open"

@@ -26,11 +26,16 @@ class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
     closed: str = ""  # why it is no longer open. A closed record omits what was asked
     reply: bytes = b""  # a hash of the request that answered it
     to_caller: bool = False  # as in `StepQuestion`
+    is_forwarded: bool = False  # it is sent to the caller of a hosted agent, and does not wait for this node's user
 
     @property
     def is_timer(self) -> bool:
         """Whether nobody sees or answers it: a named sleep, whose timeout is its result, or a wait for a message."""
         return self.name.startswith(TIMER)
+
+    @property
+    def is_for_user(self) -> bool:
+        return not (self.is_timer or self.is_forwarded)
 
     @property
     def awaits_message(self) -> bool:
@@ -75,8 +80,8 @@ class OpenQuestions:
         return list(self._by_task.get(task, ()))
 
     def answerable(self, task: str) -> list[AskedQuestion]:
-        """Like `under`, but without timers."""
-        return [question for question in self._by_task.get(task, ()) if not question.is_timer]
+        """Like `under`, but only those that wait for this node's user."""
+        return [question for question in self._by_task.get(task, ()) if question.is_for_user]
 
     def of(self, task: str) -> list[AskedQuestion]:
         """Return a task's own questions."""

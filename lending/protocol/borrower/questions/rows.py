@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -30,7 +30,9 @@ def question_row(question: AskedQuestion) -> results.TaskEvent:
     return row
 
 
-def listed_question(question: AskedQuestion, task: Task, ancestors: Iterable[Task]) -> results.OpenQuestion:
+def listed_question(
+    question: AskedQuestion, task: Task, ancestors: Iterable[Task], name_of: Callable[[bytes], str]
+) -> results.OpenQuestion:
     top = next((one for one in (task, *ancestors) if not one.parent), task)
     row = question_row(question)
     return {
@@ -47,4 +49,7 @@ def listed_question(question: AskedQuestion, task: Task, ancestors: Iterable[Tas
         "expires_ms": row["expires_ms"],
         "to": row["to"],
         "key": chosen_key({"id": top.id, "key": top.key, "parent": top.parent}) or None,
+        "user": task.terms.user or None,
+        "caller": name_of(task.terms.caller) if task.terms.caller else None,
+        "caller_key": top.terms.request.key if top.terms.request else None,
     }

@@ -34,7 +34,7 @@ from lending.protocol.borrower.questions.index import AskedQuestion
 from lending.protocol.borrower.questions.outcomes import Outcome, QuestionOutcomes, digest_json
 from lending.protocol.borrower.questions.rows import listed_question, question_event
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import SUMMARY, Task
+from lending.protocol.borrower.task import SUMMARY, Answerer, Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import Cursor, Id, TaskAnswer, TaskState
 from lending.protocol.task_events import Answered, escaped
@@ -78,6 +78,8 @@ class ListQuestions(ServiceOperation):
     """The maximum number of questions to return."""
     after: Cursor | None = None
     """The `next` cursor of the previous response. If null, start with the oldest question."""
+    for_callers: bool = False
+    """List the questions that this node's hosted agents have sent to their callers, instead of those for you."""
 
 
 class DurableQuestions(Service):
@@ -179,11 +181,12 @@ class DurableQuestions(Service):
             asked_ms=wall_ms,
             expires_ms=asked.timeout_ms and wall_ms + asked.timeout_ms,
             to_caller=asked.to_caller,
+            is_forwarded=asked.to_caller and task.terms.request is not None,
         )
         self._save(question, now, out)
         self._plan_expiry(question, now)
         self._show(question, None, now, out)
-        if not (question.is_timer or task.id in self._announced):
+        if question.is_for_user and task.id not in self._announced:
             self._announced.add(task.id)
             out.notify(TaskAsks(task))
 
@@ -238,7 +241,14 @@ class DurableQuestions(Service):
         for caller in filter(None, map(self._store.active, question.callers)):
             self._tasks.limit_suspension(caller, now)
 
-    def _settle(self, question: AskedQuestion, value: bytes | None, now: Instant, out: Outbox) -> bytes | None:
+    def _settle(
+        self,
+        question: AskedQuestion,
+        value: bytes | None,
+        now: Instant,
+        out: Outbox,
+        answerer: Answerer | None = None,
+    ) -> bytes | None:
         """Store the answer `value`, or a timeout if it is None. Return the outcome that is stored.
 
         The outcomes differ only if this node crashed after it stored an answer. Raises Refused and StoreError.
@@ -249,11 +259,12 @@ class DurableQuestions(Service):
         has_failed = value is None and not question.is_timer
         result = StepResult(value or b"null", question.arguments, "ask", failed=has_failed, duration_ms=open_ms)
         try:
-            stored = self._steps.settle(task, question.name, result, now, out, question.text[:KEPT_TEXT]).result
+            text, answerer = question.text[:KEPT_TEXT], None if value is None else answerer
+            stored = self._steps.settle(task, question.name, result, now, out, text, answerer).result
         except StepLimit as error:
             self._tasks.terminate(task, TaskState.FAILED, str(error), now, out)
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has failed: {error}") from None
-        if not question.is_timer:
+        if question.is_for_user:
             self._announced.discard(task.id)
         return None if stored.failed else stored.value
 
@@ -305,20 +316,25 @@ class DurableQuestions(Service):
 
     def _list(self, request_id: int, operation: ListQuestions, now: Instant, out: Outbox) -> None:
         among = self._open if operation.task is None else self._open.under(self._answers.find(operation.task).id)
-        found = [question for question in among if not question.is_timer]
+        found = [one for one in among if not one.is_timer and one.is_forwarded == operation.for_callers]
         later = dropwhile(lambda question: question.number <= (operation.after or 0), found)
         page = list(islice(later, operation.limit + 1))
         tasks = ((question, self._store.active(question.task)) for question in page[: operation.limit])
         rows = [
-            listed_question(question, task, self._store.ancestors(task))
+            listed_question(question, task, self._store.ancestors(task), self._tasks.offers.name_of)
             for question, task in tasks
             if task is not None
         ]
         cursor = page[-2].number if len(page) > operation.limit else None
         self._answers.reply(request_id, results.QuestionList(questions=rows, total=len(found), next=cursor), now, out)
 
-    def answer(self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> bool:
-        """Handle `task/answer` if it refers to a durable question, and otherwise return False. Raises Refused."""
+    def answer(
+        self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox, *, from_caller: bool = False
+    ) -> bool:
+        """Handle `task/answer` if it refers to a durable question, and otherwise return False. Raises Refused.
+
+        `from_caller` means that the answer comes from the caller of a hosted agent, instead of from a client.
+        """
         bound = self._outcomes.question_for(task, operation.key) if operation.key else ""
         if bound and operation.id not in (None, bound):
             why = f"the key {operation.key!r} was already used to answer a different question of task {task.id[:8]}"
@@ -326,14 +342,20 @@ class DurableQuestions(Service):
         id_ = bound or operation.id
         if not (id_.startswith(DURABLE) if id_ else not self._store.question(task)):
             return False
-        found = [one for one in self._open.answerable(task.id) if id_ in (None, one.id)]
+        named = [one for one in self._open.under(task.id) if one.id == id_ and not one.is_timer]
+        found = named if id_ else self._open.answerable(task.id)
+        if not (id_ or found) and any(one.is_forwarded for one in self._open.under(task.id)):
+            why = f"task {task.id[:8]} has no open question for you: it waits for an answer from its caller"
+            raise Refused(FailureKind.REJECTED, why)
         if len(found) > 1:
             why = f"task {task.id[:8]} has {len(found)} open questions: specify the ID of the one to answer"
             raise Refused(FailureKind.USAGE, why)
         if found:
             id_, value = found[0].id, _value_of(found[0].schema, operation)
             self._bind(task, operation.key, id_, now, out)  # first, so that no crash can leave the key free
-            stored = self._settle(found[0], None if self._is_due(found[0], now) else value, now, out)
+            swarm = self._tasks.offers.name_of(task.terms.caller) if from_caller else self._context.me.name
+            answerer = Answerer(swarm, operation.user or "", from_caller)
+            stored = self._settle(found[0], None if self._is_due(found[0], now) else value, now, out, answerer)
             self._conclude(found[0], stored, now, out, _hash_reply(operation) if stored == value else b"")
         elif id_ is None and (task.plan or task.next_turn):
             return False

@@ -103,7 +103,7 @@ def test_an_archived_task_shows_its_tree_cost_and_cause(failure: Request, capsys
         "indexer ID failed $0.12",
         "└─ attempt 1 failed $0.10 indexer-1 on beta",
         "   ├─ step model done",
-        "   ├─ question Refund? done answer: true",
+        "   ├─ question Refund? done answer from alpha: true",
         "   ├─ billing ID done $0.01",
         "   │  └─ attempt 1 done $0.01 billing-1 on gamma",
         "   │     └─ once refund done",
