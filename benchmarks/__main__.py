@@ -25,7 +25,7 @@ LONG = (
     *("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters"),
     *("world", "month", "web_page", "review_page", "detection", "relay", "images", "large_turns"),
     *("founding", "churn", "open_questions", "targets", "durable_engines", "shared_tasks", "large_steps"),
-    *("large_shared_tasks", "shared_failover", "hosted", "many_streams"),
+    *("a2a_echo", "large_shared_tasks", "shared_failover", "hosted", "many_streams"),
 )
 MODULES = (*QUICK, *LONG)
 

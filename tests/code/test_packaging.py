@@ -38,6 +38,7 @@ def on_demand() -> set[str]:
     """Return the packages that a make target, benchmark or test pins and installs into a separate environment."""
     files = (
         "Makefile",
+        "benchmarks/a2a_echo.py",
         "benchmarks/durable_engines.py",
         "benchmarks/messages.py",
         "benchmarks/task_queues.py",
