@@ -3,10 +3,12 @@
 `waiting N` runs `TASKS_PER_SLOT * N` tasks, N at a time, in a worker that imports pydantic-ai. Each task sleeps for
 `SLEEP_S`, as if it waited for a model. `steps` runs tasks of `STEPS` empty steps, one after another.
 `batch N` runs N empty tasks on a worker with `BATCH_SLOTS` slots, after a first batch that is not timed.
+`chats N` runs N concurrent chats of `TURNS` turns. A turn has one step, and adds its reply to the chat's history.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import sys
 import time
@@ -17,6 +19,7 @@ from statistics import median
 SLEEP_S, TASKS_PER_SLOT = 2.0, 5
 STEPS, ROUNDS = 20, 30
 BATCH_SLOTS = 100
+TURNS = 10
 RESULT_FILE = "seconds"
 
 
@@ -38,10 +41,24 @@ async def time_batch(run_batch: Callable[[range], Awaitable[list[int]]], count: 
     return time.perf_counter() - began
 
 
+async def time_chats(say: Callable[[str, int], Awaitable[object]], count: int) -> float:
+    """Return the time of `count` chats, after one that is not timed. Each user waits for the reply to each message.
+
+    `say(chat, number)` sends a message, and returns the chat's history. The reply to a number is its successor.
+    """
+
+    async def chat(name: str) -> None:
+        for number in range(TURNS):
+            assert await say(name, number) == list(range(1, number + 2))
+
+    await chat("first")
+    began = time.perf_counter()
+    await asyncio.gather(*(chat(f"user-{number}") for number in range(count)))
+    return time.perf_counter() - began
+
+
 def main(*workloads: Callable[..., Awaitable[float]]) -> None:
     """Run the workload that the command line names, and write its time to `RESULT_FILE`."""
-    import asyncio
-
     if os.getppid() != 1 or Path.home() != Path.cwd():
         sys.exit("run `python -m benchmarks durable_engines`, which keeps these programs off the network")
 

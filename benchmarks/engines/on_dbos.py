@@ -7,15 +7,17 @@ import time
 from importlib import import_module
 from typing import Any
 
-from benchmarks.engines import SLEEP_S, STEPS, TASKS_PER_SLOT, main, time_steps
+from benchmarks.engines import SLEEP_S, STEPS, TASKS_PER_SLOT, TURNS, main, time_chats, time_steps
 
 POLL_S = 0.1  # the default of 1 s would leave slots idle
+MESSAGE_POLL_S = 0.01  # the default of 1 s would delay every turn
 
 
-def configure() -> Any:
+def configure(**settings: object) -> Any:
     from dbos import DBOS
 
-    DBOS(config={"name": "benchmark", "system_database_url": "sqlite:///dbos.sqlite", "run_admin_server": False})
+    database = {"system_database_url": "sqlite:///dbos.sqlite"}
+    DBOS(config={"name": "benchmark", "run_admin_server": False, **database, **settings})
     return DBOS
 
 
@@ -55,5 +57,33 @@ async def steps() -> float:
     return await time_steps(workflow)
 
 
+async def chats(count: int) -> float:
+    """Each chat is one workflow, which receives messages and publishes each reply as an event."""
+    from dbos import SetWorkflowID
+
+    dbos = configure(notification_listener_polling_interval_sec=MESSAGE_POLL_S)
+
+    async def add_one(number: int) -> int:
+        return number + 1
+
+    async def work() -> None:
+        history = []
+        for _ in range(TURNS):
+            number = await dbos.recv_async()
+            history.append(await step(number))
+            await dbos.set_event_async(str(number), history)
+
+    async def say(chat: str, number: int) -> object:
+        if number == 0:
+            with SetWorkflowID(chat):
+                await dbos.start_workflow_async(workflow)
+        await dbos.send_async(chat, number, idempotency_key=f"{chat}/{number}")
+        return await dbos.get_event_async(chat, str(number))
+
+    step, workflow = dbos.step()(add_one), dbos.workflow()(work)
+    dbos.launch()
+    return await time_chats(say, count)
+
+
 if __name__ == "__main__":
-    main(waiting, steps)
+    main(waiting, steps, chats)

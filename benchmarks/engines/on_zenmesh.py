@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 import zenmesh
-from benchmarks.engines import BATCH_SLOTS, SLEEP_S, STEPS, TASKS_PER_SLOT, main, time_batch, time_steps
+from benchmarks.engines import BATCH_SLOTS, SLEEP_S, STEPS, TASKS_PER_SLOT, main, time_batch, time_chats, time_steps
 
 WAITING = f"""
 import asyncio
@@ -46,6 +46,14 @@ async def work(task):
     seconds = time.perf_counter() - began
     await task.sleep_async(3, name="suspension")
     return seconds
+"""
+CHATTING = """
+async def add_one(number):
+    return number + 1
+
+async def work(task):
+    task.session.state = [*(task.session.state or []), await task.step_async("reply", add_one, task.input)]
+    return task.session.state
 """
 ADDING = """
 async def work(task):
@@ -102,5 +110,15 @@ async def shared_batch(count: int) -> float:
     return await batch(count, shared=True)
 
 
+async def chats(count: int) -> float:
+    lender, borrower = await start(CHATTING)
+    await lender.lend("work", "worker:work", concurrency=BATCH_SLOTS)
+
+    async def say(chat: str, number: int) -> object:
+        return await (await borrower.submit("work", number, session=chat, key=f"{chat}/{number}")).result()
+
+    return await time_chats(say, count)
+
+
 if __name__ == "__main__":
-    main(waiting, steps, replay, batch, shared_batch)
+    main(waiting, steps, replay, batch, shared_batch, chats)
