@@ -49,7 +49,7 @@ assessor = Agent(
 )
 
 
-@agent(concurrency=20)
+@agent(concurrency=20, strict=True)
 async def billing(task: Task, complaint: Complaint) -> str:
     """Assess a complaint about an order, and refund the order if that is justified."""
     order = await task.step_async("order", find_order, complaint.order_id)
@@ -58,7 +58,10 @@ async def billing(task: Task, complaint: Complaint) -> str:
     if order.receipt:
         return f"Order {order.id} has already been refunded (receipt {order.receipt})."
 
-    assessment = (await Runner.run(assessor, complaint.model_dump_json())).final_output
+    message = {"role": "user", "content": complaint.model_dump_json()}
+    result = await Runner.run(assessor, [*(task.session.state or []), message])
+    task.session.state = result.to_input_list()
+    assessment = result.final_output
     if not assessment.refund:
         return f"We cannot refund order {order.id}. {assessment.reason}"
 

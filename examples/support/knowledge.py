@@ -2,7 +2,7 @@
 
 import os
 
-from langchain_core.messages import SystemMessage
+from langchain_core.messages import SystemMessage, messages_from_dict, messages_to_dict
 from langchain_core.tools import tool
 from langchain_openai import ChatOpenAI
 from langgraph.graph import START, MessagesState, StateGraph
@@ -44,8 +44,10 @@ graph = (
 )
 
 
-@agent(concurrency=20)
+@agent(concurrency=20, strict=True)
 async def knowledge(task: Task, question: str) -> str:
     """Answer a general question, for example about shipping, returns or accounts."""
-    state = await graph.ainvoke({"messages": [("user", question)]})
+    history = messages_from_dict(task.session.state or [])
+    state = await graph.ainvoke({"messages": [*history, ("user", question)]})
+    task.session.state = messages_to_dict(state["messages"])
     return state["messages"][-1].text

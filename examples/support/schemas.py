@@ -9,9 +9,10 @@ Id = Annotated[str, Field(pattern=r"^[A-Za-z0-9-]{1,64}$")]
 
 
 class Ticket(BaseModel):
-    """A customer's message."""
+    """A customer's message. Tickets with the same `chat` form one conversation."""
 
     id: Id
+    chat: Id
     text: str = Field(min_length=1, max_length=4000)
 
 

@@ -30,8 +30,8 @@ def browser(mesh):
         yield client
 
 
-def open_ticket(browser, id, text):
-    return browser.post("/tickets", json={"id": id, "text": text}).raise_for_status().json()
+def open_ticket(browser, id, text, chat=None):
+    return browser.post("/tickets", json={"id": id, "chat": chat or id, "text": text}).raise_for_status().json()
 
 
 def read_tokens(browser, task, after=""):
@@ -69,8 +69,18 @@ def test_small_refund_is_paid_once_without_approval(browser, services):
     assert services.payments.posts == 1
 
 
+def test_each_agent_remembers_the_conversation(browser, services):
+    texts = "How long does shipping take?", "Is it free?", "Order A-1 has the wrong color", "It is also broken"
+    tasks = [open_ticket(browser, f"turn-{number}", text, chat="alice") for number, text in enumerate(texts)]
+    _, price, refusal, refund = (read_reply(browser, task) for task in tasks)
+    assert "free for orders above $50" in price
+    assert refusal.startswith("We cannot refund order A-1")
+    assert refund.startswith("We have refunded $12.00 for order A-1")
+    assert read_reply(browser, open_ticket(browser, "bob", "Is it free?")).startswith("No article matches")
+
+
 def test_invalid_requests_are_refused(browser):
-    assert browser.post("/tickets", json={"id": "empty", "text": ""}).status_code == 422
+    assert browser.post("/tickets", json={"id": "empty", "chat": "empty", "text": ""}).status_code == 422
     assert browser.get("/tasks/ffffffff/reply").status_code == 400
 
 

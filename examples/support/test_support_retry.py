@@ -51,8 +51,12 @@ def test_failed_tickets_are_rerun_without_repeating_refunds_or_model_calls(servi
         node.lend("knowledge", "unused_knowledge:knowledge")
         mesh["billing"].lend("billing", "released_billing:billing", **payments, **model)
 
-        tickets = [{"id": str(n), "text": f"Order B-{n} arrived broken. {'Please help! ' * 20}"} for n in range(100)]
-        tasks = [node.submit("triage", one, key=f"ticket/{one['id']}", subtask_depth=1) for one in tickets]
+        plea = "Please help! " * 20
+        tickets = [{"id": str(n), "chat": str(n), "text": f"Order B-{n} arrived broken. {plea}"} for n in range(100)]
+        tasks = [
+            node.submit("triage", one, session=one["chat"], key=f"ticket/{one['id']}", subtask_depth=1)
+            for one in tickets
+        ]
         assert sum(task.wait(TIMEOUT_S)["state"] == "FAILED" for task in tasks) == 20
 
         failures = listed("--unresolved", "--key-prefix", "ticket/", "--since", "1h")

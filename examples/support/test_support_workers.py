@@ -15,6 +15,11 @@ def model_settings(services, monkeypatch):
     monkeypatch.setenv("OPENAI_API_KEY", KEY)
 
 
+def continuing(turn):
+    """Return the options for the next turn of a chat. The tests' second messages make sense only after the first."""
+    return {"session": "chat", "session_state": turn.session_state}
+
+
 def assert_no_stored_call_was_repeated(run, services):
     """Each agent makes two model requests. Only a response that was lost in the crash may be requested again."""
     was_lost = run.crash is not None and run.crash.point == "before_step"
@@ -28,8 +33,11 @@ def test_billing_refunds_once_after_any_crash(services):
         assert services.payments.posts == 1
         assert_no_stored_call_was_repeated(run, services)
 
-    complaint = Complaint(order_id="A-2", problem="broken")
-    run_with_crashes("billing:billing", complaint, answers=[True], reset=services.reset, check=check)
+    first = run_worker(
+        "billing:billing", Complaint(order_id="A-2", problem="broken"), answers=[False], session="chat"
+    )
+    complaint, turn = Complaint(order_id="A-2", problem="Please check it again"), continuing(first)
+    run_with_crashes("billing:billing", complaint, answers=[True], reset=services.reset, check=check, **turn)
 
 
 @pytest.mark.parametrize(
@@ -41,7 +49,9 @@ def test_billing_refunds_once_after_any_crash(services):
     ],
 )
 def test_billing_pays_nothing_without_a_reason_and_approval(services, order_id, problem, answers, result):
-    run = run_worker("billing:billing", Complaint(order_id=order_id, problem=problem), answers=answers)
+    run = run_worker(
+        "billing:billing", Complaint(order_id=order_id, problem=problem), answers=answers, session="chat"
+    )
     assert (run.result, services.payments.posts) == (result, 0)
 
 
@@ -50,7 +60,8 @@ def test_knowledge_answers_after_any_crash(services):
         assert run.result.startswith("Shipping takes three to five working days")
         assert_no_stored_call_was_repeated(run, services)
 
-    run_with_crashes("knowledge:knowledge", "How long does shipping take?", reset=services.reset, check=check)
+    first = run_worker("knowledge:knowledge", "How long does shipping take?", session="chat")
+    run_with_crashes("knowledge:knowledge", "Is it free?", reset=services.reset, check=check, **continuing(first))
 
 
 def test_triage_calls_billing_once_after_any_crash(services):
@@ -59,8 +70,10 @@ def test_triage_calls_billing_once_after_any_crash(services):
 
     def check(run):
         assert run.result == "Thank you for writing to us. Refunded."
-        assert run.calls == [("billing", {"order_id": "A-1", "problem": "A-1 is broken"})]
+        assert run.calls == [("billing", {"order_id": "A-1", "problem": "It is broken"})]
         assert_no_stored_call_was_repeated(run, services)
 
-    ticket, agents = Ticket(id="1", text="A-1 is broken"), {"billing": billing, "knowledge": lambda question: ""}
-    run_with_crashes("triage:triage", ticket, agents=agents, reset=services.reset, check=check)
+    agents = {"billing": billing, "knowledge": lambda question: ""}
+    first = run_worker("triage:triage", Ticket(id="1", chat="1", text="A-1 is here"), agents=agents, session="chat")
+    ticket = Ticket(id="2", chat="1", text="It is broken")
+    run_with_crashes("triage:triage", ticket, agents=agents, reset=services.reset, check=check, **continuing(first))

@@ -4,6 +4,7 @@ import os
 from collections.abc import AsyncIterable
 
 from pydantic_ai import Agent, AgentStreamEvent, PartDeltaEvent, PartStartEvent, RunContext, TextPart, TextPartDelta
+from pydantic_ai.messages import ModelMessagesTypeAdapter
 from pydantic_ai.models.openai import OpenAIChatModel
 from pydantic_ai.toolsets import FunctionToolset
 from schemas import Ticket
@@ -30,9 +31,12 @@ assistant = Agent(
 )
 
 
-@agent(concurrency=20)
+@agent(concurrency=20, strict=True)
 async def triage(task: Task, ticket: Ticket) -> str:
     """Reply to a support ticket."""
-    tools = [await remote_tool("billing", retries=2), await remote_tool("knowledge", retries=2)]
-    result = await assistant.run(ticket.text, deps=task, toolsets=[FunctionToolset(tools, id="colleagues")])
+    tools = [await remote_tool(name, session=task.session.name, retries=2) for name in ("billing", "knowledge")]
+    colleagues = FunctionToolset(tools, id="colleagues")
+    history = ModelMessagesTypeAdapter.validate_python(task.session.state or [])
+    result = await assistant.run(ticket.text, message_history=history, deps=task, toolsets=[colleagues])
+    task.session.state = ModelMessagesTypeAdapter.dump_python(result.all_messages(), mode="json")
     return result.output

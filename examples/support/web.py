@@ -1,4 +1,4 @@
-"""The front end. It has no state of its own: tickets, replies and pending approvals belong to the fleet."""
+"""The front end. It has no state of its own: chats, replies and pending approvals belong to the fleet."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -48,7 +48,9 @@ async def index() -> FileResponse:
 @router.post("/tickets")
 async def open_ticket(request: Request, ticket: Ticket) -> str:
     """Return the ID of the ticket's task. Posting it again, on any machine, returns that task or reruns a failure."""
-    task = await request.state.node.submit("triage", ticket, key=f"ticket/{ticket.id}", subtask_depth=1, retries=2)
+    task = await request.state.node.submit(
+        "triage", ticket, session=f"chat/{ticket.chat}", key=f"ticket/{ticket.id}", subtask_depth=1, retries=2
+    )
     return task.id
 
 

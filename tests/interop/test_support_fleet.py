@@ -119,7 +119,7 @@ class Customers:
         self.tasks = defaultdict(set)  # by ticket: the IDs with which it was acknowledged
 
     def post(self, home, number):
-        ticket = {"id": str(number), "text": f"Order B-{number} arrived broken"}
+        ticket = {"id": str(number), "chat": str(number), "text": f"Order B-{number} arrived broken"}
         task = self.desk.request(home, "POST", "/tickets", ticket).json()
         self.tasks[number].add(task)
 
