@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from chaos.checkers.answers import is_bound
 from chaos.checkers.base import Checker
 from chaos.simulator.customers import row_in
+from chaos.simulator.fleet_world import member_node
 from chaos.simulator.host import Host, Running
 from chaos.simulator.observation import leader
 from chaos.simulator.world import World
@@ -27,7 +28,6 @@ from lending.protocol.shared.host import FleetHost
 from mesh.protocol.commands import Operation, Success
 from mesh.protocol.effects import Effect, Instruct, Reply
 from mesh.protocol.events import InEvent
-from mesh.protocol.node.node import Node
 from mesh.protocol.parsing import Shared
 from wire.ids import PeerId
 
@@ -115,11 +115,10 @@ class SessionsOrdered(Checker):
 
 def _store_of(process: Running, is_shared: bool) -> TaskStore | None:
     """Return a node's own tasks, or the shared tasks if it is serving them."""
-    if not isinstance(node := process.node, Node):
-        return None
     if not is_shared:
-        return node.services.find(TaskStore)
-    borrower = node.services.find(FleetHost).borrower
+        return process.node.services.find(TaskStore)
+    node = member_node(process.host)
+    borrower = None if node is None else node.services.find(FleetHost).borrower
     return None if borrower is None else borrower.store
 
 

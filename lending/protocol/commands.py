@@ -13,7 +13,7 @@ from lending.protocol.agent_io import MAX_AFTER, Command, Hosts, Image, Patterns
 from lending.protocol.agent_options import AgentOptions
 from lending.protocol.messages import MAX_ATTACHMENTS, MAX_CONTEXT, MAX_VALUE, Choice, Presence, User
 from lending.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
-from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
+from mesh.protocol.commands import ServiceOperation, at_most, one_of, operation, rule
 from wire.errors import UsageError
 from zenmesh.coding.project.services import MAX_SERVICES
 
@@ -37,9 +37,9 @@ StreamCursor = Annotated[str, rule(_NO_CURSOR, pattern=r"^(?:[0-9a-f]{1,16}(?:-[
 SeenQuestions = Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=50_001)]
 Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
-_NO_NAME = "must have at most 256 characters, and no control characters"
-SessionName = Annotated[str, Meta(min_length=1), rule(_NO_NAME, pattern=r"^[^\x00-\x1f\x7f-\x9f]{0,256}\Z")]
-IfBusy = Literal["queue", "cancel", "reject"]
+_NO_NAME = "a session's name must have 1 to 256 characters, and no control characters"
+SessionName = Annotated[str, rule(_NO_NAME, pattern=r"^[^\x00-\x1f\x7f-\x9f]{1,256}\Z")]
+IfBusy = Annotated[str, one_of("queue", "cancel", "reject")]
 Key = Annotated[str, Meta(min_length=1, max_length=128)]
 SchemaHash = Annotated[
     str,
