@@ -25,7 +25,7 @@ EXACT = (
 _OF_THE_CORE = "events effects peers.relay_io members.fleet.notices members.pairing.orders core.notices"
 _OF_LENDING = (
     "agent_io chunk_io archive_io call_io check_io commands notify_io review_io plan_commands review_commands"
-    " borrower.notices lender.notices shared.archive_io"
+    " borrower.notices borrower.stream_groups lender.notices shared.archive_io"
 )
 SEAM = (
     *(f"mesh.protocol.{name}" for name in _OF_THE_CORE.split()),
