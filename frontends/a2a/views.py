@@ -71,12 +71,9 @@ async def read_status(node: AsyncClient, info: TaskInfo) -> TaskStatus:
 
 
 def failure_text(info: TaskInfo) -> str:
-    """Return the text of a `Failed` or `InvalidInput`. Any other error may contain the owner's private data."""
-    code, error = info.get("error_code"), info["error"] or ""
-    # An unrelated class with the same name is reported as "Failed: message".
-    is_failed = code == Code.RUN_FAILED and info.get("error_type") == "Failed" and not error.startswith("Failed: ")
-    if is_failed or code in (Code.INVALID_INPUT, Code.FAILED_PERMANENTLY):
-        return error
+    """Return the message that the agent wrote for its caller. Any other error may contain private data."""
+    if info.get("error_public"):
+        return info["error"] or ""
     return f"the task failed at its owner, who can look it up by the ID {info['id']}"
 
 

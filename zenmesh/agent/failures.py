@@ -127,7 +127,7 @@ def _send_error(node: Connection, task: Task, error: BaseException) -> None:
         fields = {"code": "invalid_input"}
     elif isinstance(error, Failed):
         fields = {"retry_after_s": error.retry_after_s} | ({} if error.retry else {"code": "failed_permanently"})
-        fields |= {"public": True} if error.is_public and task._context.is_hosted else {}
+        fields |= {"public": True} if error.is_public else {}
     else:
         text = f"{name}: {text}{advice_for(error, task)}"
     if failed := next((one for one in (error, error.__cause__) if isinstance(one, TaskFailed)), None):

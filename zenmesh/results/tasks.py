@@ -422,6 +422,8 @@ class TaskInfo(TypedDict):
     """The code of `error`; null if there is none."""
     error_type: NotRequired[str | None]
     """The type of the agent's error, such as the name of a Python exception class; null if it reported none."""
+    error_public: NotRequired[bool]
+    """Whether `error` is meant for an outside caller: an `InvalidInput`, or a `Failed` that the agent raised."""
     reason_code: NotRequired[str | None]
     """The code of `reason`; null if it has none."""
     warnings: NotRequired[list[str]]

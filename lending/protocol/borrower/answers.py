@@ -141,6 +141,7 @@ class Answers:
             "error": task.error or None,
             "error_code": task.code or None,
             "error_type": task.error_type or None,
+            "error_public": _is_error_public(task),
             "reason": reason and str(reason),
             "reason_code": code_in(reason) or None,
             "expected_ms": self._expected_ms(task, now),
@@ -295,6 +296,11 @@ def _result(task: Task) -> msgspec.Raw | None:
     if task.state is not TaskState.DONE or task.value is None:
         return None
     return msgspec.Raw(task.value)
+
+
+def _is_error_public(task: Task) -> bool:
+    from_owner = bool(task.terms.owner and task.error_type)  # an owner names the type only of a public error
+    return task.terms.shows_error or from_owner or task.code == Code.INVALID_INPUT
 
 
 def _output_tail(task: Task) -> str | None:

@@ -26,7 +26,7 @@ def keep_result(task: Task, result: TaskResult) -> None:
     task.exact = result.output is None and result.output_files is None
     if result.files or not (task.checkpoint or task.given):  # otherwise its saved or inherited changes remain
         task.result_files = result.files
-    if result.shows_error and task.terms.request is not None:
+    if result.shows_error:
         task.terms = replace(task.terms, shows_error=True)
     if result.warning:
         task.warn(Code.LENDER_WARNING, f"the lender reports: {result.warning}")

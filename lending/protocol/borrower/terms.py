@@ -49,7 +49,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     request: Request | None = None  # set together with `caller`, except in subtasks
     hops: int = 0  # how many hosted agents the task is serving, directly or through their calls
     is_hosted: bool = False  # it is a hosted agent's task or local subtask, whose code may call any swarm by name
-    shows_error: bool = False  # the hosted function itself raised the task's error, so the caller may read it
+    shows_error: bool = False  # the agent's own code raised the task's error, so a caller may read it
     owner: bytes = b""  # at the caller of a hosted agent: the ID of the swarm that has the task's current run
 
 

@@ -20,7 +20,10 @@ pytestmark = pytest.mark.processes
 
 WORKERS = '''
 from dataclasses import dataclass
-from zenmesh.agent import Failed, Task
+from zenmesh.agent import Failed, Task, agent
+
+class Declined(Failed):
+    pass
 
 @dataclass
 class Order:
@@ -55,23 +58,30 @@ async def desk(task: Task, text: str) -> object:
         case "large":
             return "x" * 3_000_000
         case "decline":
-            raise Failed("no such order")
+            raise Declined("no such order")
+        case "unstorable":
+            await task.step_async("check hunter2", object)
         case "crash":
             raise RuntimeError("the password is hunter2")
     return text
+
+@agent(hosted=True)
+async def hosted(task: Task, text: str) -> object:
+    return await desk(task, text)
 '''
 MAX_TASKS, MAX_REQUESTS = 3, 4
+both_kinds = pytest.mark.parametrize("agent", ["desk", "hosted"])
 
 
 class Desk:
-    """A node, its A2A server and their token file."""
+    """A node, its A2A server and their token file. Another swarm hosts the same agent for it."""
 
     def __init__(self, federation: Federation, tokens: Path, urls: dict[str, str]) -> None:
         self.federation, self.node, self.tokens, self.urls = federation, federation["desk"], tokens, urls
 
-    def client(self, name: str | None = None) -> Caller:
+    def client(self, name: str | None = None, agent: str = "desk") -> Caller:
         name = name or f"u{uuid.uuid4().hex[:8]}"
-        return Caller(self.urls, name, Tokens(self.tokens).add(name))
+        return Caller({**self.urls, "desk": self.urls[agent]}, name, Tokens(self.tokens).add(name))
 
 
 class Caller:
@@ -132,13 +142,15 @@ def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
     directory = tmp_path_factory.mktemp("a2a")
     (directory / "a2a_desk.py").write_text(WORKERS)
     Tokens(tokens := directory / "tokens").add("first")
-    with pytest.MonkeyPatch.context() as patch, Federation("desk") as federation:
+    with pytest.MonkeyPatch.context() as patch, Federation("desk", "owner") as federation:
         patch.syspath_prepend(directory)
         federation["desk"].lend("desk", "a2a_desk:desk", concurrency=4)
         federation["desk"].lend("lookup", "a2a_desk:lookup")
-        for name in "desk", "lookup":
+        federation["owner"].lend("hosted", "a2a_desk:hosted")
+        federation.wait_for(lambda: "hosted" in [one["type"] for one in federation["desk"].agents()["offers"]])
+        for name in "desk", "lookup", "hosted":
             federation["desk"].schema(name, timeout=60)
-        options = ["--agent", "desk", "--agent", "lookup", "--subtask-depth", "1"]
+        options = ["--agent", "desk", "--agent", "lookup", "--agent", "hosted", "--subtask-depth", "1"]
         options += ["--max-tasks", str(MAX_TASKS), "--max-requests", str(MAX_REQUESTS)]
         with serving(federation.directory / "desk", tokens, *options) as server:
             yield Desk(federation, tokens, server.urls)
@@ -191,8 +203,9 @@ def test_a_result_that_is_stored_as_a_file_arrives_whole(desk: Desk) -> None:
     assert artifacts(desk.client().send("large")) == {"result": [{"text": "x" * 3_000_000}]}
 
 
-def test_a_message_that_is_sent_again_runs_once(desk: Desk) -> None:
-    client = desk.client()
+@both_kinds
+def test_a_message_that_is_sent_again_runs_once(desk: Desk, agent: str) -> None:
+    client = desk.client(agent=agent)
     for text in "history", "decline":
         first = client.send(text, messageId=text)
         assert client.send(text, messageId=text) == first
@@ -201,8 +214,9 @@ def test_a_message_that_is_sent_again_runs_once(desk: Desk) -> None:
     assert client.list()["totalSize"] == 2
 
 
-def test_an_answer_that_is_sent_again_does_not_answer_the_next_question(desk: Desk) -> None:
-    client = desk.client()
+@both_kinds
+def test_an_answer_that_is_sent_again_does_not_answer_the_next_question(desk: Desk, agent: str) -> None:
+    client = desk.client(agent=agent)
     task = client.send("twice")
     assert (state(task), status_text(task)) == ("INPUT_REQUIRED", "One?")
     assert task["status"]["message"]["metadata"]["answerSchema"]["type"] == "boolean"
@@ -217,8 +231,9 @@ def test_an_answer_that_is_sent_again_does_not_answer_the_next_question(desk: De
     assert reason(client.post("yes", taskId=task["id"])) == "UNSUPPORTED_OPERATION"
 
 
-def test_a_context_that_needs_input_accepts_no_new_task(desk: Desk) -> None:
-    client = desk.client()
+@both_kinds
+def test_a_context_that_needs_input_accepts_no_new_task(desk: Desk, agent: str) -> None:
+    client = desk.client(agent=agent)
     task = client.send("twice", contextId="chat", messageId="opening")
     assert task["id"] in client.post("yes", contextId="chat").json()["error"]["message"]
     assert client.send("twice", contextId="chat", messageId="opening")["id"] == task["id"]
@@ -257,13 +272,22 @@ def test_tokens_share_no_tasks_or_contexts(desk: Desk) -> None:
     assert status_text(alice.get(task).json()) == "One?"
 
 
-def test_only_a_deliberate_failure_is_explained(desk: Desk) -> None:
-    client = desk.client()
+def test_a_hosted_agent_sees_the_token_and_the_context(desk: Desk) -> None:
+    client = desk.client(agent="hosted")
+    context = client.send("history")["contextId"]
+    assert artifacts(client.send("history", contextId=context)) == {"result": [{"data": [client.name] * 2}]}
+
+
+@both_kinds
+def test_only_a_deliberate_failure_is_explained(desk: Desk, agent: str) -> None:
+    client = desk.client(agent=agent)
     declined, crashed = client.send("decline"), client.send("crash")
     assert (state(declined), status_text(declined)) == ("FAILED", "no such order")
     assert (state(crashed), crashed["id"] in status_text(crashed)) == ("FAILED", True)
-    assert "hunter2" in desk.node.task(crashed["id"]).info["error"]
-    assert "hunter2" not in json.dumps([crashed, client.list(includeArtifacts="true")])
+    unstorable = client.send("unstorable")  # zenmesh raises this `Failed`, and names the step
+    for task in crashed, unstorable:
+        assert ("hunter2" in desk.node.task(task["id"]).info["error"]) == (agent == "desk")
+    assert "hunter2" not in json.dumps([crashed, unstorable, client.list(includeArtifacts="true")])
 
 
 def assemble(events: list[dict]) -> dict[str, list]:
@@ -280,8 +304,9 @@ def assemble(events: list[dict]) -> dict[str, list]:
     return found
 
 
-def test_a_restarted_stream_replaces_its_artifact(desk: Desk) -> None:
-    client, written = desk.client(), [{"text": "Hello"}, {"data": {"sources": 3}}]
+@both_kinds
+def test_a_restarted_stream_replaces_its_artifact(desk: Desk, agent: str) -> None:
+    client, written = desk.client(agent=agent), [{"text": "Hello"}, {"data": {"sources": 3}}]
     before = list(client.events("message:stream", request("stream")))
     assert (assemble(before), state(before[-1]["statusUpdate"])) == ({"stream": written}, "INPUT_REQUIRED")
     task = before[0]["task"]
