@@ -63,7 +63,8 @@ class SessionRecords:
     def read_spare(self, task: Task, head: Head) -> bytes | None:
         """Return what `write_spare` has stored for the last run of `task`, if anything."""
         effect = self._store.effect(task.session_key, SLOTS[1 - head.slot])
-        return effect.step.result.value if effect and effect.step and effect.run == task.run else None
+        stored = effect.step.result if effect and effect.step else None
+        return stored.value if stored is not None and stored.arguments == task.run else None
 
     def switch_state(self, key: str, head: Head, state: bytes, now: Instant, out: Outbox) -> Head:
         """Write `head` so that it points to `state` in the spare slot, and erase the previous state."""
@@ -85,5 +86,5 @@ class SessionRecords:
         return None if effect is None or effect.step is None else effect.step.result.value
 
     def _write(self, key: str, name: str, data: bytes, now: Instant, out: Outbox, run: str = "") -> None:
-        step = StoredStep(StepResult(data, kind="session"), 0, 0)
-        self._store.save_effect(Effect(task_key=key, key=name, run=run, number=0, done=True, step=step), now, out)
+        step = StoredStep(StepResult(data, run, "session"), 0, 0)  # `Effect.run` is a grant, which never changes
+        self._store.save_effect(Effect(task_key=key, key=name, run="", number=0, done=True, step=step), now, out)
