@@ -65,10 +65,19 @@ class OwnOffers:
     def of(self, peer: PeerId, now: Instant) -> AgentOffers:
         """Return the pools that `peer` may borrow from."""
         pools = [pool for pool in self._roster.pools.values() if self._entitlement.may_use(peer, pool)]
-        pools = [one for one in pools if not self._roster.is_hosted(one) or self._direct.knows(peer, Feature.HOSTED)]
+        pools = [one for one in pools if not self._roster.is_hosted(one) or self._may_call(peer)]
         pools = [pool for pool in pools if not pool.works_on or self._direct.knows(peer, Feature.REVIEWS)]
         pools = [] if peer in self._context.successors() else pools  # a replaced queen borrows nothing
         return AgentOffers(offers=tuple(self._offer(peer, pool, now) for pool in pools))
+
+    def _may_call(self, peer: PeerId) -> bool:
+        """Return True if `peer` can use this node's hosted agents.
+
+        Requests go to a swarm's queen, so a queen that was offered its backup's agents would send them to itself.
+        """
+        context = self._context
+        is_sibling = peer != context.me.peer and context.swarm_of(peer) == context.me.swarm
+        return self._direct.knows(peer, Feature.HOSTED) and not is_sibling
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Send a member the current offers. The fleet expects an answer even if there are none."""
