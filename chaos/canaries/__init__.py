@@ -19,6 +19,7 @@ from chaos.canaries.departures import ReviewOutlivesMembership
 from chaos.canaries.durability import SendBeforePersist, TornTailAccepted, UnwrittenRecords
 from chaos.canaries.fleet_clock import LeaderTrustsOwnClock
 from chaos.canaries.founding import PledgeEndsWithTheLink
+from chaos.canaries.hosted import CallerAnswersForOwner, PrivateErrorReported, RefusedRetryLeaves, ReportSentOnce
 from chaos.canaries.lending import (
     AgentLentTwice,
     GrantedAgain,
@@ -81,8 +82,12 @@ from chaos.scenarios.actions import (
     Pay,
     Propose,
     Publish,
+    Refund,
+    Refusal,
+    Refuse,
     Say,
     Send,
+    Shuffle,
     Silence,
     Start,
     Step,
@@ -96,6 +101,7 @@ from chaos.scenarios.actions import (
     Write,
 )
 from chaos.scenarios.generator import generate
+from chaos.scenarios.hosted import OWNERS, hosted_requests
 from chaos.scenarios.messaging import burst
 from chaos.scenarios.scenario import Policy, Scenario
 from chaos.simulator.rules import Rules
@@ -104,6 +110,7 @@ from wire.rng import Rng
 FEWEST = 3  # the smallest federation that can show a bug
 WITH_A_LIAR, WITH_A_FORK = 4, 5  # the sizes that tolerate a hostile swarm
 WITH_MUCH_TO_SAY = 10  # swarms; corruption rarely hits a batch's signature, so that bug needs heavy traffic
+HOSTED_S = 10  # the length of a `hosted` scenario
 HOSTILE = (Cheat, Deceive, Lie, Silence, Twin)  # actions whose host must not be in the core
 REPLACED: tuple[AnyAction, ...] = (  # a queen is cut off, keeps writing, is replaced, and comes back
     Cut(at_ms=8_000, sources=("s1",), targets=("s2", "s3", "s1b"), for_ms=25_000),
@@ -208,6 +215,14 @@ REQUESTER_EXPELLED: tuple[AnyAction, ...] = (  # s4 is expelled while its change
     Propose(at_ms=8_000, host="s1", action="expel", other="s4", details={"reason": "planted"}),
     Start(at_ms=14_000, host="s2"),
 )
+RETRY_REFUSED: tuple[AnyAction, ...] = (  # a request fails, and has used up the daily limit of its owner
+    *(Refuse(at_ms=1_000, host=owner, reason=Refusal.DAILY_LIMIT, for_ms=8_000) for owner in OWNERS),
+    Refund(at_ms=1_500, host="s3", key="again", targets=OWNERS, takes_ms=100, failures=1, retries=1),
+)
+REPORTS_LOST: tuple[AnyAction, ...] = (  # requests end while their owner's messages are unreliable
+    *(Refund(at_ms=4_000, host="s3", key=f"lost-{number}", targets=("s2",)) for number in range(3)),
+    Shuffle(at_ms=4_500, host="s2", rate=1.0, for_ms=5_000),
+)
 KILLED: tuple[AnyAction, ...] = (Crash(at_ms=59_000, host="s1"),)
 
 
@@ -235,6 +250,7 @@ class Canary:
     autopilot: bool = False  # use the `rollout` scenario instead of random faults
     shared: bool = False  # use the `shared` scenario instead of random faults
     damage: bool = False  # use the `damage` scenario instead of random faults
+    hosted: bool = False  # use the `hosted` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario that tests this bug with the given seed, or None if the seed is unusable.
@@ -242,6 +258,10 @@ class Canary:
         The hosts in `self.core` must converge at the end of the run, so a seed that makes one of them hostile is
         unusable.
         """
+        if self.hosted:
+            short = hosted_requests(seed, self.swarms, HOSTED_S)
+            actions = sorted([*short.actions, *self.plot], key=lambda action: action.at_ms)
+            return replace(short, canary=self.name, actions=tuple(actions), settle_s=60)
         if self.damage:
             return replace(shared_tasks.damaged_archives(seed, self.swarms), canary=self.name)
         if self.shared:
@@ -760,6 +780,34 @@ CANARIES: dict[str, Canary] = {
             rules=RepairLosesRecords,
             swarms=3,
             damage=True,
+        ),
+        Canary(
+            name="refused-retry-leaves",
+            what="a retry that the owner of a hosted agent refuses goes to another owner",
+            rules=RefusedRetryLeaves,
+            plot=RETRY_REFUSED,
+            hosted=True,
+        ),
+        Canary(
+            name="private-error-reported",
+            what="the caller of a hosted agent receives an error that was not written for it",
+            rules=PrivateErrorReported,
+            hosted=True,
+        ),
+        Canary(
+            name="caller-answers-for-owner",
+            what="the caller of a hosted agent can answer the owner's questions",
+            rules=CallerAnswersForOwner,
+            plot=(Refund(at_ms=2_000, host="s4", key="mine", targets=OWNERS, asks_owner=True),),
+            swarms=WITH_A_LIAR,
+            hosted=True,
+        ),
+        Canary(
+            name="report-sent-once",
+            what="the owner of a hosted agent does not repeat a lost report",
+            rules=ReportSentOnce,
+            plot=REPORTS_LOST,
+            hosted=True,
         ),
         Canary(
             name="one-staging-area",

@@ -51,6 +51,8 @@ class AnswersFinal(Checker):
                     yield from self._compare(world, borrower, task_in(run), _text(result), "delivered")
 
     def _compare(self, world: World, borrower: Host, task: str, outcome: str, verb: str) -> Iterator[str]:
+        if world.scenario.hosted:  # a refund has several questions
+            return
         _, first = self._outcomes.setdefault(task, (borrower, outcome))
         if outcome != first and is_bound(world, borrower):
             yield f"{outcome} was {verb} as the answer in task {task[:8]}, but the answer had already been {first}"

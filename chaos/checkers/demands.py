@@ -13,6 +13,7 @@ from chaos.checkers.base import Checker
 from chaos.scenarios.actions import Ask, Batch, Chat, Pay, Send, Task, Turn, Workflow
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
+from chaos.workloads.refunds import is_refund_agent
 from lending.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 from wire.ids import PeerId
@@ -45,6 +46,8 @@ class Demands(Checker):
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:
+            case Instruct(order=RunTask(agent=agent)) if is_refund_agent(agent):
+                return
             case Instruct(order=RunTask(run=run, task=task, input=given, raw=False)) if process.host.honest:
                 borrower = honest_borrower(world, run)
                 if borrower is not None and not allowed(world, given, borrower, process.host):

@@ -19,7 +19,7 @@ from chaos.simulator.world import World
 from lending.protocol.archive_io import Search
 from lending.protocol.backups.copy import Copy
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Effect
+from lending.protocol.borrower.task import HOSTED_CHOICE, Effect
 from lending.protocol.lender.lending import Lending
 from lending.protocol.messages import TaskOrder
 from mesh.protocol.effects import Effect as AnyEffect
@@ -50,7 +50,7 @@ class Inherited(Checker):
             effect = cbor.decode_as(record.body, Effect)
             before = self._granted.get(key := (host.name, effect.task_key, effect.key), effect.run)
             self._granted[key] = effect.run
-            if before != effect.run and context.queen and is_sound(world, host):
+            if before != effect.run and effect.key != HOSTED_CHOICE and context.queen and is_sound(world, host):
                 yield f"the node granted {effect.key!r} to {effect.run}, although it had recorded a grant to {before}"
 
     def releasing(self, world: World, process: Running, effect: AnyEffect) -> Iterator[str]:

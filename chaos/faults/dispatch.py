@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from chaos.faults.archive_damage import damage_archive, is_needed
+from chaos.faults.forged_requests import forge
 from chaos.faults.hostile import HOSTILITY
 from chaos.faults.network import LINK_FAULTS, MILLISECOND, restore, sides
 from chaos.scenarios.actions import (
@@ -28,10 +29,12 @@ from chaos.scenarios.actions import (
     Crash,
     Disk,
     DiskFault,
+    Forge,
     Lag,
     Move,
     Pause,
     Pay,
+    Refund,
     Remove,
     Send,
     Start,
@@ -52,6 +55,7 @@ from chaos.workloads.bookings import BOOKING
 from chaos.workloads.conversations import CONVERSING
 from chaos.workloads.governance import GOVERNANCE_ACTIONS
 from chaos.workloads.messages import MESSAGING
+from chaos.workloads.refund_users import REFUNDING
 from chaos.workloads.reviews import REVIEWING
 from chaos.workloads.workers import POOL
 from lending.protocol.borrower.mailbox.operations import TaskSend
@@ -69,6 +73,7 @@ _USER: tuple[type[Action], ...] = (
     Remove,
     Task,
     Move,
+    Refund,
     *CONVERSING,
     *REVIEWING,
     *BOOKING,
@@ -398,6 +403,8 @@ ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
     Chat: _chat,
     Workflow: _task,
     Move: _move,
+    Forge: forge,
+    **REFUNDING,
     **CONVERSING,
     **REVIEWING,
     **BOOKING,

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from chaos.canaries import Canary
 from chaos.checkers import ALL, OWN_INVARIANTS, Violation
+from chaos.checkers.hosted import HOSTED_CHECKERS
 from chaos.checkers.one_federation import OneFederation
 from chaos.checkers.rollout import SafeRollout
 from chaos.checkers.shared_tasks import SHARED_CHECKERS
@@ -17,7 +18,7 @@ _WITNESSES = {
     OWN_INVARIANTS,
     OneFederation.name,
     SafeRollout.name,
-    *(checker.name for checker in (*ALL, *SHARED_CHECKERS)),
+    *(checker.name for checker in (*ALL, *SHARED_CHECKERS, *HOSTED_CHECKERS)),
 }
 
 

@@ -501,6 +501,64 @@ class Decide(Action, frozen=True, kw_only=True, tag="decide"):
     for_ms: Millis = 30_000
 
 
+class Failing(StrEnum):
+    """How a refund agent fails. Only EARLY fails before the payment."""
+
+    EARLY = "early"
+    LATE = "late"
+    PERMANENT = "permanent"  # with `retry=False`
+    DECLINED = "declined"  # like PERMANENT, but the caller may read the error
+
+
+class Refund(Action, frozen=True, kw_only=True, tag="refund"):
+    """A user submits a task for the agent type that the hosts in `Scenario.hosted` own, and follows it to its end."""
+
+    host: str
+    key: Name = "order"
+    targets: tuple[str, ...] = ()
+    shared: bool = False  # in a fleet: submit it as a shared task, on random hosts
+    takes_ms: Millis = 1_000
+    calls: bool = False  # the agent calls the owner's private agent
+    asks_owner: bool = False  # the agent, and its subtask, each ask the owner a question
+    asks_caller_ms: Millis = 0  # the timeout of a question for the caller; 0: it asks none
+    failures: Count = 0  # how many times the agent fails before it succeeds
+    failing: Failing = Failing.LATE
+    retries: Annotated[int, Meta(ge=0, le=10)] = 0  # as in `task/submit`
+    reruns: Count = 0  # how many times the user runs `task retry`
+    cancel_ms: Millis | None = None  # from the submission until the user cancels the task
+    owner_ms: Millis | None = None  # from the first run until the owner cancels it, or retries it if it has ended
+
+
+class Refusal(StrEnum):
+    """Why the owner of a hosted agent refuses new requests."""
+
+    DRAIN = "drain"
+    DAILY_LIMIT = "daily-limit"
+
+
+class Refuse(Action, frozen=True, kw_only=True, tag="refuse"):
+    """The owner of a hosted agent drains its node, or limits each caller to one request per day."""
+
+    host: str
+    for_ms: Millis
+    reason: Refusal = Refusal.DRAIN
+
+
+class Shuffle(Action, frozen=True, kw_only=True, tag="shuffle"):
+    """Lose, delay or repeat a share of the host's requests to hosted agents, and of its reports on them."""
+
+    host: str
+    for_ms: Millis
+    rate: Annotated[float, Meta(ge=0, le=1)] = 0.3
+
+
+class Forge(Action, frozen=True, kw_only=True, tag="forge"):
+    """Make a host a lying caller of hosted agents (see `chaos.faults.forged_requests`)."""
+
+    host: str
+    for_ms: Millis
+
+
 AnyAction = (
     Crash
     | Start
@@ -544,4 +602,8 @@ AnyAction = (
     | Vote
     | Leave
     | Decide
+    | Refund
+    | Refuse
+    | Shuffle
+    | Forge
 )

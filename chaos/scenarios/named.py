@@ -18,7 +18,7 @@ from functools import partial
 
 import msgspec
 
-from chaos.scenarios import custom_decisions, messaging, month, rollout, sessions, shared_tasks
+from chaos.scenarios import custom_decisions, hosted, messaging, month, rollout, sessions, shared_tasks
 from chaos.scenarios import founding as fleet
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.scenarios.generator import (
@@ -293,6 +293,13 @@ NAMED: dict[str, Named] = {
         least=3,
         build=shared_tasks.damaged_archives,
         faults_s=shared_tasks.FAULTS_S,
+    ),
+    hosted.NAME: Named(
+        what="swarms call hosted agents, despite refusals, retries, random faults and a lying caller",
+        swarms=4,
+        least=hosted.LEAST_SWARMS,
+        build=hosted.hosted_requests,
+        faults_s=hosted.FAULTS_S,
     ),
     ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4, build=_answers),
     MAILBOXES: Named(what="workers receive messages, under random faults", swarms=4, build=_mailboxes),

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Literal, get_args
 import msgspec
 from msgspec import Meta, Struct
 
-from chaos.scenarios.actions import AnyAction, Batch, Count, Propose, Start, Task
+from chaos.scenarios.actions import AnyAction, Batch, Count, Propose, Refund, Start, Task
 from chaos.scenarios.mistakes import JsonPath, at, expected, located, split, unknown
 from chaos.scenarios.roles import GROUPS, OTHERS, ROLES, SINGLE
 from chaos.scenarios.submissions import ARGUMENTS, listed
@@ -24,13 +24,13 @@ from wire.errors import UsageError
 
 MAX_SWARMS = 2_000
 COST = 50  # per hour, for a costly agent
-HOST_LISTS = ("late", "backups", "agents", "costly", "coders", "private", "owners", "projects", "closed")
+HOST_LISTS = ("late", "backups", "agents", "costly", "coders", "private", "owners", "projects", "closed", "hosted")
 SPARES = "bc"  # the suffixes of backup hosts' names
 LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
 # These fields are saved only if they are set, because older versions reject them.
 _NEWER = (
     *("projects", "agents_each", "writes_per_minute", "tasks_per_minute", "gossip_writes", *LIVE_ONLY),
-    *("autopilot", "rollout", "liar", "shared_per_minute", "keeps_shared_log"),
+    *("autopilot", "rollout", "liar", "shared_per_minute", "keeps_shared_log", "hosted"),
 )
 _LISTED = 16  # an error message lists up to this many hosts
 _ACTIONS = {kind.__struct_config__.tag: kind for kind in get_args(AnyAction)}
@@ -105,6 +105,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     liar: str | None = None  # with `rollout`: the host that proposes to remove healthy members
     shared_per_minute: Count = 0  # with `expect`: a steady load of shared tasks, each repeated on random hosts
     keeps_shared_log: bool = False  # the voters keep as many old entries as real ones do, instead of 1 KiB
+    hosted: tuple[str, ...] = ()  # swarms that host a refund agent; the other `agents` lend it as an ordinary one
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:
@@ -179,6 +180,9 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                 raise ValueError(at('hosts must be a list, such as ["s2", "s3"]', "pools", place, "hosts"))
         types = list(dict.fromkeys(str(pool["type"]) for pool in self.pools if "type" in pool))
         for place, action in enumerate(self.actions):
+            if isinstance(action, Refund) and (not self.hosted or (action.shared and not self.expect)):
+                message = "a refund requires the hosted field, and a shared one also requires expect"
+                raise ValueError(at(message, "actions", place))
             if isinstance(action, Task) and action.type and action.type not in types:
                 message = f"no pool has the type {action.type!r}: {expected(action.type, types)}"
                 raise ValueError(at(message, "actions", place, "type"))

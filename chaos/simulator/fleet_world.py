@@ -19,13 +19,15 @@ from chaos.simulator.host import Host, Running
 from chaos.simulator.process import STATE, Environment, Process
 from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND, World
-from chaos.workloads.workers import POOL, Workers
+from chaos.workloads.refunds import refund_pools
+from chaos.workloads.workers import POOL
 from consensus.certificates import YEAR_MS, make_member_cert, peek_cert
 from consensus.genesis import Params, make_genesis
 from consensus.governance.state import AUTOPILOT, NON_VOTERS
 from consensus.secret import Secret
 from consensus.tickets import Anchor
 from crdt.owner_log import Limits
+from lending.protocol.agent_io import Pool
 from lending.protocol.application import lending_application
 from lending.protocol.config import NodeConfig
 from mesh.protocol.config import PROFILES, VotingPolicy
@@ -88,8 +90,8 @@ class FleetProcess(Process):
             self.feed(WallClock(ms=self.host.clocks.wall_ms(self.world.now)))
             self.world.later(SECOND, self._tell_wall)
 
-    def _make_workers(self) -> Workers:
-        return Workers(self._site(), self._config().agents, self._behaviour())
+    def _pools(self) -> tuple[Pool, ...]:
+        return self._config().agents
 
     def _release(self, effect: Effect) -> None:
         if not isinstance(effect, Joined):
@@ -168,11 +170,12 @@ class FleetProcess(Process):
     def _config(self) -> NodeConfig:
         world = self.world
         expect = world.scenario.expect if world.founds(self.host) else 0
+        plain = (POOL,) if self.host.name in world.scenario.agents else ()
         config = NodeConfig(
             profile=PROFILES[world.scenario.profile],
             secret=world.secret,
             expect=expect,
-            agents=(POOL,) if self.host.name in world.scenario.agents else (),
+            agents=(*plain, *refund_pools(world.scenario, self.host.name)),
             voting=VotingPolicy(routine=True),
             autopilot=world.scenario.autopilot,
             replace_voter_after=REPLACE_AFTER,

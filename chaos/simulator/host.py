@@ -78,6 +78,11 @@ class Host:
         self.first_address = self.address
 
     @property
+    def swarm_name(self) -> str:
+        """The name of its swarm, which a backup or a twin shares with the original queen's host."""
+        return self.home.owner or self.home.name
+
+    @property
     def honest(self) -> bool:
         """True if the host cannot have equivocated: it is not Byzantine, and its disk was not lost or rolled back."""
         return not self.byzantine and not self.robbed

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -18,6 +19,7 @@ from chaos.simulator.disk import Crash
 from chaos.simulator.federation import SimulatedFederation
 from chaos.simulator.gossip import Gossip
 from chaos.simulator.host import Host, Running
+from chaos.simulator.hosted_traffic import HostedTraffic
 from chaos.simulator.links import Links
 from chaos.simulator.relay import ADDRESS, SimulatedRelay
 from chaos.simulator.rules import Rules
@@ -25,6 +27,7 @@ from chaos.simulator.trace import Kind
 from chaos.simulator.trace import Trace as WorldTrace
 from chaos.workloads import project_calls
 from chaos.workloads.coding import CODER, MAINTAINER
+from chaos.workloads.refunds import Refunds, RefundWorkers, refund_pools
 from chaos.workloads.workers import POOL, Charge, Seeded, Site, Workers
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
@@ -95,6 +98,8 @@ class Environment(Protocol):
     gossip: Gossip
     relay: SimulatedRelay | None
     charges: list[Charge]
+    refunds: Refunds
+    hosted_traffic: HostedTraffic
 
     def at(self, time: int, action: Callable[[], None]) -> None: ...
     def later(self, delay: int, action: Callable[[], None]) -> None: ...
@@ -128,7 +133,7 @@ def _config(world: Environment, host: Host) -> NodeConfig:
     choice = world.rng.split(f"{host.name}/policy").choice(_CHOICES[scenario.policy])
     return NodeConfig(
         profile=PROFILES[scenario.profile],
-        agents=_pools(scenario, host.name),
+        agents=(*_pools(scenario, host.name), *refund_pools(scenario, host.swarm_name)),
         govern=scenario.govern,
         gossip_writes=scenario.gossip_writes,
         replica=ReplicaConfig(all_to_all=scenario.votes_to_all),
@@ -197,7 +202,14 @@ class Process:
         )
 
     def _make_workers(self) -> Workers:
-        return Workers(self._site(), config_of(self.node.context).agents, self._behaviour())
+        if self.world.scenario.hosted:
+            return RefundWorkers(
+                self._site(), self._pools(), self._behaviour(), self.host.swarm_name, self.world.refunds
+            )
+        return Workers(self._site(), self._pools(), self._behaviour())
+
+    def _pools(self) -> tuple[Pool, ...]:
+        return config_of(self.node.context).agents
 
     def _site(self) -> Site:
         world, host = self.world, self.host
@@ -357,6 +369,8 @@ class Process:
     def _release(self, effect: Effect) -> None:
         world, host = self.world, self.host
         match effect:
+            case Send() if world.scenario.hosted:
+                self._send_shuffled(effect)
             case Send():
                 world.links.send(host, effect.peer, effect.channel, effect.message)
             case Trace(record=record):
@@ -398,6 +412,15 @@ class Process:
                 world.crashed(host, f"it halted: {reason}")
             case _:
                 pass  # the node tracks penalties itself
+
+    def _send_shuffled(self, effect: Send) -> None:
+        world = self.world
+        send = partial(world.links.send, self.host, effect.peer, effect.channel, effect.message)
+        for delay in world.hosted_traffic.delays(self.host, effect, world.now):
+            if delay:
+                world.later(delay, partial(self.attempt, send))
+            else:
+                send()
 
     def _archive(self, write: WriteArchive) -> None:
         """Write to the task archive.

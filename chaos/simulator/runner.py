@@ -22,6 +22,7 @@ from chaos.canaries import CANARIES
 from chaos.checkers import ALL, Broken, Checker, Panel, Violation
 from chaos.checkers.convergence import converged, forked
 from chaos.checkers.departures import undeleted
+from chaos.checkers.hosted import HOSTED_CHECKERS, open_requests
 from chaos.checkers.lending import unfinished
 from chaos.checkers.moves import moving
 from chaos.checkers.offers import OffersKnown, outdated_offers
@@ -46,6 +47,7 @@ from chaos.simulator.rules import Rules
 from chaos.simulator.trace import Kind, Trace
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.messages import caught_up
+from chaos.workloads.refund_users import serve_questions
 from wire.errors import UsageError
 from wire.rng import Rng
 
@@ -116,12 +118,14 @@ def run(
 
 
 def _world_and_panel(scenario: Scenario, checkers: Sequence[type[Checker]]) -> tuple[type[World], Panel]:
-    shared = [checker() for checker in SHARED_CHECKERS] if scenario.shared_per_minute else []
+    # The checkers of shared tasks assume that no user retries one.
+    shared = [checker() for checker in SHARED_CHECKERS] if scenario.shared_per_minute and not scenario.hosted else []
+    hosted = [checker() for checker in HOSTED_CHECKERS] if scenario.hosted else []
     if scenario.rollout:
-        return RolloutWorld, FleetPanel([SafeRollout(), OffersKnown(), *shared])
+        return RolloutWorld, FleetPanel([SafeRollout(), OffersKnown(), *shared, *hosted])
     if scenario.expect:
-        return FleetWorld, FleetPanel([OneFederation(), OffersKnown(), *shared])
-    return World, Panel([checker() for checker in checkers])
+        return FleetWorld, FleetPanel([OneFederation(), OffersKnown(), *shared, *hosted])
+    return World, Panel([*hosted, *(checker() for checker in checkers)])
 
 
 def rules_of(canary: str | None) -> Callable[[Rng], Rules]:
@@ -208,6 +212,8 @@ def _faults(world: World, progress: Callable[[int], None]) -> None:
             world.summary.skip(action, TOO_LATE)
     for host in list(world.hosts.values()):
         world.start(host)
+    if world.scenario.hosted:
+        serve_questions(world)
     for second in range(1, world.scenario.faults_s + 1):
         world.run(second * SECOND)
         world.summary.leads(world.now // 1_000, leader(world))
@@ -245,6 +251,8 @@ def _is_fleet_settled(world: FleetWorld) -> bool:
 
 
 def _is_settled(world: World, core: list[Host]) -> bool:
+    if any(open_requests(world, core)):
+        return False
     if isinstance(world, FleetWorld):
         is_served = _is_fleet_settled(world) and not (world.customers and world.customers.audit())
         return is_served and not any(unrepaired(world))

@@ -22,6 +22,7 @@ from chaos.simulator.disk import Crash, SimulatedDisk
 from chaos.simulator.federation import Home, SimulatedFederation, found
 from chaos.simulator.gossip import Gossip
 from chaos.simulator.host import Host, Running
+from chaos.simulator.hosted_traffic import HostedTraffic
 from chaos.simulator.links import Links
 from chaos.simulator.process import STATE, Process
 from chaos.simulator.reference_chain import Ledger, may_decide
@@ -30,6 +31,7 @@ from chaos.simulator.rules import Rules
 from chaos.simulator.simulation import Simulation
 from chaos.simulator.subscriber import Subscriber
 from chaos.simulator.trace import Kind
+from chaos.workloads.refunds import Refunds
 from chaos.workloads.workers import Charge
 from mesh.protocol.commands import Operation
 from mesh.protocol.core.verifier import MemoVerifier
@@ -93,6 +95,8 @@ class World(Simulation):
         self.core: Sequence[Host] = ()  # the healed hosts; empty until the faults end
         self.summary = Summary()
         self.charges: list[Charge] = []
+        self.refunds = Refunds()
+        self.hosted_traffic = HostedTraffic(self.rng.split("hosted traffic"))
         self.performed: list[AnyAction] = []  # with hosts in place of roles
         self.requests: list[tuple[AnyAction, Host, int]] = []  # the requests that actions have sent
         self.subscribers: list[Subscriber] = []

@@ -34,6 +34,7 @@ SIZES: dict[str, dict[int, int]] = {
     "mailboxes": {3: 15},
     "sessions": {3: 15},
     "shared-sessions": {3: 15},
+    "hosted": {4: 10},
     "random": {1: 30, 2: 30},
 }
 REPEATS = {("partition", 7), ("founding", 7), ("damage", 5)}  # `make soak` runs these larger federations
