@@ -75,3 +75,19 @@ def test_the_owner_and_the_caller_each_answer_their_own_question(tmp_path, monke
 
         (attempt, *_) = (one for one in billing.task(request["id"]).tree()["entries"] if one["kind"] == "attempt")
         assert f"release {attempt['release']}" in run("billing", "task", "show", request["id"])
+
+        credentials = tmp_path / "dana.pem"
+        run("billing", "access", "grant", "dana", "--scope", "tasks", "--out", str(credentials))
+        second = shop.submit("refund", 30, key="order/8")
+        second.wait_for_question(timeout=60)
+        second.answer(value="DE12")
+        (request,) = billing.tasks(caller="shop", key="order/8")
+        with zenmesh.connect(owner_web.api, credentials=credentials) as remote:
+            own = remote.task(request["id"])
+            own.wait_for_question(timeout=60)
+            own.answer(value="yes", user="the director")
+            assert [one["answered_by"] for one in own.tree()["entries"] if one["kind"] == "question"] == [
+                {"swarm": "shop", "user": None, "is_caller": True},
+                {"swarm": "billing", "user": "dana", "is_caller": False},
+            ]
+        assert second.result(60) == "DE12"
