@@ -178,15 +178,16 @@ def questions(
             for one in found[:limit]
         ]
         columns = ["task", "question", "type", "asked", "text"]
-        optional = {
+        optional: dict[str, list[str | None]] = {
             "key": [shown_key(one) for one in found[:limit]],
-            **{name: [one.get(name) for one in found[:limit]] for name in ("user", "caller")},
+            "user": [one.get("user") for one in found[:limit]],
+            "caller": [one.get("caller") for one in found[:limit]],
         }
         for column, values in optional.items():
             if any(values):
                 columns.insert(2, column)
                 for cells, value in zip(rows, values, strict=True):
-                    cells.insert(2, str(value or "-"))
+                    cells.insert(2, value or "-")
         console.table(columns, rows)
         if len(found) > limit:
             console.say("more questions are open: increase --limit to list them")
