@@ -16,6 +16,7 @@ SESSION_STATE_TOO_LARGE = "the session's state exceeds the limit of 1 MiB as JSO
 MAX_MESSAGE = 256 << 10  # bytes of JSON
 MAX_MESSAGES = 5_000  # per task. Each also counts as a step
 MESSAGE_NAME = r"^[^\x00-\x1f\x7f-\x9f]{1,100}\Z"
+FROM_CALLER = "caller:"  # the owner of a hosted agent puts this before the name of a message from the caller
 INVALID_MESSAGE_NAME = "the name of a message must have 1 to 100 characters, and no control characters"
 CALL_RESULT_TOO_LARGE = "its result exceeds the limit of 1 MiB for `task.call`"
 

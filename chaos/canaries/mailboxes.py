@@ -14,8 +14,8 @@ class MessageKeyForgotten(Rules):
     """Injected bug: the keys of messages are only in memory, so a repetition after a restart is stored again."""
 
     def booted(self, process: Running) -> None:
-        def read_one(mailboxes: Mailboxes, task: Task, name: str, position: int) -> Message | None:
-            message = Mailboxes._read_one(mailboxes, task, name, position)
+        def find(mailboxes: Mailboxes, task: Task, name: str, position: int) -> Message | None:
+            message = Mailboxes.find(mailboxes, task, name, position)
             return message and message._replace(key="")
 
-        plant(process.node.services.find(Mailboxes)._read_one, read_one)
+        plant(process.node.services.find(Mailboxes).find, find)

@@ -540,6 +540,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     hosted: bool = False  # the task is this node's own, and is for a hosted agent
     payer: str = ""  # if the node runs its own task for another swarm, that swarm's ID in hex
     session: str = ""  # as in `TaskOrder`
+    is_request: bool = False  # the task was made for another swarm's request to a hosted agent
 
     @property
     def owner(self) -> str:

@@ -196,10 +196,12 @@ def borrower_services(
     questions = DurableQuestions(context, store, tasks, answers, steps)
     mailboxes = Mailboxes(store, tasks, answers, steps, questions)
     steering.answer_durable = questions.answer
-    hosted: list[Service] = [HostedCalls(context, direct, store, tasks, offers, Mirror(store, tasks, steps, reports))]
+    hosted: list[Service] = [
+        HostedCalls(context, direct, store, tasks, offers, Mirror(store, tasks, steps, reports), mailboxes)
+    ]
     if context.me.peer != FLEET_PEER:  # anyone with the fleet's secret could answer a shared task's questions
         admission, tasks.hosted_pool = Admission(context, store, submission, lending), lending.hosted_pool
-        hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending))
+        hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending, mailboxes))
     deadlocks = Deadlocks(context, offers, tasks)
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)

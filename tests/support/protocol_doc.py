@@ -126,6 +126,7 @@ _FENCE = re.compile(r"^```layout\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _UINT_MAX = (1 << 63) - 1
 _SEALED = inspect.type_info(Sealed)
 _WIDTH = 118
+_WIDEST_TYPE = 80
 
 
 def documents() -> list[Path]:
@@ -200,10 +201,12 @@ def layout(name: str, note: str, written: Mapping[str, str]) -> str:
     info = inspect.type_info(STRUCTS[name])
     assert isinstance(info, inspect.StructType)
     assert info.array_like, "on the wire everything is a positional array"
-    rows = [
-        (field.name + "?" * (not field.required), type_text(field.type), written.get(field.name, ""))
-        for field in info.fields
-    ]
+    rows = []
+    for one in info.fields:
+        kind, meaning = type_text(one.type), written.get(one.name, "")
+        if len(kind) > _WIDEST_TYPE:  # a long list of choices, which would leave no room for the descriptions
+            kind, meaning = "text", f"{kind}; {meaning.removeprefix(f'{kind}; ')}"
+        rows.append((one.name + "?" * (not one.required), kind, meaning))
     names, types = (max(len(row[column]) for row in rows) + 2 for column in (0, 1))
     lines = [f"{name}  {note}".strip()]
     for field, kind, meaning in rows:

@@ -234,3 +234,9 @@ def test_the_script_reports_missing_and_unreceived_messages() -> None:
     with pytest.raises(UsageError, match="must be a list"):
         run_worker(work, messages={"a": "text"})
     assert "without receiving 2 message(s)" in run_worker(work, messages={"a": [1, 2, 3]}).warnings[0]
+
+
+def test_a_hosted_agent_must_name_the_sender() -> None:
+    with pytest.raises(ValueError, match='pass sender="caller" or sender="owner"'):
+        run_worker(lambda task: task.receive("a"), messages={"a": [1]}, hosted=True)
+    assert run_worker(lambda task: task.receive("a", sender="caller"), messages={"a": [1]}, hosted=True).result == 1

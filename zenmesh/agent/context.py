@@ -28,6 +28,7 @@ class TaskContext:
         is_cleanup = message.get("cleanup", False)
         self.replay = Replay(attempt, self.requests, hooks.patience_s, has_state=has_state, is_cleanup=is_cleanup)
         self.is_hosted: bool = message.get("hosted", False)
+        self.is_request: bool = message.get("request", False)  # of another swarm, to a hosted agent
         self.replay.is_strict |= self.is_hosted
         self.has_history: bool = message.get("has_history", False)  # if false, it may still have one
         self.once = OnceActions(attempt, hooks)

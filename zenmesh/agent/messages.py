@@ -16,7 +16,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from zenmesh.agent.context import TaskContext
 from zenmesh.agent.errors import Failed, MessageTimeout, unstored
@@ -28,7 +28,7 @@ from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, read_answer
 from zenmesh.agent.waiting import Runner, Signal, blocks_loop
-from zenmesh.agent_contract import INVALID_MESSAGE_NAME, MESSAGE_NAME, TIMER, message_step, receipt_step
+from zenmesh.agent_contract import FROM_CALLER, INVALID_MESSAGE_NAME, MESSAGE_NAME, TIMER, message_step, receipt_step
 from zenmesh.tracing.spans import span
 
 _SHORTEST_S = 0.001
@@ -37,7 +37,9 @@ _IN_STEP = (
     "a message cannot be received inside a step, because a replay would skip it: call `receive` first, and pass the"
     " message to the step"
 )
+_NO_SENDER = 'a hosted agent must say whose message it waits for: pass sender="caller" or sender="owner" to `receive`'
 
+Sender = Literal["caller", "owner"]
 Counts = dict[str, list[int]]  # by name: `_Queue.position` and `_Queue.calls`
 
 
@@ -76,10 +78,13 @@ class Inbox:
                 counts[name] = [queue.position, calls]
         return counts
 
-    async def receive(self, name: str, message_type: Any, limit: float | None, runner: Runner) -> Any:
+    async def receive(
+        self, name: str, sender: Sender | None, message_type: Any, limit: float | None, runner: Runner
+    ) -> Any:
         """Implement both `Task.receive` and `Task.receive_async`."""
         context = self._context
         _check(name, limit)
+        name = self._stored_name(name, sender)
         self._refuse_in_step(runner)
         with self._enqueued(name, message_type, limit, runner) as call, span("receive", {}):
             with context.suspension.working(call.step):
@@ -87,6 +92,13 @@ class Inbox:
                 await context.replay.run(call.step, runner, work)
             self._take(call)
             return call.value
+
+    def _stored_name(self, name: str, sender: Sender | None) -> str:
+        if sender not in ("caller", "owner", None):
+            raise ValueError(f'sender must be "caller" or "owner", not {sender!r}')
+        if sender is None and self._context.is_hosted:
+            raise ValueError(_NO_SENDER)
+        return FROM_CALLER + name if sender == "caller" and self._context.is_request else name
 
     def _refuse_in_step(self, runner: Runner) -> None:
         context = self._context

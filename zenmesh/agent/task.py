@@ -17,7 +17,7 @@ from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.context import TaskContext
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.hooks import Hooks
-from zenmesh.agent.messages import Inbox
+from zenmesh.agent.messages import Inbox, Sender
 from zenmesh.agent.once import refuse_generator
 from zenmesh.agent.questions import ask
 from zenmesh.agent.saved_state import SavedState
@@ -549,7 +549,9 @@ class Task:
         """Like `ask`, but without blocking the event loop. A suspension cancels the function's current `await`."""
         return await ask(self._context, text, answer_type, name, timeout, to, ASYNC_RUNNER)
 
-    def receive(self, name: str, *, message_type: Any = Any, timeout: float | None = None) -> Any:
+    def receive(
+        self, name: str, *, message_type: Any = Any, timeout: float | None = None, sender: Sender | None = None
+    ) -> Any:
         """Return the next message that a client has sent to this task with `send`, waiting for one if necessary.
 
         Each message is received once, in the order in which those with its name were stored. A wait suspends the
@@ -560,13 +562,14 @@ class Task:
             message_type: The type of the message, like the `answer_type` of `ask`. A message that does not match it
                 is refused, or skipped with a warning if it was sent before the wait began.
             timeout: How many seconds to wait, from when this call was first made. By default there is no limit.
+            sender: A hosted agent must say who sends the message: the `"caller"`, or a client of the `"owner"`.
 
         Raises:
             MessageTimeout: No message arrived within `timeout`.
             Failed: A limit was exceeded, or a node is too old.
             ValueError: An argument is invalid, or the caller is inside a step.
         """
-        return run_blocking(self._inbox.receive(name, message_type, timeout, blocking_runner("receive")))
+        return run_blocking(self._inbox.receive(name, sender, message_type, timeout, blocking_runner("receive")))
 
     async def receive_async(
         self,
@@ -574,9 +577,10 @@ class Task:
         *,
         message_type: Any = Any,
         timeout: float | None = None,  # noqa: ASYNC109  the borrower enforces it, also while the task is suspended
+        sender: Sender | None = None,
     ) -> Any:
         """Like `receive`, but without blocking the event loop. It can race against steps and named sleeps."""
-        return await self._inbox.receive(name, message_type, timeout, ASYNC_RUNNER)
+        return await self._inbox.receive(name, sender, message_type, timeout, ASYNC_RUNNER)
 
     @property
     def suspended(self) -> bool:

@@ -226,7 +226,8 @@ class Dialogue:
         more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key, "caller": order.caller}
         more |= {"steps": True, "large_steps": True}
         flags = {"cleanup": order.cleanup, "has_history": order.has_history, "restarts_stream": order.restarts_stream}
-        more |= {name: True for name, is_set in (flags | {"hosted": order.hosted}).items() if is_set}
+        flags |= {"hosted": order.hosted, "request": order.hosted and order.is_request}
+        more |= {name: True for name, is_set in flags.items() if is_set}
         if order.user:
             more["user"] = order.user
         if order.session:

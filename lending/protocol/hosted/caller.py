@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec import Struct
 
+from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.offers import ReceivedOffers, Requirements
 from lending.protocol.borrower.sessions.records import Head
@@ -22,6 +23,7 @@ from lending.protocol.borrower.tasks import RESTORED, Tasks
 from lending.protocol.commands import TaskState
 from lending.protocol.hosted.channel import Call, Channel
 from lending.protocol.hosted.choices import Choice, has_once_records, load_choice, save_choice
+from lending.protocol.hosted.forwarding import OutgoingMessages
 from lending.protocol.hosted.messages import (
     ENDS,
     REFUSALS,
@@ -81,7 +83,14 @@ class HostedCalls(Service):
     name = "hosted-calls"
 
     def __init__(
-        self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks, offers: ReceivedOffers, mirror: Mirror
+        self,
+        context: Context,
+        direct: Direct,
+        store: TaskStore,
+        tasks: Tasks,
+        offers: ReceivedOffers,
+        mirror: Mirror,
+        mailboxes: Mailboxes,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -89,6 +98,7 @@ class HostedCalls(Service):
         self._tasks = tasks
         self._offers = offers
         self._mirror = mirror
+        self._mailboxes = mailboxes
         self._channels: dict[SwarmId, Channel] = {}
         self._calls: dict[str, Call] = {}  # by key
         self._cancels: dict[str, PendingCancel] = {}  # by key
@@ -250,7 +260,9 @@ class HostedCalls(Service):
         if (old := self._calls.get(key)) is not None:
             self._channel(old.owner).close(old)
         # The owner does not learn the run's name, which would let it act as an ordinary lender.
-        call = self._calls[key] = Call(sha256(run.encode())[:16], task, run, key, owner)
+        call = self._calls[key] = Call(
+            sha256(run.encode())[:16], task, run, key, owner, OutgoingMessages(self._mailboxes)
+        )
         self._channel(owner).send(call, now)
         return call
 
@@ -276,6 +288,7 @@ class HostedCalls(Service):
             cancel=call.is_cancelled,
             answers=tuple(answers),
             stream=None if task is None else self._mirror.position(task),
+            messages=() if task is None else call.messages.build(task),
         )
 
     def _work_of(self, task: Task, now: Instant) -> HostedWork:
@@ -310,9 +323,10 @@ class HostedCalls(Service):
 
     def _on_change(self, task: Task, now: Instant) -> None:
         call = self._calls.get(task.key) if task.terms.owner and not task.ended else None
-        if call is not None and call.questions:
+        if call is not None:
             with suppress(StoreError):
-                if tuple(one.question for one in self._answers(call, task)) not in ((), call.answering):
+                answered = tuple(one.question for one in self._answers(call, task)) if call.questions else ()
+                if answered not in ((), call.answering) or call.messages.is_due(task):
                     self._channel(call.owner).send(call, now)
 
     # cancellation
@@ -377,6 +391,8 @@ class HostedCalls(Service):
             for other in channel.calls.values():
                 other.seen = 0
         try:
+            if report.status not in REFUSALS:
+                self._note_messages(call, report, now, out, is_answer=is_answer)
             if report.status in REFUSALS and is_answer:
                 self._on_refusal(call, peer, report, now, out)
             elif report.status not in REFUSALS and report.version > call.seen:
@@ -448,6 +464,16 @@ class HostedCalls(Service):
         elif report.status in ENDS:
             self._confirm_cancel(call, report, now, out)
         self._acknowledge(peer, report, call, now, out)
+
+    def _note_messages(self, call: Call, report: HostedReport, now: Instant, out: Outbox, *, is_answer: bool) -> None:
+        """Store the owner's receipts, and send the messages that it still lacks."""
+        if (task := self._store.active(call.task)) is None:
+            return
+        call.messages.keep_receipts(task, report.receipts, now, out)
+        if is_answer and not call.messages.confirm(report.stored):
+            self._channel(call.owner).postpone(call, now)
+        elif is_answer and call.messages.is_due(task):
+            self._channel(call.owner).send(call, now)
 
     def _note_answers(self, call: Call, task: Task, report: HostedReport, *, is_answer: bool) -> None:
         """Update the questions whose answers the owner needs, and warn about answers that came too late."""

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 
+from lending.protocol.hosted.forwarding import OutgoingMessages
 from lending.protocol.hosted.messages import HostedRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
@@ -31,6 +32,7 @@ class Call:
     run: str
     key: str
     owner: SwarmId
+    messages: OutgoingMessages
     is_accepted: bool = False
     is_cancelled: bool = False
     seen: int = 0  # the version of the latest report

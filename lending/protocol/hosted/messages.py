@@ -19,7 +19,7 @@ from lending.protocol.schemas import SchemaHash
 from lending.protocol.spending import NO_USAGE, MicroUsd, Tokens, Usage
 from lending.protocol.streams import StreamData
 from mesh.protocol.messages import Bytes16, Name, Natural
-from zenmesh.agent_contract import MAX_WAITS
+from zenmesh.agent_contract import MAX_MESSAGE, MAX_MESSAGES, MAX_WAITS
 
 MAX_ERROR = 8192  # characters
 MAX_HOPS = 8  # owners in one chain of calls
@@ -57,6 +57,21 @@ class HostedAnswer(Struct, frozen=True, array_like=True):
     user: User = ""  # who gave it, as the caller claims
 
 
+class HostedMessage(Struct, frozen=True, array_like=True):
+    """A message that was sent to the caller's task. Only its `id` is repeated once the owner has stored it."""
+
+    id: Bytes16
+    name: Annotated[str, Meta(max_length=100)] = ""
+    value: Annotated[bytes, Meta(max_length=MAX_MESSAGE)] = b""  # JSON text
+
+
+class HostedReceipt(Struct, frozen=True, array_like=True):
+    """The owner's task has received a message, or has skipped it."""
+
+    id: Bytes16
+    is_invalid: bool = False
+
+
 class StreamPosition(Struct, frozen=True, array_like=True):
     """A position in one segment of a task's stream."""
 
@@ -78,10 +93,12 @@ class HostedRequest(Struct, frozen=True, array_like=True, kw_only=True):
     answers: Annotated[tuple[HostedAnswer, ...], Meta(max_length=MAX_WAITS)] = ()
     seen: Natural = 0  # the `version` of the latest report that the caller has processed
     stream: StreamPosition | None = None  # the end of the stream that the caller has, unless `number` is 0
+    messages: Annotated[tuple[HostedMessage, ...], Meta(max_length=MAX_MESSAGES)] = ()  # those without a receipt
 
     @property
     def size(self) -> int:
-        return (len(self.work.input) if self.work else 0) + sum(len(one.value) for one in self.answers)
+        values = (*(one.value for one in self.answers), *(one.id + one.value for one in self.messages))
+        return (len(self.work.input) if self.work else 0) + sum(map(len, values))
 
 
 class Status(StrEnum):
@@ -136,3 +153,5 @@ class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     error_code: ErrorCode = ""
     error_type: Annotated[str, Meta(max_length=MAX_ERROR_TYPE)] = ""
     may_retry: bool = False  # a new request with this key would run the task again
+    stored: Natural = 0  # how many of the request's first messages the owner has
+    receipts: Annotated[tuple[HostedReceipt, ...], Meta(max_length=MAX_MESSAGES)] = ()  # until they are acknowledged

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from lending.protocol.archive_io import session_key
 from lending.protocol.borrower.answers import Refused
 from lending.protocol.borrower.hosted_tasks import owner_key
+from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.stream_log import StreamLog
@@ -25,6 +26,7 @@ from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskAnswer, TaskState
 from lending.protocol.hosted import views
 from lending.protocol.hosted.admission import Admission, Refusal
+from lending.protocol.hosted.forwarding import IncomingMessages
 from lending.protocol.hosted.messages import (
     ENDS,
     HostedAnswer,
@@ -65,6 +67,7 @@ class _Watch:
     peer: PeerId
     request: bytes
     task: Task
+    messages: IncomingMessages
     number: int = 0  # of the request that has not been answered yet
     late: tuple[str, ...] = ()
     stream: StreamPosition | None = None  # as acknowledged
@@ -90,6 +93,7 @@ class Hosting(Service):
         questions: DurableQuestions,
         admission: Admission,
         lending: Lending,
+        mailboxes: Mailboxes,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -98,6 +102,7 @@ class Hosting(Service):
         self._questions = questions
         self._admission = admission
         self._lending = lending
+        self._mailboxes = mailboxes
         self._token = b""
         self._refused: set[tuple[bytes, bytes]] = set()  # by caller and request ID
         self._versions = count(1)
@@ -223,6 +228,7 @@ class Hosting(Service):
             if not task.cleans_up:
                 self._tasks.terminate(task, TaskState.CANCELLED, BY_CALLER, now, out)
         watch = self._watch(peer, request.id, task)
+        watch.messages.take(task, request.messages, now, out)
         watch.late = tuple(one.question for one in request.answers if not self._take(task, one, now, out))
         watch.number, watch.stream, watch.is_acknowledged = request.number, request.stream, True
         self._report_soon(watch, now, REPORT_WITHIN if request.work is not None and not task.ended else 1)
@@ -243,6 +249,7 @@ class Hosting(Service):
         if watch is None or watch.is_acknowledged or request.seen < watch.version:
             return
         watch.stream, watch.is_acknowledged = watch.sent_stream, True
+        watch.messages.acknowledge()
         self._unacknowledged.pop(watch, None)
         if watch.is_final:
             self._admission.settle(watch.task, now)
@@ -257,7 +264,9 @@ class Hosting(Service):
         """Return a new watch. A task has only one, and so has a request."""
         for old in dict.fromkeys(filter(None, (self._watches.get(task.id), self._requests.get((peer, request))))):
             self._forget(old)
-        watch = self._watches[task.id] = self._requests[peer, request] = _Watch(peer, request, task)
+        watch = self._watches[task.id] = self._requests[peer, request] = _Watch(
+            peer, request, task, IncomingMessages(self._mailboxes)
+        )
         return watch
 
     def _forget(self, watch: _Watch) -> None:
@@ -305,7 +314,7 @@ class Hosting(Service):
             return
         report = self._build(watch, task, now)
         shown = report.status, report.permille, report.note, report.usage, [one.id for one in report.questions]
-        if shown == watch.shown and not (report.stream or watch.number):
+        if shown == watch.shown and not (report.stream or report.receipts or watch.number):
             return
         if report.status in ENDS or watch.shown is None:
             self._store.commit(now, out)
@@ -335,6 +344,8 @@ class Hosting(Service):
             task=task.cleans_up or task.id,
             usage=watch.usage,
             late=watch.late,
+            stored=watch.messages.stored,
+            receipts=watch.messages.report(task),
         )
         if not task.cleans_up:
             live = self._store.live(task)

@@ -378,6 +378,7 @@ class Runs(Service):
             trace=order.trace,
             user=order.user,
             session=order.session,
+            is_request=bool(order.request_key),
             cleanup=order.cleanup,
             has_history=order.has_history,
             restarts_stream=self._direct.knows(run.borrower, Feature.STREAM_RESTARTS),

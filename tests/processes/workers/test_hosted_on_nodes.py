@@ -62,6 +62,7 @@ def mesh() -> Iterator[Federation]:
             billing.lend("fraud", "billing_team:fraud", closed=True, to="billing")
             billing.lend("refund", "billing_team:refund", closed=True, env="BANK_URL", allow_hosts=[host])
             billing.lend("fail", "billing_team:fail", closed=True)
+            billing.lend("dispute", "billing_team:dispute", closed=True)
             shop.lend("fraud", "billing_team:lenient_fraud", closed=True)
             shop.lend("support", "billing_team:support", closed=True, to="shop")
             yield federation
@@ -128,6 +129,17 @@ def test_a_calling_agent_is_suspended_while_the_owner_decides(mesh: Federation) 
     answer(mesh, "billing", "file the receipt?", True)
     assert task.result(PATIENCE_S) == "support: receipt to card"
     assert Bank.actions("2") == ["hold", "pay"]
+
+
+def test_a_caller_cannot_send_the_message_that_the_agent_expects_from_its_owner(mesh: Federation) -> None:
+    task = mesh["shop"].submit("dispute", {})
+    for note in ("the evidence", "a forged verdict"):
+        task.send("note", note)
+    mesh.wait_for(lambda: next(iter(task.messages()))["state"] == "received", PATIENCE_S)
+    (own,) = [row["id"] for row in mesh["billing"].tasks() if row["type"] == "dispute"]
+    mesh["billing"].task(own).send("note", "the verdict")
+    assert task.result(PATIENCE_S) == ["the evidence", "the verdict"]
+    assert [one["state"] for one in task.messages()] == ["received", "unreceived"]
 
 
 def test_the_callers_cancellation_runs_the_owners_handlers(mesh: Federation) -> None:

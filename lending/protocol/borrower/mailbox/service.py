@@ -9,6 +9,7 @@ waits for the next position like for an answer (see `zenmesh/agent/messages.py`)
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple
@@ -39,7 +40,14 @@ from wire.errors import StoreError
 from wire.time import Instant
 from wire.types import KIB, MIB
 from zenmesh import results
-from zenmesh.agent_contract import MAX_MESSAGE, MAX_MESSAGES, message_step
+from zenmesh.agent_contract import (
+    INVALID_MESSAGE_NAME,
+    MAX_MESSAGE,
+    MAX_MESSAGES,
+    MESSAGE_NAME,
+    message_step,
+    receipt_step,
+)
 from zenmesh.codes import Code, Coded
 
 MAX_BYTES = 32 * MIB  # of all the messages of a task
@@ -77,25 +85,37 @@ class Mailboxes(Service):
     def read(self, task: Task, after: int = 0) -> Iterator[Message]:
         """Yield a task's messages, oldest first, without the first `after`."""
         for one in self._index(task)[after:]:
-            if (message := self._read_one(task, one.name, one.position)) is not None:
+            if (message := self.find(task, one.name, one.position)) is not None:
                 yield message
 
-    def receipt(self, task: Task, message: Message) -> Receipt:
-        return read_receipt(self._store, task, message.name, message.position)
+    def find(self, task: Task, name: str, position: int) -> Message | None:
+        return message_in(task, self._store.effect(task.key, task.step_key(message_step(name, position))))
 
-    def put(self, task: Task, name: str, value: bytes, key: str, now: Instant, out: Outbox) -> None:
-        """Store a message of valid JSON, unless its key is known. The key may be empty. Raises Refused."""
+    def places_by_key(self, task: Task) -> dict[str, tuple[str, int]]:
+        """Return the name and position of each message."""
+        return {one.key: (one.name, one.position) for one in self._index(task)}
+
+    def receipt(self, task: Task, name: str, position: int) -> Receipt:
+        return read_receipt(self._store, task, name, position)
+
+    def put_receipt(self, task: Task, name: str, position: int, error: str, now: Instant, out: Outbox) -> None:
+        """Record that a task without a run has received a message, or has skipped it because of `error`."""
+        result = StepResult(msgspec.json.encode(error or None), kind="history", failed=bool(error))
+        with suppress(StepLimit):
+            self._steps.put(task, receipt_step(name, position), result, now, out)
+
+    def put(self, task: Task, name: str, value: bytes, key: str, now: Instant, out: Outbox) -> int:
+        """Store a checked message, unless it has a known key. Return its position. Raises Refused."""
         index = self._index(task)
         if key and (known := next((one for one in index if one.key == key), None)) is not None:
-            stored = self._read_one(task, known.name, known.position)
+            stored = self.find(task, known.name, known.position)
             if stored is None or (stored.name, digest_json(stored.value)) != (name, digest_json(value)):
                 why = f"task {task.id[:8]} already has a different message with the key {key!r}"
                 raise Refused(FailureKind.REJECTED, Coded(Code.KEY_REUSED, why))
-            return
+            return known.position
         self._check_room(task, index, len(value))
         position = sum(one.name == name for one in index)
         step = message_step(name, position)
-        self._check_type(task, step, value)
         if not task.terms.has_messages:
             task.terms = replace(task.terms, has_messages=True)
             self._store.save(task, now)
@@ -107,10 +127,11 @@ class Mailboxes(Service):
         self._tasks.regroup(task, now)  # it now needs a lender that supports messages
         self._questions.end_wait(task, step, now, out)
         self._tasks.changed(task, now, out)
+        return position
 
     def _index(self, task: Task) -> list[_Indexed]:
         if (index := self._indexes.pop(task.id, None)) is None:
-            found = filter(None, (self._read_one(task, *place) for place in list_places(self._store, task)))
+            found = filter(None, (self.find(task, *place) for place in list_places(self._store, task)))
             ordered = sorted((one.order, _Indexed(one.name, one.position, one.key, len(one.value))) for one in found)
             index = [one for _, one in ordered]
         if not task.ended:
@@ -118,9 +139,6 @@ class Mailboxes(Service):
         if len(self._indexes) > MAX_INDEXED:
             del self._indexes[next(iter(self._indexes))]
         return index
-
-    def _read_one(self, task: Task, name: str, position: int) -> Message | None:
-        return message_in(task, self._store.effect(task.key, task.step_key(message_step(name, position))))
 
     def _check_room(self, task: Task, index: list[_Indexed], size: int) -> None:
         short = task.id[:8]
@@ -132,9 +150,6 @@ class Mailboxes(Service):
         if task.cleans_up:
             why = f"task {task.cleans_up[:8]} was cancelled, so it cannot receive the message"
             raise Refused(FailureKind.REJECTED, Coded(Code.TASK_ENDED, why))
-        if task.terms.owner:
-            why = f"task {short} is a request to a hosted agent of {task.at}, which receives no messages from callers"
-            raise Refused(FailureKind.REJECTED, why)
         if older := self._store.older_successor():
             why = f"messages require {needed_for(Feature.TASK_MESSAGES)} on every node that could take over the task"
             raise Refused(FailureKind.USAGE, Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}"))
@@ -142,11 +157,13 @@ class Mailboxes(Service):
             limit = f"{MAX_MESSAGES:,} messages, or {MAX_BYTES // MIB} MiB"
             raise Refused(FailureKind.REJECTED, f"task {short} has reached its limit of {limit}: start a new task")
 
-    def _check_type(self, task: Task, step: str, value: bytes) -> None:
-        """Refuse a message that the waiting worker would skip. The type of an early message is not known yet."""
-        if (wait := self._tasks.questions.named(task.id, step)) is not None:
+    def _check_type(self, task: Task, sent: TaskSend) -> None:
+        """Refuse a new message that the waiting worker would skip. The type of an early message is not known yet."""
+        index = self._index(task)
+        step = message_step(sent.name, sum(one.name == sent.name for one in index))
+        if (wait := self._tasks.questions.named(task.id, step)) and all(one.key != sent.key for one in index):
             try:
-                Form(wait.schema).checked(decode_json(value))
+                Form(wait.schema).checked(decode_json(sent.value))
             except InvalidAnswer as error:
                 raise Refused(FailureKind.USAGE, f"invalid message: {escaped(str(error))[:500]}") from None
 
@@ -167,13 +184,8 @@ class Mailboxes(Service):
 
     def _send(self, request_id: int, operation: TaskSend, now: Instant, out: Outbox) -> None:
         task = self._answers.find(operation.task)
-        if len(operation.value) > MAX_MESSAGE:
-            why = f"the message exceeds the limit of {MAX_MESSAGE // KIB} KiB"
-            raise Refused(FailureKind.USAGE, Coded(Code.MESSAGE_TOO_LARGE, why))
-        try:
-            decode_json(operation.value)
-        except ValueError as error:
-            raise Refused(FailureKind.USAGE, f"invalid message: {escaped(str(error))[:500]}") from None
+        check_message(operation.name, operation.value)
+        self._check_type(task, operation)
         self.put(task, operation.name, operation.value, operation.key or "", now, out)
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
@@ -184,8 +196,21 @@ class Mailboxes(Service):
             if len(page["messages"]) == operation.limit or (room := room - len(message.value)) < 0:
                 page["next"] = number
                 break
-            page["messages"].append(_row(message, self.receipt(task, message)))
+            page["messages"].append(_row(message, self.receipt(task, message.name, message.position)))
         self._answers.reply(request_id, page, now, out)
+
+
+def check_message(name: str, value: bytes) -> None:
+    """Raise Refused unless a worker could read the message."""
+    if not re.match(MESSAGE_NAME, name):
+        raise Refused(FailureKind.USAGE, INVALID_MESSAGE_NAME)
+    if len(value) > MAX_MESSAGE:
+        why = f"the message exceeds the limit of {MAX_MESSAGE // KIB} KiB"
+        raise Refused(FailureKind.USAGE, Coded(Code.MESSAGE_TOO_LARGE, why))
+    try:
+        decode_json(value)
+    except ValueError as error:
+        raise Refused(FailureKind.USAGE, f"invalid message: {escaped(str(error))[:500]}") from None
 
 
 def _row(message: Message, receipt: Receipt) -> results.TaskMessage:

@@ -101,3 +101,9 @@ def fail(task: Task, how: str) -> None:
             task.call_sync("fraud", how.split()[0])
         case "unstorable":
             task.step("SECRET step", object)
+
+
+@agent(hosted=True)
+def dispute(task: Task) -> list[str]:
+    evidence = task.receive("note", message_type=str, sender="caller")
+    return [evidence, task.receive("note", message_type=str, sender="owner")]

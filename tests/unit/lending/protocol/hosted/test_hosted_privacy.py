@@ -3,7 +3,6 @@
 import pytest
 
 from lending.protocol.agent_io import AgentReady, RunOutput, RunProgress, StepAsked, StepResult
-from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.tree import ShowTree
 from lending.protocol.commands import Drain, RequestAgents, TaskAnswer, TaskLogs, TaskStream, TaskSubmit
 from lending.protocol.hosted.messages import HostedAnswer, HostedRequest
@@ -137,12 +136,6 @@ def test_the_owners_own_task_has_the_pools_permissions_and_stays():
     ask(world.sim, "beta", Drain())
     world.run(10)
     assert world.agents.runs == [run]
-
-
-def test_a_message_is_refused_because_the_owner_would_never_receive_it():
-    world = World()
-    task, _ = world.start(takes_s=3)
-    assert "receives no messages" in refused(world.sim, "alpha", TaskSend(task=task["id"], name="approval")).message
 
 
 def test_a_hosted_agent_cannot_be_leased_or_sent_files():
