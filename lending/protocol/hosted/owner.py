@@ -14,7 +14,7 @@ from itertools import count
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.archive_io import session_key
+from lending.protocol.archive_io import Search, session_key
 from lending.protocol.borrower.answers import Refused
 from lending.protocol.borrower.hosted_tasks import owner_key
 from lending.protocol.borrower.mailbox.service import Mailboxes
@@ -55,6 +55,7 @@ REPORT_WITHIN = seconds(0.05)  # a quick task then needs only one report
 REPEAT_AFTER = seconds(3)
 MAX_REFUSED = 50_000
 REPORTS_PER_STEP = 64
+MAX_EARLIER = 16  # how many earlier requests with one key are recognized
 
 BY_CALLER = Coded(Code.CALL_CANCELLED, "the caller has cancelled the request")
 BLOCKED = Coded(Code.CANCELLED, "the caller was blocked")
@@ -68,6 +69,7 @@ class _Watch:
     request: bytes
     task: Task
     messages: IncomingMessages
+    displaced: tuple[bytes, ...] = ()  # the other requests that have watched the task, oldest first
     number: int = 0  # of the request that has not been answered yet
     late: tuple[str, ...] = ()
     stream: StreamPosition | None = None  # as acknowledged
@@ -140,13 +142,24 @@ class Hosting(Service):
             if not request.number:
                 self._on_acknowledgement(peer, request, now, out)
                 return
-            known = self._store.with_key(key := owner_key(namespace, request.key))
+            known = self._known_task(key := owner_key(namespace, request.key), request)
             try:
                 task = self._task_for(peer, caller, key, known, request, now, out)
             except Refusal as refusal:
                 self._refuse(peer, caller, known, request, refusal, now, out)
             else:
                 self._serve(peer, caller, task, request, now, out)
+
+    def _known_task(self, key: str, request: HostedRequest) -> Task | None:
+        """Return the newest task that this request has started, or else the newest with its key. Raises StoreError.
+
+        A delayed copy of a request therefore cannot cancel or repeat the task of a later retry.
+        """
+        newest = self._store.with_key(key)
+        if newest is None or _was_started_by(newest, request):
+            return newest
+        earlier = self._store.search(Search(key=key), MAX_EARLIER)
+        return next((task for task in earlier if _was_started_by(task, request)), newest)
 
     def _task_for(
         self,
@@ -253,7 +266,11 @@ class Hosting(Service):
         self._unacknowledged.pop(watch, None)
         if watch.is_final:
             self._admission.settle(watch.task, now)
-        if watch.is_final or request.cancel:
+        if request.cancel and watch.displaced:  # the request was a delayed copy, and the caller awaits another
+            earlier = self._watch(peer, watch.displaced[-1], watch.task)
+            earlier.displaced = watch.displaced[:-1]
+            self._report_soon(earlier, now, 1)
+        elif watch.is_final or request.cancel:
             self._forget(watch)
         else:
             self._report(watch, now, out)
@@ -262,10 +279,13 @@ class Hosting(Service):
 
     def _watch(self, peer: PeerId, request: bytes, task: Task) -> _Watch:
         """Return a new watch. A task has only one, and so has a request."""
-        for old in dict.fromkeys(filter(None, (self._watches.get(task.id), self._requests.get((peer, request))))):
+        last = self._watches.get(task.id)
+        others = (*last.displaced, last.request) if last is not None and last.peer == peer else ()
+        displaced = tuple(one for one in others if one != request)[-MAX_EARLIER:]
+        for old in dict.fromkeys(filter(None, (last, self._requests.get((peer, request))))):
             self._forget(old)
         watch = self._watches[task.id] = self._requests[peer, request] = _Watch(
-            peer, request, task, IncomingMessages(self._mailboxes)
+            peer, request, task, IncomingMessages(self._mailboxes), displaced
         )
         return watch
 
@@ -361,6 +381,10 @@ def _is_same(task: Task, work: HostedWork) -> bool:
     """Return True if the request is the one that the task was made for. Its steps would be wrong for any other."""
     is_same_work = task.digest == work_digest(work.type, work.raw, work.input)
     return is_same_work and (task.terms.user, task.terms.session) == (work.user, work.session)
+
+
+def _was_started_by(task: Task, request: HostedRequest) -> bool:
+    return task.terms.request is not None and task.terms.request.id == request.id
 
 
 def _reruns(request: HostedRequest, task: Task) -> bool:

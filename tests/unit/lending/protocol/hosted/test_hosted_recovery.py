@@ -1,11 +1,17 @@
-"""A request to a hosted agent ends, also where its owner has a backup or its messages cross."""
+"""A request to a hosted agent ends, also where its owner has a backup or a message is delayed."""
 
-from lending.protocol.commands import TaskWait
+import pytest
+
+from lending.protocol.commands import TaskStop, TaskWait
+from lending.protocol.hosted.messages import HostedRequest
 from tests.support.backed import SPARE, backed, swap_roles
-from tests.support.borrower import submit
-from tests.support.hosting import hosted
-from tests.support.lenders import ask
+from tests.support.borrower import overhear, submit, wait
+from tests.support.hosting import World, hosted
+from tests.support.lenders import ask, forge
+from wire import cbor
+from wire.frame import code_of
 from wire.time import SECOND
+from wire.types import MessageType
 
 
 def test_a_busy_owner_does_not_send_a_request_to_its_backups_pool():
@@ -15,3 +21,37 @@ def test_a_busy_owner_does_not_send_a_request_to_its_backups_pool():
     tasks = [submit(sim, "beta") for _ in range(3)]
     assert [ask(sim, "beta", TaskWait(task=task["id"], wait_s=60))["state"] for task in tasks] == ["DONE"] * 3
     assert [run.host for run in agents.runs] == [SPARE] * 3
+
+
+def deliver_late(world, body):
+    forge(world.sim, "alpha", "beta", MessageType.HOSTED_REQUEST, cbor.decode_as(body, HostedRequest))
+    world.run(1)
+
+
+def test_a_delayed_copy_of_a_request_does_not_count_as_another_retry():
+    world = World()
+    wait(world.sim, submit(world.sim))  # the caller now has the owner's token
+    world.agents.fails, sent = lambda run: "down", overhear(world.sim, MessageType.HOSTED_REQUEST)
+    assert wait(world.sim, submit(world.sim, key="k", retries=1))["state"] == "FAILED"
+    deliver_late(world, sent[0])
+    assert [one["state"] for one in world.tasks()] == ["DONE", "FAILED", "FAILED"]
+
+
+@pytest.mark.parametrize("is_cancel_lost", [False, True], ids=["new task", "same task"])
+def test_a_delayed_copy_of_a_request_does_not_end_the_reports_on_its_retry(is_cancel_lost):
+    world = World()
+    sent = overhear(world.sim, MessageType.HOSTED_REQUEST)
+    task, _ = world.start(key="k", takes_s=50)
+    if is_cancel_lost:
+        world.sim.world.tamper = lambda host, peer, one: (
+            None if code_of(one.message) == MessageType.HOSTED_REQUEST else one.message
+        )
+    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    world.run(1)
+    again = submit(world.sim, key="k")
+    world.run(1)
+    overhear(world.sim, MessageType.HOSTED_REQUEST)  # nothing is lost from here on
+    world.run(15)
+    deliver_late(world, sent[0])
+    assert wait(world.sim, again)["state"] == "DONE"
+    assert len(world.tasks()) == (1 if is_cancel_lost else 2)
