@@ -426,6 +426,7 @@ class HostedCalls(Service):
         elif is_free:
             self._close(call, out)
             self._busy_until[call.owner, task.type] = now + BUSY_FOR
+            channel.slow_down()
             self._offers.refused(peer, task.type, report.error[:512])
             self._context.timers.set("hosted refusals", now + BUSY_FOR, self._tasks.may_begin)
             self._tasks.take_from_owner(task, now, out)

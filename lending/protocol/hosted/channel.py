@@ -65,6 +65,7 @@ class Channel:
         self._unanswered: dict[Call, _Sent] = {}
         self._postponed: dict[Call, None] = {}
         self._size = 0  # of the unanswered requests
+        self._window = WINDOW  # for new requests
         self._numbers = count(1 + context.rng.randbelow(1 << 48))  # an answer may be meant for an earlier queen
 
     @property
@@ -81,7 +82,12 @@ class Channel:
     @property
     def has_room(self) -> bool:
         """Whether a new request would be sent immediately. Until then, its task remains free to go elsewhere."""
-        return self.is_reachable and len(self._due) + len(self._unanswered) < WINDOW and self._size < WINDOW_BYTES
+        pending = len(self._due) + len(self._unanswered)
+        return self.is_reachable and pending < self._window and self._size < WINDOW_BYTES
+
+    def slow_down(self) -> None:
+        """Send one new request at a time after a refusal, and one more for each answer. Each costs disk writes."""
+        self._window = 1
 
     def send(self, call: Call, now: Instant) -> None:
         """Send the call's current state soon. Answers to its earlier requests no longer count."""
@@ -113,6 +119,7 @@ class Channel:
         if (sent := self._unanswered.get(call)) is None or sent.number != number:
             return False
         self._stop_waiting(call)
+        self._window = min(WINDOW, self._window + 1)
         if self._due:
             self._plan_flush(now)
         return True

@@ -109,3 +109,22 @@ def test_a_cycle_of_hosted_agents_ends():
         other = b"gamma" if world.agents.runs[-1].host == "beta" else b"beta"
         world.call(world.agents.runs[-1], b'{"type":"indexer","swarms":["%s"]}' % other)
     assert len(world.agents.runs) == 8
+
+
+def test_a_backlog_does_not_flood_an_owner_that_is_full(monkeypatch):
+    monkeypatch.setattr(f"{ADMISSION}.MAX_ACTIVE", 1)
+    world = World()
+    world.start(takes_s=10)
+    backlog = [submit(world.sim) for _ in range(20)]
+    world.run(2)
+    senders = []
+
+    def count(host, peer, effect):
+        senders.append(host.name)
+        return effect.message
+
+    world.sim.world.tamper = count
+    world.run(5)
+    assert senders.count("alpha") < 40  # resending the backlog twice a second would take 200 messages
+    world.agents.takes = 1
+    assert [wait(world.sim, task)["state"] for task in backlog] == ["DONE"] * 20
