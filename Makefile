@@ -48,7 +48,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 	test-examples test-long test-root downloads interop bench bench-long targets pictures soak mutants docs wheels clean
 
 help:
-	@echo "make run        run the demo on this machine: a borrowed coding agent fixes a failing test and returns a branch"
+	@echo "make run        run the demo on this machine: three teams handle a refund, despite a migration and a crash"
 	@echo "make check      run the linter, type checker, import contracts and fast tests (with fewer generated examples)"
 	@echo "make test       run the unit tests, and smoke tests on real nodes"
 	@echo "make test-all   run make test, the static checks and the long tests, and check the coverage of wire/, crdt/ and consensus/"

@@ -12,7 +12,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -74,11 +74,13 @@ class Story:
 
 
 @contextlib.contextmanager
-def temporary_swarms(story: Story, count: int, keep: bool) -> Iterator[tuple[list[Swarm], Path]]:
+def temporary_swarms(
+    story: Story, count: int, keep: bool, names: Sequence[str] = NAMES
+) -> Iterator[tuple[list[Swarm], Path]]:
     """Yield `count` swarms and their temporary directory. Unless `keep` is set, stop and remove them at the end."""
     directory = Path(tempfile.mkdtemp(prefix="zenmesh-demo-")).resolve()
-    names = [NAMES[i % len(NAMES)] + (str(i // len(NAMES)) if i >= len(NAMES) else "") for i in range(count)]
-    swarms = [Swarm(name, directory / name, LISTEN) for name in names]
+    names = [names[i % len(names)] + (str(i // len(names)) if i >= len(names) else "") for i in range(count)]
+    swarms = [Swarm(name, directory / ("shop-node" if name == "shop" else name), LISTEN) for name in names]
     try:
         shop_of(swarms[0]).mkdir()
         shutil.copyfile(coder.__file__, directory / "scripted.py")
@@ -108,6 +110,7 @@ def _own_environment(directory: Path) -> Iterator[None]:
         TMPDIR=str(directory),  # a command is killed when the demo ends, and cannot clean up
         GIT_CONFIG_GLOBAL=os.devnull,
         GIT_CONFIG_NOSYSTEM="1",
+        DEMO_SERVICES=str(directory / "shop"),
     )
     try:
         yield

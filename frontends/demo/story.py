@@ -1,4 +1,6 @@
-"""The demo: swarms form a federation, share a memory entry, vote on a proposal, and lend an agent (`lending.py`).
+"""The demo: swarms form a federation, share a memory entry, vote on a proposal, and lend agents.
+
+`refunds.py` has the default scenario for the agents, and `lending.py` the one for a coding agent.
 
 Every node is a `zenmesh run` process with its own home. The demo runs each command that it shows, and prints what the
 command prints. Only the agent's decisions are scripted.
@@ -16,8 +18,18 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from chaos.live.swarm import INVITES, Swarm
-from frontends.demo import lending, projects, work
-from frontends.demo.stage import NO_GIT, SCRIPTED, Story, make_project, missing, shop_of, temporary_swarms, until
+from frontends.demo import lending, projects, refunds, work
+from frontends.demo.stage import (
+    NAMES,
+    NO_GIT,
+    SCRIPTED,
+    Story,
+    make_project,
+    missing,
+    shop_of,
+    temporary_swarms,
+    until,
+)
 from wire.errors import Unavailable
 
 TURN_S = 1.5
@@ -25,17 +37,17 @@ AGAIN_TURNS = 10  # the polls to wait before a stopped plan runs again
 _RUN_PLAN = f"zenmesh plan run {projects.PLAN}.toml"
 
 
-def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
+def run_demo(count: int, keep: bool, *, aloud: bool, coding: bool = False) -> dict[str, Any]:
     """Run the demo and return its summary.
 
     Its steps are printed if `aloud` is true. Raises Unavailable if a step fails.
     """
     story = Story(aloud)
-    with temporary_swarms(story, count, keep) as (swarms, directory):
+    with temporary_swarms(story, count, keep, NAMES if coding else refunds.TEAMS) as (swarms, directory):
         _form(story, swarms, lambda _: None)
-        _share(story, swarms)
+        _share(story, swarms, "fix the cart" if coding else "refund within a day")
         _decide(story, swarms)
-        lending.play(story, swarms)
+        (lending if coding else refunds).play(story, swarms)
         until(lambda: _operational(swarms, count), "the killed node is back")
         until(lambda: _agree(swarms), "all members agree")
         story.say("\nThe demo is finished, and its nodes are stopping. Run `zenmesh up` to start your own node.")
@@ -132,27 +144,27 @@ def _run_concurrently(work: Callable[[Swarm], object], swarms: list[Swarm]) -> N
         list(threads.map(work, swarms))
 
 
-def _share(story: Story, swarms: list[Swarm]) -> None:
-    bob, last = swarms[0], swarms[-1]
-    with story.step(f"the nodes discover each other, although {last.name} started with only bob's ticket"):
+def _share(story: Story, swarms: list[Swarm], goal: str) -> None:
+    first, last = swarms[0], swarms[-1]
+    with story.step(f"the nodes discover each other, although {last.name} started with only {first.name}'s ticket"):
         until(lambda: len(last.ask("status").get("peers", ())) >= min(len(swarms) - 1, 2), "the nodes are connected")
         story.type(last, "zenmesh peers")
-    with story.step(f"bob shares an entry, and {last.name} reads it from another node"):
-        story.type(bob, """zenmesh memory put goal '"fix the cart"'""", quiet=True)
+    with story.step(f"{first.name} shares an entry, and {last.name} reads it from another node"):
+        story.type(first, f"""zenmesh memory put goal '"{goal}"'""", quiet=True)
         until(lambda: _agree(swarms), "all members have the entry")
         story.type(last, "zenmesh memory get goal")
 
 
 def _decide(story: Story, swarms: list[Swarm]) -> None:
-    bob = swarms[0]
+    first = swarms[0]
     with story.step("the swarms decide on a proposal: allow new members without a ticket to join by vote"):
         until(lambda: all(map(_has_vote, swarms)), "every queen has a vote")
         change = """--action set_parameter --details '{"name": "admission", "value": "vote"}'"""
-        story.type(bob, f"zenmesh propose FEDERATION_POLICY {change} --deadline 10m", quiet=True)
+        story.type(first, f"zenmesh propose FEDERATION_POLICY {change} --deadline 10m", quiet=True)
         until(
             lambda: all(swarm.ask("proposals").get("proposals") for swarm in swarms), "all members have the proposal"
         )
-        proposal = bob.call("proposals")["proposals"][0]["proposal"]
+        proposal = first.call("proposals")["proposals"][0]["proposal"]
         for swarm in swarms[:2]:
             story.type(swarm, f"zenmesh vote {proposal[:8]} approve", quiet=True)
         if len(swarms) > 3:  # two votes are too few

@@ -46,4 +46,4 @@ def test_documented_pip_command_installs_a_zenmesh_that_runs_the_demo(tmp_path: 
     assert {path.name.partition("-")[0] for path in shims} == PLACEHOLDERS
     run(python, "-I", "-c", IMPORTS)
     shown = run(tmp_path / "bin/zenmesh", "demo", PYTHONDONTWRITEBYTECODE="")
-    assert "its check passed" in shown
+    assert "Your refund is on its way" in shown

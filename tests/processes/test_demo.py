@@ -58,9 +58,29 @@ def assert_in_order(told: str, *parts: str) -> None:
         assert found, f"{part!r} does not follow:\n{told}"
 
 
+@pytest.mark.parametrize("count", [2, *in_soak(3, 4)])
+def test_demo_refunds_once_without_any_other_program(
+    surroundings: dict[str, str], tmp_path: Path, count: int
+) -> None:
+    surroundings["PATH"] = str(tmp_path / "no programs")
+    told = zenmesh("demo", "--swarms", str(count), env=surroundings, patience_s=PATIENCE_S).out
+    assert_in_order(
+        told,
+        '{"shop": "refund within a day"}',
+        "APPROVED",
+        "Order 7 is an espresso machine",
+        "moved",
+        "lost",
+        "shop$ zenmesh task questions\nno questions are open",
+        "Refund $480 to ada, for shop?",
+        "Your refund is on its way (receipt R-7).",
+        "billing$ cat payments.txt\npaid $480 for order 7\n\n",
+    )
+
+
 @pytest.mark.sandbox
 def test_demo_shows_a_move_a_question_a_lender_crash_and_a_branch(surroundings: dict[str, str]) -> None:
-    told = zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out
+    told = zenmesh("demo", "--coding", env=surroundings, patience_s=PATIENCE_S).out
     assert_in_order(
         told,
         *FEDERATION,
@@ -89,7 +109,7 @@ def test_script_replaces_the_agent_without_a_sandbox(surroundings: dict[str, str
     (tmp_path / "bwrap").chmod(0o755)
     surroundings["PATH"] = os.pathsep.join([str(tmp_path), *os.get_exec_path()])
     assert_in_order(
-        zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out,
+        zenmesh("demo", "--coding", env=surroundings, patience_s=PATIENCE_S).out,
         *FEDERATION,
         "bubblewrap failed to run: No permissions",
         "A script stands in for the agent",
@@ -110,7 +130,9 @@ def test_demo_reports_missing_git_and_bubblewrap_and_runs_the_rest(
     surroundings: dict[str, str], tmp_path: Path, count: int
 ) -> None:
     surroundings["PATH"] = str(tmp_path / "no programs")
-    ended = zenmesh("demo", "--swarms", str(count), "--json", env=surroundings, patience_s=PATIENCE_S).json
+    ended = zenmesh(
+        "demo", "--coding", "--swarms", str(count), "--json", env=surroundings, patience_s=PATIENCE_S
+    ).json
     conforms(ended, "demo")
     steps = "\n".join(row["step"] for row in ended["steps"])
     assert_in_order(steps, "install bubblewrap", "install git", "migrates to", "killed (kill -9)", "passed the check")

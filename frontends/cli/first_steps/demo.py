@@ -17,10 +17,11 @@ def demo(
     keep: Annotated[bool, typer.Option("--keep", help="Keep the homes and leave the nodes running.")] = False,
     web: Annotated[bool, typer.Option("--web", help="Watch a plan in the web UI and review its change.")] = False,
     as_json: JsonOption = False,
+    coding: Annotated[bool, typer.Option("--coding", help="Show a coding agent that fixes a failing test.")] = False,
 ) -> None:
     """Run a demo federation on this machine.
 
-    An agent fixes a failing test on a new branch. No API key is required.
+    Three teams handle a refund, while an agent migrates and a node is killed. No API key is required.
     """
     from frontends.demo.story import run_demo, run_web_demo
 
@@ -35,7 +36,7 @@ def demo(
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is signal.SIG_DFL:
             signal.signal(number, lambda number, _: sys.exit(128 + number))
-    ended = run_demo(swarms, keep, aloud=not as_json)
+    ended = run_demo(swarms, keep, aloud=not as_json, coding=coding)
     if as_json:
         print_json(ended)
 
