@@ -36,10 +36,10 @@ def run(sessions: int = SESSIONS, sleepers: int = SLEEPERS) -> Iterator[Figure]:
         with ThreadPoolExecutor(CLIENTS) as clients:
             list(clients.map(open_sessions, range(0, sessions, STEP)))
         yield Figure(name="sessions opened a second", value=f"{sessions / (time.perf_counter() - began):.0f}")
-        for first in range(0, sleepers, STEP):
-            node.call(
-                "task/submit-many", {"type": "chat", "items": [{"input": "sleep"}] * min(STEP, sleepers - first)}
-            )
+        for number in range(sleepers):
+            node.submit("chat", "sleep", key=f"sleeper/{number}")
+        last = node.task(key=f"sleeper/{sleepers - 1}")
+        assert any(last.refresh()["reason_code"] == "sleeping" for _ in patiently(PATIENCE_S, 1))
         assert any(_count_sleepers(node) == sleepers for _ in patiently(PATIENCE_S, 10))
         yield from _measure_idle(node, f"{sessions:,} sessions and {sleepers:,} sleeping tasks")
         assert node.submit("chat", session="user/0").result(PATIENCE_S) == 2, "the oldest state was lost"

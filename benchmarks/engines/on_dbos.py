@@ -9,8 +9,7 @@ from typing import Any
 
 from benchmarks.engines import SLEEP_S, STEPS, TASKS_PER_SLOT, TURNS, main, time_chats, time_steps
 
-POLL_S = 0.1  # the default of 1 s would leave slots idle
-MESSAGE_POLL_S = 0.01  # the default of 1 s would delay every turn
+POLL_S = 0.1  # the default of 1 s would leave slots idle, and delay every message
 
 
 def configure(**settings: object) -> Any:
@@ -61,7 +60,7 @@ async def chats(count: int) -> float:
     """Each chat is one workflow, which receives messages and publishes each reply as an event."""
     from dbos import SetWorkflowID
 
-    dbos = configure(notification_listener_polling_interval_sec=MESSAGE_POLL_S)
+    dbos = configure(notification_listener_polling_interval_sec=POLL_S)
 
     async def add_one(number: int) -> int:
         return number + 1
