@@ -23,8 +23,8 @@ def test_every_package_says_which_of_its_names_are_stable() -> None:
 
 
 def test_no_topic_has_two_pages() -> None:
-    sections = ("start", "guides", "operating", "reference")
-    names = [page.name for section in sections for page in (ROOT / "docs" / section).glob("*.md")]
+    sections = ("start", "guides", "operating", "reference", "coding")
+    names = [page.name for section in sections for page in (ROOT / "docs" / section).rglob("*.md")]
     assert sorted(names) == sorted(set(names))
 
 

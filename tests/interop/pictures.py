@@ -26,6 +26,7 @@ from tests.support.web import chromium, site
 pytestmark = [pytest.mark.chromium, pytest.mark.processes, pytest.mark.sandbox]
 
 GUIDES = ROOT / "docs/guides"
+CODING = ROOT / "docs/coding"
 PATIENCE_MS = 120_000
 SCREEN = "margin: 0; padding: 16px; width: fit-content; background: #1a1b20; font: 16px/20px 'DejaVu Sans Mono'"
 COLOURS = {"red": "#e5707a", "green": "#8fc878", "brown": "#e5c07b", "cyan": "#56b6c2", "brightblack": "#85878c"}
@@ -63,7 +64,7 @@ def save_terminal(browser, terminal, name, omitted=0):
     text = "\n".join("".join(cell(row[x]) for x in range(screen.columns)) for row in rows)
     text = text.replace("⎿", "└")  # the font lacks it
     page.set_content(f'<pre style="{SCREEN}">{text}</pre>')
-    page.locator("pre").screenshot(path=GUIDES / name)
+    page.locator("pre").screenshot(path=CODING / name)
 
 
 def with_dim_text(screen, *codes, select=pyte.Screen.select_graphic_rendition):

@@ -1,4 +1,4 @@
-"""Follows docs/guides/api-change.md on three nodes, with git, pytest and real agents on a scripted model."""
+"""Follows docs/coding/api-change.md on three nodes, with git, pytest and real agents on a scripted model."""
 
 import os
 import shlex
@@ -18,7 +18,7 @@ from tests.support.scripted_model import Say, ScriptedModel, Shell
 
 pytestmark = pytest.mark.processes
 
-(GUIDE,) = (one for one in documents() if one.name == "docs/guides/api-change.md")
+(GUIDE,) = (one for one in documents() if one.name == "docs/coding/api-change.md")
 SETTINGS = {
     ".zenmesh.toml": 'check = "pytest -q"\n',
     ".gitignore": "__pycache__/\n.pytest_cache/\n",

@@ -1,7 +1,7 @@
 """A local agent and `zenmesh chat` get the same inputs. The scripted model must receive the same from both.
 
 All that the user types or has in files stands in «these marks», so that it can be told from a program's own words.
-The remaining differences are listed in docs/reference/conversations-and-chat.md.
+The remaining differences are listed in docs/coding/reference/conversations-and-chat.md.
 """
 
 from __future__ import annotations

@@ -84,7 +84,7 @@ def knowing(*words):
 def test_the_commands_of_the_manual_work(swarms, model, tmp_path, monkeypatch):
     alice, bob, carol = swarms
     path = npm.coding_agents()
-    [page] = [page for page in documents() if page.name == "docs/start/coding-agents.md"]
+    [page] = [page for page in documents() if page.name == "docs/coding/start.md"]
     commands = [one for block in page.blocks() if "make interop" in (block.reason or "") for one in block.commands()]
     (tmp_path / "model.key").write_text(KEY)
     repository(tmp_path / "shop", {"api.md": "POST /orders/ID/cancel\n", ".gitignore": ".env\n", ".env": "cancel\n"})

@@ -21,7 +21,7 @@ API = {
 
 def options_of_the_guide(repo):
     """The options of the guide's `lend` command, without the agent and its key."""
-    (guide,) = (one for one in documents() if one.name == "docs/guides/reviews.md")
+    (guide,) = (one for one in documents() if one.name == "docs/coding/reviews.md")
     command = next(command.text for block in guide.blocks() for command in block.commands())
     words = shlex.split(command.replace("~/api", str(repo)))
     return words[words.index("--works-on") :]

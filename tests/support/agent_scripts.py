@@ -18,7 +18,7 @@ _QUESTION = {
 
 @dataclass(frozen=True, kw_only=True)
 class Script:
-    """One agent. The fields from `plan_files` on are the promises of docs/reference/presets.md."""
+    """One agent. The fields from `plan_files` on are the promises of docs/coding/reference/presets.md."""
 
     models: tuple[str, str]  # the lender's default, and the borrower's choice
     asking: Sequence[Step] = ()  # they ask "Which colour?"

@@ -30,7 +30,7 @@ from zenmesh.results import RESULTS
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs/reference/api.md"
-SETTINGS_PAGE = ROOT / "docs/reference/settings.md"
+SETTINGS_PAGE = ROOT / "docs/coding/reference/settings.md"
 MARK = "<!-- The rest is generated: python -m tests.support.api_reference -->\n"
 
 

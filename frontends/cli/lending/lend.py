@@ -29,7 +29,7 @@ Switch = bool | None
 
 _TERMS = (
     "your model vendor's terms may forbid sharing your API access with outsiders; see"
-    " docs/start/coding-agents.md#whom-you-may-lend-to"
+    " docs/coding/start.md#whom-you-may-lend-to"
 )
 _TESTING = "testing that the agent starts; large imports can take a while"
 _TRIED = {"preset", "key_file", "key_env", "model_api", "model_url", "models", "model_headers", "context_window"}

@@ -70,7 +70,7 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
     for name in ("mesh", "lending", "bootstrap", "wire"):
         (repo / f"{name}.py").write_text("raise SystemExit('the module of the user was imported')\n")
     assert run(python, "-c", "import zenmesh; print(zenmesh.__file__)").startswith(str(packages))
-    pages = "guides/python.md", "reference/python-coding.md", "reference/python-federation.md"
+    pages = "guides/python.md", "coding/reference/python-coding.md", "reference/python-federation.md"
     manual = "".join((ROOT / "docs" / page).read_text() for page in pages)
     examples = re.findall(r"```python\n(.*?)```", manual, re.DOTALL)
     printed = ""

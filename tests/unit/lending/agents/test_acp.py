@@ -140,5 +140,5 @@ def test_a_long_answer_is_bounded(adapter, tmp_path):
 
 @pytest.mark.long
 def test_the_manual_names_the_tested_versions():
-    page = (ROOT / "docs/reference/presets.md").read_text()
+    page = (ROOT / "docs/coding/reference/presets.md").read_text()
     assert all(f"`{name}` | `{preset.package}@{preset.version}`" in page for name, preset in PRESETS.items())

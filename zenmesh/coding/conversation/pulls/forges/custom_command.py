@@ -16,7 +16,7 @@ from zenmesh.errors import OperationFailed
 class CustomCommand(Forge):
     """A forge client that runs a command configured by the user.
 
-    docs/reference/pull-request-details.md defines the command's input and output.
+    docs/coding/reference/pull-request-details.md defines the command's input and output.
     """
 
     def _list(self) -> list[PullRequestInfo]:
