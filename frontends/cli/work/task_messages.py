@@ -38,7 +38,10 @@ def send(
     key: shared.KeyOption = None,
     is_shared: shared.SharedOption = False,
 ) -> None:
-    """Store a message for a task, whose worker takes it with `task.receive`."""
+    """Send a message to a task.
+
+    The message is stored until the worker takes it with `task.receive`.
+    """
     if text is not None and input_ is not None:
         raise UsageError("--text cannot be used with --input")
     value: object = None if text is None else typed_text(text)
@@ -57,7 +60,7 @@ def messages(
     key: shared.KeyOption = None,
     is_shared: shared.SharedOption = False,
 ) -> None:
-    """List the messages that were sent to a task, and whether it has received them."""
+    """List a task's messages, and which it has received."""
     found = node_of(home, credentials).task(task, key=key, shared=is_shared or None).messages()
 
     def show(_: object) -> None:
