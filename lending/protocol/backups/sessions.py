@@ -1,10 +1,12 @@
 """Brings a backup's sessions up to date. Sessions outlive their tasks, so the list of tasks does not cover them.
 
-The queen lists each session with a checksum of its head, and the backup requests those that it lacks.
+The queen lists each session with a checksum of its head, and the backup requests those that it lacks. Until
+it has them all, it keeps the hashes of their keys (see `sessions/expected.py`).
 """
 
 from __future__ import annotations
 
+import sys
 import zlib
 from collections.abc import Iterator
 from contextlib import suppress
@@ -12,11 +14,33 @@ from contextlib import suppress
 from msgspec import msgpack
 
 from lending.protocol.archive_io import SESSION_HEAD, SESSION_PREFIX
-from lending.protocol.backups.messages import MAX_SESSIONS
+from lending.protocol.backups.messages import MAX_SESSIONS, Record
+from lending.protocol.borrower.sessions.expected import expected_records, hash_key, read_expected
 from lending.protocol.borrower.sessions.records import SLOTS, Head, SessionRecords
 from lending.protocol.borrower.store import TaskStore
+from mesh.protocol.effects import RecordKind
 from wire import cbor
 from wire.errors import StoreError
+
+
+def begin_copy(store: TaskStore) -> list[Record]:
+    """Return the records that announce all sessions, including those that this node itself has never received."""
+    hashes = b""
+    with suppress(StoreError):
+        hashes = read_expected(store)
+        hashes += b"".join(map(hash_key, store.session_keys(SESSION_PREFIX, "", sys.maxsize)))
+    return _announce(hashes) if hashes else []
+
+
+def end_copy(store: TaskStore) -> list[Record]:
+    """Return the records that withdraw the announcement of the sessions that the backup now has."""
+    with suppress(StoreError):
+        return _announce(read_expected(store))
+    return []
+
+
+def _announce(hashes: bytes) -> list[Record]:
+    return [(int(RecordKind.EFFECT), cbor.encode_struct(effect)) for effect in expected_records(hashes)]
 
 
 def list_sessions(store: TaskStore, after: str) -> tuple[tuple[tuple[str, int], ...], str | None]:

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from lending.protocol.archive_io import Search
 from lending.protocol.backups.messages import MAX_LISTED, PART, Parcel, Record, WorkCopied, WorkCopy
-from lending.protocol.backups.sessions import list_sessions, session_records
+from lending.protocol.backups.sessions import begin_copy, end_copy, list_sessions, session_records
 from lending.protocol.borrower.store import TaskStore, checksum
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.terms import NO_TERMS
@@ -114,6 +114,7 @@ class Stream:
         self._page: Search | None = Search()  # the next page of the archive
         self._sessions_after: str | None = ""  # the last session that was listed; None once all were
         self._sessions: tuple[tuple[str, int], ...] = ()  # those that the parcel in flight lists
+        self._has_announced = False  # the backup expects sessions
         self._wanted: list[str] = []
         self._steps: deque[Iterator[bytes]] = deque()  # the archived steps that are still to be sent, per task
         self._is_new = True  # the backup may lack steps of the open tasks
@@ -122,7 +123,7 @@ class Stream:
     @property
     def is_copying(self) -> bool:
         """True until the backup has received every archived task."""
-        is_listing = self._page is not None or self._sessions_after is not None
+        is_listing = self._page is not None or self._sessions_after is not None or self._has_announced
         return is_listing or bool(self._wanted or self._steps) or self._has_ended_tasks
 
     @property
@@ -150,6 +151,8 @@ class Stream:
             self._room = max(SNAPSHOT_AFTER, sum(len(body) for _, body in snapshot))
         if self._is_new:
             self._is_new = False
+            self._queue += (announcement := begin_copy(self._store))
+            self._has_announced |= bool(announcement)
             busy = dict.fromkeys(task.session_key for task in self._store.all_active() if task.terms.session)
             self._steps += (session_records(self._store, key) for key in busy)
             self._steps += (self._store.archived_steps(task.key) for task in self._store.all_active())
@@ -157,6 +160,8 @@ class Stream:
         listed = () if self._wanted else self._next_page()
         ended = self._ended_tasks()
         records = *self._queue, *self._next_steps(), *ended
+        if self._has_announced and self._sessions_after is None and not self._steps:
+            self._has_announced, records = False, (*records, *end_copy(self._store))
         self._sessions = self._next_sessions()
         parcel = Parcel(records, None if snapshot is None else tuple(snapshot), listed, self._sessions)
         self._queue, self._queued = [], 0

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from lending.protocol.agent_io import StepResult
 from lending.protocol.archive_io import SESSION_HEAD
+from lending.protocol.borrower.sessions.expected import is_expected
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Effect, Task
 from lending.protocol.step_messages import StoredStep, state_digest
@@ -36,6 +37,7 @@ class Head(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 _HEAD = msgpack.Decoder(Head)
+_NOT_COPIED = Head(task="unknown", digest=b"unknown", size=1)  # no state matches it, so none can be read
 
 
 class SessionRecords:
@@ -45,8 +47,9 @@ class SessionRecords:
         self._store = store
 
     def read_head(self, key: str) -> Head:
-        data = self._read(key, SESSION_HEAD)
-        return Head() if data is None else _HEAD.decode(data)
+        if (data := self._read(key, SESSION_HEAD)) is not None:
+            return _HEAD.decode(data)
+        return _NOT_COPIED if is_expected(self._store, key) else Head()
 
     def write_head(self, key: str, head: Head, now: Instant, out: Outbox) -> None:
         self._write(key, SESSION_HEAD, msgpack.encode(head), now, out)

@@ -34,7 +34,10 @@ from zenmesh import results
 from zenmesh.agent_contract import SESSION_STATE, SESSION_STATE_TOO_LARGE
 from zenmesh.codes import Code, Coded
 
-_STATE_MISSING = "this node does not have the session's state, because it took over before its copy was complete"
+_STATE_MISSING = (
+    "this node does not have the session's state, because it took over before its copy was complete: remove the"
+    " session with `zenmesh session rm` to start again"
+)
 _STATE_CHANGED = "the session's state is no longer the one that this task started from"
 
 
@@ -119,7 +122,7 @@ class Sessions(Service):
     def _show(self, request_id: int, asked: ShowSession, now: Instant, out: Outbox) -> None:
         head = self._turns.records.read_head(key := self._key(asked))
         if (state := self._turns.records.read_state(key, head)) is None:
-            raise Refused(FailureKind.FAILED, f"{_STATE_MISSING}: remove the session with `zenmesh session rm`")
+            raise Refused(FailureKind.FAILED, _STATE_MISSING)
         self._answers.reply(request_id, {**self._row(key, head), "state": Raw(state)}, now, out)
 
     def _remove(self, request_id: int, asked: RemoveSession, now: Instant, out: Outbox) -> None:

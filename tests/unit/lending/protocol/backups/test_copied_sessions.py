@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from lending.protocol.backups import stream
+from lending.protocol.backups.sessions import list_sessions
+from lending.protocol.borrower.sessions import expected
 from lending.protocol.borrower.sessions.service import ListSessions, RemoveSession, ShowSession
+from lending.protocol.borrower.store import TaskStore
 from lending.protocol.commands import TaskRemove, TaskSubmit
 from lending.protocol.step_messages import state_digest
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, copy_of, take_over
-from tests.support.borrower import ask, refused
+from tests.support.borrower import ask, refused, submit
 from tests.support.lenders import forget_feature
 from tests.support.shared_fleet import shared_fleet
 from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
@@ -49,6 +53,40 @@ def test_a_returning_backup_catches_up_on_sessions_that_have_no_tasks(is_removed
     sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
     take_over(sim)
     assert chat.state(SPARE) == (None if is_removed else 2)
+    assert not expected.read_expected(sim.node(SPARE).services.find(TaskStore))
+
+
+@pytest.mark.parametrize("page_bytes", [expected.PAGE_BYTES, expected.HASH_BYTES])
+def test_a_session_that_a_backup_has_not_received_fails_instead_of_starting_empty(
+    monkeypatch: pytest.MonkeyPatch, page_bytes: int
+) -> None:
+    sim, agents = backed()
+    sim.world.crash(sim[SPARE])
+    chat = Chat(sim, agents)
+    chat.end(b"1")
+    sim.world.run(15 * SECOND)
+    monkeypatch.setattr(expected, "PAGE_BYTES", page_bytes)
+    monkeypatch.setattr(stream, "list_sessions", lambda store, after: ((), after))  # it never gets that far
+    sim.world.start(sim[SPARE])
+    sim.world.run_until(lambda: copy_of(sim)["state"] == "copying" and copy_of(sim)["changes"] == 0)
+    take_over(sim)
+    monkeypatch.setattr(stream, "list_sessions", list_sessions)
+
+    def begin_turn(session: str = "chat") -> None:
+        submit(sim, SPARE, key=f"turn {len(agents.runs)}", session=session)
+        chat.follow()
+
+    assert "before its copy was complete" in refused(sim, SPARE, ShowSession(**CHAT)).message
+    for _ in range(2):
+        begin_turn()
+        assert "before its copy was complete" in chat.answer(chat.send(SESSION_STATE)).error
+        chat.end()
+    begin_turn("new")
+    assert chat.get(SESSION_STATE) == b"null"
+    chat.end()
+    assert ask(sim, SPARE, RemoveSession(**CHAT))["removed"]
+    begin_turn()
+    assert chat.get(SESSION_STATE) == b"null"
 
 
 def test_an_older_backup_prevents_sessions() -> None:
