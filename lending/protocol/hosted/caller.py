@@ -75,6 +75,8 @@ class PendingCancel(Struct, frozen=True, array_like=True):
     key: str
     owner: Bytes16
     is_done: bool = False
+    deadline_passed: bool = False
+    work: bytes = b""  # see `_identify_work`
 
 
 class HostedCalls(Service):
@@ -158,6 +160,8 @@ class HostedCalls(Service):
 
     def restrict(self, task: Task, want: Requirements) -> Requirements:
         """Return a queued task's requirements, given what has happened to its key."""
+        if (cancel := self._cancels.get(task.key)) is not None:
+            return want._replace(hosted=True, owner=SwarmId(cancel.owner))
         try:
             choice = load_choice(self._store, task.key) if _may_have_acted(task) else None
             owner = self._tasks.sessions.head_of(task).owner if choice is None else choice.owner
@@ -181,7 +185,7 @@ class HostedCalls(Service):
             self._tasks.queue.put(task, want._replace(hosted=False))
         elif why := why_ordinary or self._obstacle(task, owner, head):
             self._tasks.terminate(task, TaskState.FAILED, why, now, out)
-        elif now < self._busy_until.get((owner, task.type), 0):
+        elif self._awaits_cancel(task) or now < self._busy_until.get((owner, task.type), 0):
             return False
         elif (channel := self._channel(owner)).has_room and (peer := channel.peer) is not None:
             self._tasks.hand_to_owner(task, owner, peer, now, out)
@@ -191,6 +195,11 @@ class HostedCalls(Service):
         else:
             return False
         return True
+
+    def _awaits_cancel(self, task: Task) -> bool:
+        """Return True if the task cannot take over a request with its key, so the owner must first cancel that."""
+        cancel = self._cancels.get(task.key)
+        return cancel is not None and (cancel.deadline_passed or cancel.work != _identify_work(task))
 
     def _why_ordinary(self, task: Task, head: Head) -> str:
         """Return why a task that no owner has seen needs an ordinary agent, or "". Raises StoreError."""
@@ -277,6 +286,7 @@ class HostedCalls(Service):
         call.is_accepted = choice is not None and choice.is_accepted and choice.run == call.run
         answers = [] if task is None else self._answers(call, task)
         call.answering = tuple(one.question for one in answers)
+        cancel = self._cancels.get(call.key)
         return HostedRequest(
             id=call.id,
             key=call.key,
@@ -289,6 +299,7 @@ class HostedCalls(Service):
             answers=tuple(answers),
             stream=None if task is None else self._mirror.position(task),
             messages=() if task is None else call.messages.build(task),
+            deadline_passed=cancel is not None and cancel.deadline_passed,
         )
 
     def _work_of(self, task: Task, now: Instant) -> HostedWork:
@@ -344,7 +355,11 @@ class HostedCalls(Service):
         task.warn(Code.CANCEL_UNCONFIRMED, why)
         self._store.save(task, now)
         self._store.commit(now, out)
-        self._save(PendingCancel(task.id, task.run, task.key, task.terms.owner), out)
+        is_overdue = task.code == Code.DEADLINE_PASSED
+        cancel = PendingCancel(
+            task.id, task.run, task.key, task.terms.owner, deadline_passed=is_overdue, work=_identify_work(task)
+        )
+        self._save(cancel, out)
         self._open(task.id, task.run, task.key, SwarmId(task.terms.owner), now).is_cancelled = True
 
     def _keep(self, cancel: PendingCancel) -> None:
@@ -399,7 +414,7 @@ class HostedCalls(Service):
                 self._on_state(call, peer, report, now, out, is_answer=is_answer)
         except StoreError:
             self._context.timers.set(("hosted", call.id), now + RETRY_AFTER, partial(self._ask_again, call))
-        if not had_room or report.status in REFUSALS:
+        if not had_room or call.is_cancelled or report.status in REFUSALS:
             self._tasks.may_begin(now, out)
 
     def _ask_again(self, call: Call, now: Instant, out: Outbox) -> None:
@@ -493,6 +508,11 @@ class HostedCalls(Service):
     def _acknowledge(self, peer: PeerId, report: HostedReport, call: Call | None, now: Instant, out: Outbox) -> None:
         request = HostedRequest(id=report.id, key="-", seen=report.version, cancel=call is None)
         self._direct.send(peer, MessageType.HOSTED_REQUEST, request, now, out)
+
+
+def _identify_work(task: Task) -> bytes:
+    """Return a hash of what the owner compares when a request repeats a key."""
+    return sha256(cbor.encode([task.digest, task.terms.user, task.terms.session]))[:16]
 
 
 def _may_have_acted(task: Task) -> bool:

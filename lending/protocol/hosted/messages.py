@@ -94,6 +94,7 @@ class HostedRequest(Struct, frozen=True, array_like=True, kw_only=True):
     seen: Natural = 0  # the `version` of the latest report that the caller has processed
     stream: StreamPosition | None = None  # the end of the stream that the caller has, unless `number` is 0
     messages: Annotated[tuple[HostedMessage, ...], Meta(max_length=MAX_MESSAGES)] = ()  # those without a receipt
+    deadline_passed: bool = False  # with `cancel`: the task fails instead, so that its steps are not undone
 
     @property
     def size(self) -> int:

@@ -58,6 +58,7 @@ REPORTS_PER_STEP = 64
 MAX_EARLIER = 16  # how many earlier requests with one key are recognized
 
 BY_CALLER = Coded(Code.CALL_CANCELLED, "the caller has cancelled the request")
+OVERDUE = Coded(Code.DEADLINE_PASSED, "the task's deadline has passed at the caller")
 BLOCKED = Coded(Code.CANCELLED, "the caller was blocked")
 
 
@@ -239,7 +240,10 @@ class Hosting(Service):
         if request.cancel:
             self._never_start(caller, request)
             if not task.cleans_up:
-                self._tasks.terminate(task, TaskState.CANCELLED, BY_CALLER, now, out)
+                state, why = (
+                    (TaskState.FAILED, OVERDUE) if request.deadline_passed else (TaskState.CANCELLED, BY_CALLER)
+                )
+                self._tasks.terminate(task, state, why, now, out)
         watch = self._watch(peer, request.id, task)
         watch.messages.take(task, request.messages, now, out)
         watch.late = tuple(one.question for one in request.answers if not self._take(task, one, now, out))

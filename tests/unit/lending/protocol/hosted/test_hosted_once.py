@@ -2,7 +2,7 @@
 
 import pytest
 
-from lending.protocol.agent_io import PoolsChanged
+from lending.protocol.agent_io import PoolsChanged, StepAsked, StepResult
 from lending.protocol.borrower.reruns import TaskRetry
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import Drain, TaskAnswer, TaskRemove, TaskStop, TaskWait
@@ -17,6 +17,7 @@ from wire import cbor
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import MessageType
+from zenmesh.agent_contract import HAS_HANDLERS
 
 TWO = {"beta": (hosted(),), "gamma": (hosted(),)}
 
@@ -175,6 +176,34 @@ def test_a_cancellation_reaches_an_owner_that_was_cut_off(takes_s, state, warnin
     world.agents.takes = 1000
     assert wait(world.sim, retry(world, task))["state"] == "DONE"
     assert len(world.agents.runs) == (1 if state == "DONE" else 2)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_new_task_with_the_key_does_not_withdraw_an_unconfirmed_cancellation(is_removed):
+    world = World()
+    task, _ = world.start(key="k", input=b"5000")
+    drop(world, MessageType.HOSTED_REQUEST)
+    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    if is_removed:
+        ask(world.sim, "alpha", TaskRemove(all=True))
+    corrected = submit(world.sim, key="k", input=b"50")
+    world.run(1)
+    drop(world)
+    assert wait(world.sim, corrected)["error_code"] == "key_reused"
+    assert [one["state"] for one in world.tasks()] == ["CANCELLED"]
+    assert is_removed or world.show(task)["warning_codes"] == []
+
+
+def test_a_request_that_passes_its_deadline_is_not_undone_and_can_be_retried():
+    world = World()
+    task, run = world.start(key="k", deadline_s=5)
+    tell(world.sim, "beta", StepAsked(run=run.order.run, call=1 << 20, name=HAS_HANDLERS, result=StepResult(b"null")))
+    assert wait(world.sim, task)["error_code"] == "deadline_passed"
+    world.run(10)
+    assert [(one["state"], one["error_code"]) for one in world.tasks()] == [("FAILED", "deadline_passed")]
+    assert world.show(task)["warning_codes"] == []
+    world.agents.takes = 1000
+    assert wait(world.sim, retry(world, task))["state"] == "DONE"
 
 
 def test_a_retry_that_the_owner_postpones_does_not_go_elsewhere():
