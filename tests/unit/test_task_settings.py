@@ -170,7 +170,7 @@ def test_a_command_has_the_settings_that_the_table_names(command, front_end):
 
 def test_mcp_hives_and_plans_have_the_settings_that_the_table_names():
     of_mcp = inspect.signature(Tools.submit_task).parameters.keys()
-    assert of_mcp - {"self", "type", "other_types", "text", "input"} == names("mcp")
+    assert of_mcp - {"self", "type", "other_types", "text", "input", "key"} == names("mcp")
     assert set(requests.Submit.__struct_fields__) - {"type", "text", "input", "continues"} == names("hive")
     assert STEP_FIELDS.keys() - {"type", "project", "text"} == names("plan")
     assert set(requests.Step.__struct_fields__) <= STEP_FIELDS.keys()

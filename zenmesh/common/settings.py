@@ -321,7 +321,7 @@ _ROWS = (
     ),
     Setting(
         "subtask_depth", int, "--subtask-depth N", "Let the agent submit subtasks, up to N levels deep.",
-        _RIGHT, "submit map", bounds=(0, 4), stored="subtask_depth",
+        _RIGHT, "submit map mcp", bounds=(0, 4), stored="subtask_depth",
     ),
     Setting(
         "ask", list, "--ask PROJECT", "Let the agent send questions, but no files, to this project. Repeatable.",
