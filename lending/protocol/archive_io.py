@@ -155,6 +155,10 @@ class TaskArchive(Protocol):
         """Return the first keys of stored sessions that start with `prefix` and sort after `after`."""
         ...
 
+    def session_sizes(self) -> dict[bytes, int]:
+        """Return the size in bytes of the sessions of each caller of a hosted agent."""
+        ...
+
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
         """Return the root hashes of the file trees used by tasks that ended at or after `since_ms`.
 

@@ -19,6 +19,7 @@ from typing import Any
 
 from lending.protocol.archive_io import (
     SESSION_HEAD,
+    SESSION_PREFIX,
     STEP_PREFIX,
     ArchivedTask,
     ArchiveWritten,
@@ -30,6 +31,7 @@ from lending.protocol.archive_io import (
 )
 from mesh.storage.files import FILE_MODE, POSIX, disk_errors
 from wire.errors import CorruptLog, StoreError
+from wire.ids import SWARM_ID_SIZE
 
 VERSION = 1  # a release that increases this must also store it as the file's `application_id`
 ROW_BYTES = 400  # approximate size of one task's columns and indexes
@@ -242,6 +244,16 @@ class SqliteArchive:
         query, values = SESSION_KEYS.format("sqlite_autoindex_effects_1"), {"prefix": prefix, "after": after}
         with self._errors():
             return [key for (key,) in self._reader.execute(query, {**values, "limit": limit})]
+
+    def session_sizes(self) -> dict[bytes, int]:
+        query = f"""
+            SELECT substr(task_key, -{2 * SWARM_ID_SIZE}) AS caller, sum(length(record)) FROM effects
+            WHERE task_key > :prefix AND task_key < :prefix || x'ff' AND substr(task_key, -1) != char(30)
+            GROUP BY caller
+        """  # see `session_key`
+        with self._errors():
+            rows = self._reader.execute(query, {"prefix": SESSION_PREFIX})
+            return {bytes.fromhex(caller): size for caller, size in rows}
 
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
         query = """

@@ -366,6 +366,10 @@ class TaskStore(Service):
         recent = (key for key, name in self._effects if name == SESSION_HEAD and key.startswith(prefix))
         return sorted({*archived, *(key for key in recent if key > after)})[:limit]
 
+    def session_sizes(self) -> dict[bytes, int]:
+        """Return the size in bytes of each caller's archived sessions. This scans all sessions."""
+        return {} if self._archive is None else self._archive.session_sizes()
+
     def step_features(self, task: Task) -> list[Feature]:
         """Return the features that a lender needs to read the repeatable steps that earlier attempts have stored."""
         with suppress(StoreError):

@@ -17,6 +17,7 @@ from lending.protocol.borrower.submission import MAX_BYTES, MAX_QUEUE, Submissio
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.terms import Request
 from lending.protocol.commands import PRIORITIES, TaskSubmit
+from lending.protocol.config import config_of
 from lending.protocol.hosted.messages import MAX_HOPS, HostedRequest, HostedWork, Status
 from lending.protocol.lender.lending import Lending
 from mesh.protocol.core.context import Context
@@ -64,6 +65,8 @@ class Admission:
         self._submission = submission
         self._lending = lending
         self._accounts: dict[bytes, _Account] = {}  # by caller
+        self._session_sizes: dict[bytes, int] = {}  # by caller
+        self._measure_at: Instant = 0
         self._day = 0
         self._today: Counter[tuple[bytes, str]] = Counter()  # by caller and type; it restarts with the node
 
@@ -76,6 +79,8 @@ class Admission:
         _check_work(work)
         pool = self._pool_for(peer, work, now)
         account = self._check_room(caller, key, pool, len(work.input), now)
+        if work.session:
+            self._check_sessions(caller, now)
         origin = Request(key=request.key, id=request.id, size=len(work.input))
 
         def prepare(task: Task) -> None:
@@ -124,6 +129,13 @@ class Admission:
         if why := next((rule for rule, applies in rules.items() if applies), ""):
             raise Refusal(Status.BUSY, why)
         return account
+
+    def _check_sessions(self, caller: SwarmId, now: Instant) -> None:
+        """Limit the disk space of a caller's sessions, which a full archive never evicts."""
+        if now >= self._measure_at:
+            self._session_sizes, self._measure_at = self._store.session_sizes(), now + RECOUNT_AFTER
+        if self._session_sizes.get(caller, 0) > config_of(self._context).archive_bytes:
+            raise Refusal(Status.BUSY, "this swarm's sessions exceed its storage limit: ask the owner to remove some")
 
     def _count(self, prefix: str, now: Instant) -> _Account:
         account = _Account(now)

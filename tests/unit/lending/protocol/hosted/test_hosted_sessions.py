@@ -1,5 +1,7 @@
 """The sessions of a hosted agent stay with one owner, which keeps their state for each caller."""
 
+from dataclasses import replace
+
 from lending.protocol.borrower.sessions.service import RemoveSession, ShowSession
 from lending.protocol.commands import Drain
 from tests.support.borrower import pool, show, sim_of, submit, wait
@@ -41,6 +43,24 @@ def test_a_removed_session_starts_again_without_the_owners_state():
         chat.queue(key)
         assert (chat.follow(), chat.get(SESSION_STATE)) == (key, before)
         chat.end(b'"new"')
+
+
+def test_a_caller_cannot_fill_the_owners_disk_with_sessions():
+    chat = start()
+    context = chat.sim.node("beta").context
+    context.config = replace(context.config, archive_bytes=20_000)
+    chat.end(b'"%s"' % (b"x" * 30_000))
+    chat.sim.world.run(60 * SECOND)
+    refused = chat.queue("second", session="other", swarms=("beta",))
+    chat.sim.world.run(2 * SECOND)
+    assert "sessions exceed its storage limit" in show(chat.sim, refused)["reason"]
+    submit(chat.sim, "gamma", session="chat", swarms=("beta",))
+    chat.follow()
+    assert chat.run.order.caller == "gamma"
+    ask(chat.sim, "beta", RemoveSession(**CHAT, caller="alpha"))
+    chat.sim.world.run(60 * SECOND)
+    chat.follow()
+    assert chat.run.order.caller == "alpha"
 
 
 def test_a_new_turn_cancels_the_running_one_at_the_owner():
