@@ -98,6 +98,7 @@ class AgentHandler(RequestHandler):
             task = await self._tasks.find(user, params.id)
             if task.info["state"] in ENDED or not await task.cancel():
                 raise errors.TaskNotCancelableError("the task has already ended")
+            await task.refresh()  # a hosted agent's request gets its warning after the cancellation
             return await self._snapshot(task)
 
     async def on_list_tasks(

@@ -26,6 +26,10 @@ if TYPE_CHECKING:
     from zenmesh.results import OpenQuestion, TaskInfo
 
 STREAM, RESULT = "stream", "result"  # the IDs of a task's artifacts
+_CANCEL_WARNINGS: dict[str, str] = {  # without the name of the hosted agent's owner
+    Code.CANCEL_UNCONFIRMED: "the agent has not confirmed the cancellation yet, and may still complete the task",
+    Code.CANCEL_TOO_LATE: "the agent had already completed the task",
+}
 
 
 async def caller_questions(node: AsyncClient, info: TaskInfo) -> list[OpenQuestion]:
@@ -50,6 +54,8 @@ async def read_status(node: AsyncClient, info: TaskInfo) -> TaskStatus:
         status.state = TaskState.TASK_STATE_COMPLETED
     elif info["state"] == "CANCELLED":
         status.state = TaskState.TASK_STATE_CANCELED
+        if code := next((one for one in info.get("warning_codes", ()) if one in _CANCEL_WARNINGS), None):
+            text, message_id = _CANCEL_WARNINGS[code], f"{info['id']}-{code}"
     elif info["state"] == "FAILED":
         is_invalid = info.get("error_code") == Code.INVALID_INPUT
         status.state = TaskState.TASK_STATE_REJECTED if is_invalid else TaskState.TASK_STATE_FAILED
@@ -117,7 +123,7 @@ class TaskView:
         return events
 
     async def _read_stream(self) -> bool:
-        """Read the stream's new items without waiting, and return True if there were any."""
+        """Read the items that the node already has, and return True if there were any."""
         start = self.cursor
         while True:
             page = await self._node.call("task/stream", {"task": self._id, "after": self.cursor})
@@ -128,7 +134,7 @@ class TaskView:
                     self._has_stream = True
                 else:
                     self._values, self._sent = [], None
-            if page["ended"] or not page["items"]:
+            if not page.get("more"):  # a busy stream may never return an empty page
                 return self.cursor != start
 
     async def _result(self, info: TaskInfo) -> list[Artifact]:

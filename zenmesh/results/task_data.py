@@ -118,6 +118,8 @@ class StreamPage(TypedDict):
     """Whether the task has ended and no more items follow."""
     state: str
     """The task's state. The stream is complete only if it ends in the state `DONE`."""
+    more: NotRequired[bool]
+    """Present and true if the page is full, so the node may already have further items."""
     seen: NotRequired[list[str]]
     """With `waiting`: the value to pass as `seen` in the next request."""
     reader: NotRequired[int]

@@ -197,7 +197,7 @@ class StreamGroups(Service):
             reader = group.readers[number]
             try:
                 task = self._pages.find(reader.task)
-                page, page_size, is_full = self._pages.page(task, reader.after, reader.seen)
+                page, page_size = self._pages.page(task, reader.after, reader.seen)
             except (Refused, StoreError):
                 task = None
             if task is None or task.id != reader.task:
@@ -207,10 +207,10 @@ class StreamGroups(Service):
                 page["reader"] = number
                 pages.append(page)
                 size += page_size + _ITEM_BYTES * len(page["items"])
-                self._advance(group, number, page, is_full)
+                self._advance(group, number, page)
         return pages, dropped
 
-    def _advance(self, group: _Group, number: int, page: results.StreamPage, is_full: bool) -> None:
+    def _advance(self, group: _Group, number: int, page: results.StreamPage) -> None:
         if page["ended"]:
             self._leave(group, number)
             return
@@ -218,7 +218,7 @@ class StreamGroups(Service):
         reader.after = page["items"][-1]["cursor"]
         if "seen" in page:
             reader.seen = dict.fromkeys(page["seen"])
-        if is_full:
+        if "more" in page:
             group.changed[number] = None
 
     def _on_withdrawn(self, notice: RequestWithdrawn, now: Instant, out: Outbox) -> None:

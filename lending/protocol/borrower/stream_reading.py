@@ -76,8 +76,8 @@ class StreamPages:
         except ValueError:
             return True
 
-    def page(self, task: Task, after: str, seen: Seen) -> tuple[results.StreamPage, int, bool]:
-        """Return the items after a cursor, the size of their values, and whether more may follow. Raises Refused."""
+    def page(self, task: Task, after: str, seen: Seen) -> tuple[results.StreamPage, int]:
+        """Return the items after a cursor, and the size of their values. Raises Refused."""
         log = StreamLog(task.lines) if task.ended else self._store.live(task).stream
         items = iter([Item("gap", "")]) if task.ended and after and not log else log.read(after)
         rows: list[results.StreamItem] = []
@@ -100,7 +100,9 @@ class StreamPages:
         page: results.StreamPage = {"id": task.id, "items": rows, "ended": ended, "state": task.state.value}
         if seen is not None:
             page["seen"] = told
-        return page, size, size > MAX_WRITE or len(rows) == PAGE_ITEMS
+        if not ended and (size > MAX_WRITE or len(rows) == PAGE_ITEMS):
+            page["more"] = True
+        return page, size
 
     def _questions(self, task: Task) -> dict[str, Callable[[], results.TaskEvent]]:
         """Return a function that formats each open question of a task and its subtasks, by a name that is unique."""

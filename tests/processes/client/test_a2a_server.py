@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import ssl
 import uuid
@@ -52,6 +53,10 @@ async def desk(task: Task, text: str) -> object:
         case "same":
             task.write("sa")
             task.write("me")
+        case "long":
+            for number in range(4500):
+                task.write(f"{number} ")
+            await task.ask_async("More?", to="caller")
         case "cleanup":
             task.on_cancel("release", lambda: None)
             await task.ask_async("Wait?", to="caller")
@@ -322,6 +327,37 @@ def test_a_restarted_stream_replaces_its_artifact(desk: Desk, agent: str) -> Non
 
 def test_a_result_that_repeats_the_stream_is_sent_once(desk: Desk) -> None:
     assert artifacts(desk.client().send("same")) == {"stream": [{"text": "same"}]}
+
+
+def test_an_open_task_shows_all_pages_of_its_stream(desk: Desk) -> None:
+    text = "".join(f"{number} " for number in range(4500))
+    assert artifacts(desk.client().send("long")) == {"stream": [{"text": text}]}
+
+
+def test_a_stream_that_never_pauses_is_still_forwarded() -> None:
+    from frontends.a2a.views import TaskView
+
+    class BusyNode:
+        """Has received another token whenever it is asked."""
+
+        tokens = iter("abc")
+
+        async def call(self, operation: str, fields: dict) -> dict:
+            token = next(self.tokens)
+            return {"items": [{"kind": "value", "value": token, "cursor": token}], "ended": False}
+
+    info = {"id": "1", "state": "RUNNING", "attempt": 1, "progress": 0, "submitted_ms": 0, "ended_ms": None}
+    view = TaskView(BusyNode(), info)
+    assert [asyncio.run(view.updates(info))[0].artifact.parts[0].text for _ in range(3)] == ["a", "b", "c"]
+
+
+def test_a_cancellation_that_the_owner_has_not_confirmed_says_so(desk: Desk) -> None:
+    client = desk.client(agent="hosted")
+    task = client.send("twice")
+    with desk.federation.pause("owner"):
+        cancelled = client.cancel(task).json()
+    assert (state(cancelled), "may still complete" in status_text(cancelled)) == ("CANCELED", True)
+    desk.federation.wait_for(lambda: "message" not in client.get(task).json()["status"])
 
 
 def test_a_cancelled_task_stays_cancelled_during_its_cleanup(desk: Desk) -> None:
