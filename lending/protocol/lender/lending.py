@@ -83,6 +83,7 @@ from wire.types import MessageType
 from zenmesh import results
 
 OWNER_GRACE = LEASE_TTL // 100 + 2 * SECOND  # clock rates differ by at most 1%
+RESTART_PATIENCE = 10 * SECOND  # how long a new run on an open lease may wait for an agent that has exited
 MAX_ANSWERS = 512  # grants kept for repeated requests; each takes about 700 bytes
 MAX_GRANTED = 500  # leases that fit into one LEASE_GRANT
 
@@ -583,6 +584,15 @@ class Lending(Service):
             return
         agent.ready, agent.problem, agent.problem_code = False, notice.reason, notice.code
         self._roster.shared.update(agent)
-        if agent.run is not None and not agent.run.started:
-            self._runs.lose(agent.run, notice.reason, now, out)
+        self._lose_unstarted(agent, now, out)
         self._publish(now, out)
+
+    def _lose_unstarted(self, agent: Agent, now: Instant, out: Outbox) -> None:
+        """Give back the run that waits for an unavailable agent. Repeat while its lease may bring another."""
+        if agent.run is not None and not agent.run.started:
+            self._runs.lose(agent.run, agent.problem, now, out)
+        self._context.timers.set(("agent gone", agent.name), now + RESTART_PATIENCE, partial(self._still_gone, agent))
+
+    def _still_gone(self, agent: Agent, now: Instant, out: Outbox) -> None:
+        if agent.problem and agent.lent is not None:
+            self._lose_unstarted(agent, now, out)

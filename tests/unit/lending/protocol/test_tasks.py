@@ -536,6 +536,15 @@ def test_a_task_that_waits_for_a_broken_agent_says_so() -> None:
     assert str(waits["reason"]).endswith("cannot start at alpha; indexer-1: there is no program 'x'")
 
 
+def test_a_task_goes_elsewhere_if_its_leased_agent_has_already_failed() -> None:
+    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
+    ask(sim, "alpha", RequestAgents(type="indexer", swarm="beta", duration_s=600))
+    sim.world.deliver(sim["beta"], Notice(body=AgentGone(agent="indexer-1", reason="the disk is full")))
+    task = submit(sim)
+    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+    assert [run.host for run in agents.runs] == ["gamma"]
+
+
 def test_an_agent_is_busy_until_it_has_stopped() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 10 * SECOND
