@@ -1,4 +1,4 @@
-"""Runs the chat of docs/guides/sessions.md with FastAPI and a real node, in a namespace that has only loopback."""
+"""Runs the chat of docs/guides/chat-applications.md with FastAPI and a real node, in a loopback-only namespace."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def stream(history):
 
 
 def test_the_guides_chat_streams_asks_and_stops(tmp_path: Path) -> None:
-    (guide,) = (one for one in documents() if one.name == "docs/guides/sessions.md")
+    (guide,) = (one for one in documents() if one.name == "docs/guides/chat-applications.md")
     for name, block in zip(("assistant.py", "web.py"), guide.blocks(), strict=False):
         (tmp_path / name).write_text(block.text)
     (tmp_path / "llm.py").write_text(MODEL)

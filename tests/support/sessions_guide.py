@@ -1,4 +1,4 @@
-"""Uses the chat of docs/guides/sessions.md as a browser would. Its modules are in the working directory."""
+"""Uses the chat of docs/guides/chat-applications.md as a browser would. Its modules are in the working directory."""
 
 import json
 import os
