@@ -15,11 +15,13 @@ from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lending.protocol.agent_io import StepResult
 from lending.protocol.borrower.derivation import derive_rerun
 from lending.protocol.borrower.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.notices import HandlersRegistered, RunStopped, TaskEnded
+from lending.protocol.borrower.starts import start_of_cleanup
 from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.task import STOP_MS, Task
 from lending.protocol.borrower.tasks import Tasks
@@ -100,6 +102,8 @@ class Cleanups(Service):
             cleans_up=cancelled.id,
         )
         derive_rerun(task, cancelled)
+        if cancelled.parent:
+            task.terms = replace(task.terms, start=start_of_cleanup(self._store, cancelled, self._context.me.swarm))
         task.files, task.repo = cancelled.files, cancelled.repo
         task.after, task.blocked = cancelled.after, bool(cancelled.after)
         task.retries, task.deadline_ms, task.in_batch = RETRIES, None, ""

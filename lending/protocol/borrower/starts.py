@@ -28,6 +28,15 @@ def detach(store: TaskStore, task: Task, starter: Task, me: bytes) -> None:
     task.parent, task.terms = "", replace(task.terms, start=start)
 
 
+def start_of_cleanup(store: TaskStore, subtask: Task, me: bytes) -> Start:
+    """Return what a subtask's cleanup, which has no parent, keeps from the tasks above it. Raises StoreError."""
+    chain = [subtask]
+    while chain[-1].parent and (parent := store.get(chain[-1].parent)) is not None:
+        chain.append(parent)
+    is_allowed = not chain[-1].parent and may_use_open_agents(chain[-1], me)
+    return Start(by="", payers=(), lenders=tuple(lenders_above(chain)), may_use_open_agents=is_allowed)
+
+
 def lenders_above(chain: Sequence[Task]) -> list[str]:
     """Return the lenders that can influence a new subtask. `chain` is its parent and the parent's ancestors."""
     earlier = start.lenders if (start := chain[-1].terms.start) else ()

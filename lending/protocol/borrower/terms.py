@@ -14,9 +14,9 @@ MAX_SUBTASKS = 1000  # per task, counting started tasks and all levels of descen
 
 
 class Start(Struct, frozen=True, array_like=True, kw_only=True):
-    """What a task that `task.start` has started keeps from its starter."""
+    """What a task that `task.start` has started keeps from its starter, or a cleanup from its subtask's parents."""
 
-    by: str  # the starter's ID
+    by: str  # the starter's ID; empty for a subtask's cleanup
     payers: tuple[str, ...]  # the starter, and the tasks whose limits applied to the starter
     lenders: tuple[str, ...]  # the peers that ran the tasks that have led to it
     may_use_open_agents: bool  # the user named this swarm with `--to` for the first of those tasks

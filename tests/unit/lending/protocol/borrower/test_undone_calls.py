@@ -94,3 +94,14 @@ def test_a_call_also_waits_for_the_cleanups_below_its_subtask(caller: Worker) ->
     end(worker_of(caller, inner, is_cleanup=True), value=b"null")
     assert show(caller.sim, {"id": cleanup})["error_code"] == "cleaned_up"
     assert start_with_handlers(caller) not in (subtask, inner, cleanup)
+
+
+@pytest.mark.parametrize("swarms", [(), ("alpha", "beta")], ids=["the agent's choice", "the user's choice"])
+def test_a_subtasks_cleanup_reaches_an_open_agent_only_if_the_subtask_could(swarms: tuple[str, ...]) -> None:
+    own = pool("other", lend_to=(), closed=True), pool("shell", lend_to=())
+    caller = Worker(*sim_of({"alpha": own, "beta": (pool(),)}), subtask_depth=2, swarms=swarms)
+    subtask = caller.answer(caller.call("start", swarms=["alpha"], subtask_depth=1)).subtask
+    worker_of(caller, subtask).put(HAS_HANDLERS, b"null")
+    caller.cancel()
+    cleanup = worker_of(caller, subtask, is_cleanup=True)
+    assert ("not lent to beta" in cleanup.answer(cleanup.call("start", type="shell")).error) == (not swarms)
