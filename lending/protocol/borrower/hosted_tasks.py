@@ -40,7 +40,13 @@ def owner_key(namespace: bytes, key: str) -> str:
 
 
 def pin_to_pool(task: Task, pool: Pool, own_swarm: bytes) -> None:
-    """Make a top-level task run on this node's hosted pool, with the permissions that the pool gives its agent."""
+    """Keep a task and its calls on this node, whose hosted pool runs it.
+
+    A top-level task gets the permissions that the pool gives its agent. Any other has at most those of its parent.
+    """
+    if task.parent or task.terms.start:
+        task.swarms, task.terms = (own_swarm,), structs.replace(task.terms, is_hosted=not task.swarms)
+        return
     task.swarms, task.subtask_depth = (own_swarm,), max(task.subtask_depth, pool.subtask_depth)
     task.options = replace(
         task.options,

@@ -585,8 +585,7 @@ class Tasks(Service):
             task.batch = False
             if task.change.is_request:
                 out.notify(ChangeRequested(task))
-        is_users = not (task.parent or task.started_by or task.terms.is_hosted)
-        if is_users and borrowed.lender == context.me.peer and (pool := self.hosted_pool(task.type)) is not None:
+        if borrowed.lender == context.me.peer and not task.terms.is_hosted and (pool := self.hosted_pool(task.type)):
             pin_to_pool(task, pool, context.me.swarm)
         order = self._orders.build(task, borrowed, self.queue.group_of(task), now)
         if order.ahead and (works_on or not order.may_wait()):

@@ -138,6 +138,19 @@ def test_the_owners_own_task_has_the_pools_permissions_and_stays():
     assert world.agents.runs == [run]
 
 
+@pytest.mark.parametrize("detach", [False, True], ids=["call", "start"])
+def test_calls_stay_with_the_owner_if_its_own_task_uses_the_hosted_agent(detach):
+    own = pool(lend_to=()), hosted("refund"), pool("fraud", lend_to=(), count=0)
+    world = World(alpha=(pool("fraud", count=2),), beta=own)
+    _, run = world.start("beta", subtask_depth=2)
+    world.call(run, b'{"type":"refund","subtask_depth":1,"detach":true}' if detach else b'{"type":"refund"}')
+    refund = world.agents.runs[1]
+    world.call(refund, b'{"type":"fraud"}', "private")
+    assert world.agents.runs[2:] == []
+    world.call(refund, b'{"type":"fraud","swarms":["alpha"]}', "named")
+    assert (refund.order.subtask_depth, [one.host for one in world.agents.runs[2:]]) == (1, ["alpha"])
+
+
 def test_a_hosted_agent_cannot_be_leased_or_sent_files():
     world = World()
     assert "is hosted" in refused(world.sim, "alpha", RequestAgents(type="indexer")).message
