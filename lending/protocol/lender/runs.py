@@ -487,7 +487,7 @@ class Runs(Service):
             if (unclear := ambiguity(self._context.chain, asked.swarm)) is not None:
                 return unclear
             swarm = swarm_named(self._context.chain, asked.swarm)
-            runs = [run for run in runs if self._context.swarm_behind(run.borrower) == swarm]
+            runs = [run for run in runs if self._context.swarm_behind(run.payer) == swarm]
         runs = [run for run in runs if run.order.task == asked.task] or runs
         if not runs:
             return Failure(

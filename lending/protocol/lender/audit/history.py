@@ -97,7 +97,7 @@ class Entry(Struct, frozen=True, array_like=True, kw_only=True):
 
     number: Natural
     swarm: bytes
-    borrower: str  # the swarm's name at that time
+    borrower: str  # the name of the caller, or else of the swarm, at that time
     task: str
     type: str
     agent: str
@@ -113,6 +113,7 @@ class Entry(Struct, frozen=True, array_like=True, kw_only=True):
     counts: Counts = Counts()
     deleted: bool = False  # the borrower removed the task, so none of its texts are kept
     read_only: bool = False  # it is a question
+    caller: bytes = b""  # the swarm whose request to a hosted agent it serves; `swarm` is then this node's own
 
 
 class History(Service):
@@ -237,7 +238,7 @@ class History(Service):
         return Entry(
             number=run.entry,
             swarm=self._context.swarm_behind(run.borrower) or b"",
-            borrower=self._context.name_of_peer(run.borrower),
+            borrower=self._context.name_of_peer(run.payer),
             task=run.order.task,
             type=run.pool.type,
             agent=run.lent.agent.name,
@@ -245,6 +246,7 @@ class History(Service):
             started_ms=self._context.wall_ms(run.admitted),
             changed_ms=self._context.wall_ms(now),
             read_only=run.order.read_only,
+            caller=(run.lent.caller and self._context.swarm_behind(run.payer)) or b"",
         )
 
     def _change(self, entry: Entry, now: Instant, out: Outbox, **fields: Any) -> None:
@@ -284,7 +286,7 @@ class History(Service):
         swarm = None if asked.swarm is None else swarm_named(self._context.chain, asked.swarm)
 
         def fits(entry: Entry) -> bool:
-            named = swarm in (None, entry.swarm) and asked.type in (None, entry.type)
+            named = swarm in (None, entry.caller or entry.swarm) and asked.type in (None, entry.type)
             return named and entry.task.startswith(asked.task or "")
 
         def with_activity(row: results.LentRun, entry: Entry) -> results.LentRun:

@@ -7,9 +7,10 @@ from lending.protocol.agent_io import RunProgress
 from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.tree import ShowTree
 from lending.protocol.commands import TaskAnswer, TaskList, TaskWait
+from lending.protocol.lender.audit.history import LentList, LentStop
 from lending.protocol.notify_io import Notify, NotifyConfigured, notification
 from tests.support.borrower import refused, submit, wait
-from tests.support.hosting import World
+from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, tell
 
 HOSTILE = "\x1b]0;x\x07\x9b2J\u202e\nforged <b>"
@@ -122,3 +123,17 @@ def test_text_from_the_other_swarm_stays_text_in_a_terminal(capsys):
             assert any("forged" in line for line in lines)
             assert all(line.isprintable() for line in lines)
     assert "forged" in world.show(task)["error"]
+
+
+def test_the_lending_history_names_the_caller():
+    world = World(beta=(hosted(model_api="openai"),))
+    task, run = world.start()
+
+    def borrowers(swarm: str | None) -> list[str]:
+        return [one["borrower"] for one in ask(world.sim, "beta", LentList(swarm=swarm))["runs"]]
+
+    assert [borrowers(swarm) for swarm in (None, "alpha", "beta")] == [["alpha"], ["alpha"], []]
+    assert ask(world.sim, "beta", LentStop(task=run.order.task, swarm="alpha"))["borrower"] == "alpha"
+    wait(world.sim, task)
+    world.sim.restart("beta")
+    assert [borrowers(swarm) for swarm in (None, "alpha", "beta")] == [["alpha"], ["alpha"], []]
