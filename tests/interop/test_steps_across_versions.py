@@ -6,13 +6,17 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import anyio
 import pytest
 
 import zenmesh
+from tests.interop.test_takeover_of_work import backup_of
+from tests.processes.client.test_mcp_agents import connect
 from tests.support.coding import TURN_S, typed
 from tests.support.earlier import BEFORE_LARGE_STEPS, Earlier
 from tests.support.processes import Federation, Home, patiently
 from tests.support.waiting_tasks import open_question
+from zenmesh.contrib._remote import RemoteAgent
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
@@ -84,8 +88,22 @@ def test_steps_work_in_both_directions_with_an_old_node(
             old.wait_offered(name)
         with zenmesh.connect(old.directory) as node:  # it cannot require a schema for a remote tool's call
             assert node.submit("use_tool", subtask_depth=1).result(TURN_S) == "42"
+            assert anyio.run(anyio.run(RemoteAgent.fetch, "double", None, node, {}).call, {"input": 4}) == "8"
         check_hosted_agent_is_out_of_reach(old, new)
+        backup_of(federation, new, "spare", earlier.launch)
+        monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+        with zenmesh.connect(new.directory) as node:
+            anyio.run(check_tools_work_with_an_old_backup, node)
         assert "offence" not in old.log_path.read_text() + new.log_path.read_text()
+
+
+async def check_tools_work_with_an_old_backup(node: zenmesh.Client) -> None:
+    with pytest.raises(zenmesh.UsageError, match="upgrade the borrower's backup"):
+        node.submit("double", 1, schema=node.schema("double")["hash"])
+    assert node.submit("use_tool", subtask_depth=1).result(TURN_S) == "42"
+    assert await (await RemoteAgent.fetch("double", None, node, {})).call({"input": 4}) == "8"
+    async with connect(node, "auto", agents=["double"]) as client:
+        assert (await client.call_tool("double", {"input": 5})).structured_content == {"result": 10}
 
 
 def check_hosted_agent_is_out_of_reach(old: Home, new: Home) -> None:

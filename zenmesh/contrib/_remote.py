@@ -22,7 +22,11 @@ from zenmesh.contrib._steps import run_step
 from zenmesh.errors import Rejected, TaskFailed, UsageError, ZenmeshError
 
 _CANCEL_S = 5.0  # how long a cancelled call tries to cancel its task
-_SCHEMA_UNSUPPORTED = "unknown option 'schema'"  # from a borrower with version 0.9
+_SCHEMA_UNSUPPORTED = (  # the refusal of a call has no code
+    "unknown option 'schema'",  # a call, if the borrower has version 0.9
+    "has no field 'schema'",  # a submission to such a node
+    "on every node that could take it over",  # one of the borrower's backups or voters has that version
+)
 
 
 class InvalidArguments(Exception):
@@ -89,10 +93,10 @@ class RemoteAgent:
         while True:
             try:
                 return await self._run(value, {"schema": required, **self.options})
-            except (Failed, Rejected) as error:
+            except (Failed, UsageError) as error:
                 if required is None or "schema" in self.options:
                     raise
-                if _SCHEMA_UNSUPPORTED in str(error):
+                if any(text in str(error) for text in _SCHEMA_UNSUPPORTED):
                     required = None
                 elif required in str(error):  # the refusal of a call has no code, but it names the missing schema
                     find = partial(self._find_equivalent, required)
