@@ -11,6 +11,7 @@ import pytest
 import lending.protocol.application  # noqa: F401  registers the operations of lending
 import zenmesh
 from mesh.api.routes import OPERATIONS
+from tests.support.api_page import inherit
 from tests.support.api_reference import ROOT, api_objects, generated, other_objects
 from zenmesh.results import RESULTS
 
@@ -62,3 +63,10 @@ def test_the_generated_files_are_current() -> None:
     stale = [path.name for path, text in generated().items() if not path.exists() or path.read_text() != text]
     assert not stale, "run: python -m tests.support.api_reference"
     assert set((ROOT / "bootstrap/schemas").iterdir()) <= set(generated()), "no schema is written by hand"
+
+
+def test_a_table_that_extends_another_names_every_difference() -> None:
+    base = dict.fromkeys("abcdef", "string")
+    tables = inherit({"Base": base, "Other": dict.fromkeys("abcd", "string") | {"e": "integer", "g": "string"}})
+    assert tables["Base"] == ("", base)
+    assert tables["Other"] == ("the fields of Base except `e`, `f`", {"e": "integer", "g": "string"})

@@ -6,8 +6,6 @@ python -m tests.support.api_reference
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
 
@@ -21,7 +19,8 @@ from frontends.cli.work.pull_feedback import NothingToFix, PullStatus
 from frontends.web.logins import Token
 from frontends.web.own_operations import OWN_OPERATIONS
 from mesh.api.routes import OPERATIONS
-from mesh.api.schemas import Schema, components, request_schema, result_schema, schema_of
+from mesh.api.schemas import Schema, components, schema_of
+from tests.support.api_page import reference
 from tests.support.command_results import LOCAL_RESULTS, Failed
 from tests.support.settings_table import tables
 from zenmesh import results
@@ -307,7 +306,9 @@ COMMANDS: dict[str, tuple[type, ...]] = {
 
 def generated() -> dict[Path, str]:
     """Return the expected text of each generated file, by path."""
-    files = {PAGE: PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(_reference()) + "\n"}
+    # An inlined object has the description of the field that contains it, so look up the object's own.
+    descriptions = {one["title"]: one.get("description", "") for one in api_objects()}
+    files = {PAGE: PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(reference(descriptions)) + "\n"}
     files[SETTINGS_PAGE] = SETTINGS_PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(tables()) + "\n"
     local = {name: (kind,) for name, kind in (LOCAL_RESULTS | {"error": Failed}).items()}
     commands = COMMANDS | local
@@ -332,54 +333,6 @@ def other_objects() -> list[Schema]:
     kinds += [kind for operation in OWN_OPERATIONS.values() for kind in (operation.request, operation.result)]
     # One type at a time, because unrelated types may have the same name.
     return [schema for kind in kinds for schema in components(kind)[1].values() if "properties" in schema]
-
-
-def _reference() -> Iterator[str]:
-    objects: dict[str, Schema] = {}
-    # An inlined object has the description of the field that contains it, so look up the object's own.
-    own = {one["title"]: one.get("description", "") for one in api_objects()}
-    yield "\n## Operations"
-    for name in filter(OPERATIONS.__contains__, RESULTS):
-        request = request_schema(name)
-        yield f"\n### `{name}`\n\n{request['description']}\n\nReturns {_type(result_schema(name), objects)}."
-        if request["properties"]:
-            yield "\n| field | type | default | description |\n|---|---|---|---|"
-        for field, rule in request["properties"].items():
-            default = "required" if field in request["required"] else f"`{json.dumps(rule.get('default'))}`"
-            yield f"| `{field}` | {_type(rule, objects)} | {default} | {rule.get('description', '')} |"
-    yield "\n## Objects"
-    done: set[str] = set()
-    while left := [name for name in objects if name not in done]:
-        schema = objects[left[0]]
-        done.add(left[0])
-        yield f"\n### {left[0]} object\n\n{own[left[0]]}"
-        yield "\n| field | type | description |\n|---|---|---|"
-        for field, rule in schema["properties"].items():
-            optional = "" if field in schema["required"] else ", optional"
-            yield f"| `{field}` | {_type(rule, objects)}{optional} | {rule.get('description', '')} |"
-
-
-def _type(rule: Schema, objects: dict[str, Schema]) -> str:
-    """Describe a schema's type in Markdown, and record each linked object in `objects`."""
-    match rule:
-        case {"anyOf": choices}:
-            return " or ".join(sorted((_type(one, objects) for one in choices), key="null".__eq__))
-        case {"enum": values}:
-            return ", ".join(f"`{json.dumps(value)}`" for value in values)
-        case {"pattern": str(pattern)} if words := re.fullmatch(r"\^\((\w+(?:\|\w+)+)\)\$", pattern):
-            return _type({"enum": words[1].split("|")}, objects)
-        case {"title": name, "properties": _}:
-            objects.setdefault(name, rule)
-            return f"[{name}](#{name.lower()}-object)"
-        case {"items": dict(item)}:
-            return f"list of {_type(item, objects)}"
-        case {"additionalProperties": dict(value)}:
-            return f"object of {_type(value, objects)}"
-        case {"contentEncoding": encoding}:
-            return f"bytes in {encoding}"
-        case {"type": kind, "minimum": low, "maximum": high}:
-            return f"{kind} from {int(low):,} to {int(high):,}"
-    return str(rule.get("type", "any JSON"))
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import inspect
 import re
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import reduce
 from typing import Any
 
 from typer.main import get_command
@@ -23,11 +24,13 @@ HEAD = """\
 
 <!-- This page is generated: python -m tests.support.command_reference -->
 
-This page lists every command and option, as `zenmesh help COMMAND` does. Every command takes `--json`, and
-those that use a node take `--home`. A command that can reach a node on another host says that it takes `--url`.
+This page lists every command and option, as `zenmesh help COMMAND` does. Arguments are listed first, in order.
+Every command takes `--json`, and those that use a node take `--home`. The other options in this list apply to the
+commands that name them after "Also". `--url` reaches a node on another host.
 """
-_COMMON_OF = ("status", "up")  # between them, these commands take all common options
-_COMMON = ("--home", "--credentials", "--json", "-h")
+_COMMON_OF = ("status", "up", "task input")  # between them, these commands take all common options
+_NAMED = ("--key", "--shared", "--url")  # the common options that only some commands take
+_COMMON = ("--home", "--credentials", "--json", "-h", *_NAMED)
 _OPTION = re.compile(r"--[\w-]+")
 _MARKUP = re.compile(r"`[^`]*`|([\\*<\[])")  # code, or a character that Markdown would interpret outside of it
 
@@ -36,7 +39,7 @@ def generated() -> str:
     """Return the text of the page."""
     root: Any = get_command(build())
     top = root.context_class(root, info_name=NAME, **root.context_settings)
-    contexts = [_context(top, name) for name in _COMMON_OF]
+    contexts = [reduce(_context, path.split(), top) for path in _COMMON_OF]
     rows = [row for one in contexts for section in one.command.sections(one).values() for row in section]
     common = sorted({row for row in rows if row[0].startswith(_COMMON)})
     own = [one.get_help_record(top) for one in root.params]
@@ -65,8 +68,6 @@ def _command(context: Any, common: list[Row], explained: dict[Row, str]) -> Iter
         return
     yield f"### {context.command_path}"
     yield _escaped(inspect.cleandoc(command.help))
-    if arguments := command.collect_usage_pieces(context)[1:]:
-        yield f"Arguments: `{' '.join(arguments)}`"
     sections, repeated = command.sections(context), defaultdict(list)
     rows = [row for section in sections.values() for row in section]
     for row in rows:
@@ -79,8 +80,9 @@ def _command(context: Any, common: list[Row], explained: dict[Row, str]) -> Iter
     for path, same in repeated.items():
         names = ", ".join(f"`{_OPTION.findall(name)[0]}`" for name, _ in same)
         yield f"As in [{path.removeprefix(NAME).strip()}](#{path.replace(' ', '-')}): {names}."
-    if any("--url" in name for name, _ in rows):
-        yield "It takes `--url`."
+    named = [option for row in rows if row in common for option in _OPTION.findall(row[0]) if option in _NAMED]
+    if named:
+        yield f"Also: {', '.join(f'`{option}`' for option in named)}."
 
 
 def _list(rows: list[Row]) -> str:

@@ -236,7 +236,9 @@ def _content_types() -> str:
 
 
 def _senders() -> str:
-    return aligned(["message", "who may send it"], [[kind.name, sender.value] for kind, sender in SENDERS.items()])
+    senders = dict.fromkeys(SENDERS.values())
+    names = {sender: ", ".join(kind.name for kind in SENDERS if SENDERS[kind] is sender) for sender in senders}
+    return "| sender | messages |\n|---|---|\n" + "".join(f"| {one.value} | {names[one]} |\n" for one in senders)
 
 
 def _offences() -> str:
