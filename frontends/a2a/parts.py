@@ -64,7 +64,16 @@ def _read_data(part: Part) -> Any:
             "this value has a number that a data part may have rounded, or is nested too deeply: send it in a text"
             f" part with the mediaType {JSON}"
         )
-    return value
+    return _restore_integers(value)
+
+
+def _restore_integers(value: Any) -> Any:
+    """Convert whole floats to integers. Otherwise, an agent would receive the order number 7 as 7.0."""
+    if isinstance(value, dict):
+        return {key: _restore_integers(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_restore_integers(item) for item in value]
+    return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
 def fits_data_part(value: object, depth: int = 0) -> bool:

@@ -98,6 +98,18 @@ def test_a_deeply_nested_result_survives_protobuf() -> None:
 
 
 @long
+@pytest.mark.parametrize("text", ["7", '{"order": [7, -1, 0, 2.5, 9007199254740991, true, null, "1.0"]}'])
+def test_an_integer_in_a_data_part_remains_an_integer(text: str) -> None:
+    from a2a.types import Part
+    from google.protobuf.json_format import ParseDict
+
+    from frontends.a2a.parts import read_parts
+
+    part = ParseDict({"data": json.loads(text)}, Part())
+    assert json.dumps(read_parts([part]).value) == text
+
+
+@long
 def test_concurrent_submissions_stay_within_the_quota() -> None:
     from frontends.a2a.gate import HttpError
     from frontends.a2a.quota import TaskQuota
