@@ -24,7 +24,7 @@ from bootstrap.version import VERSION
 from frontends.mcp.agent_tool import AgentTool
 from frontends.mcp.following import Context, Follower, Reply, RequestState, error_result, quote_note, text_result
 from frontends.mcp.pending_calls import PendingCall, PendingCalls
-from frontends.mcp.tools import MAX_WAIT_S
+from frontends.mcp.tools import MAX_WAIT_S, warn_of_owner
 from frontends.text.task_states import cleanup_text
 from zenmesh import AsyncClient, AsyncTask, Client, Rejected, TaskFailed, UsageError, ZenmeshError
 from zenmesh.client.target import home_named, is_home
@@ -185,7 +185,7 @@ class AgentServer:
         if params.name == _CANCEL.name:
             if not await task.cancel() and not task.info.get("cleanup_state"):
                 return text_result(f"Task {task.id} had already ended. Call wait_task for its outcome.")
-            reply: Reply | None = text_result(_describe_cancellation(task))
+            reply: Reply | None = text_result(await _describe_cancellation(task))
         elif (reply := await self._follower.follow(context, params, task)) is not None:
             return reply
         tool = next(tool for tool in self._tools.values() if tool.type == task.info["type"])
@@ -239,8 +239,9 @@ class AgentServer:
             result = await task.result()
         except TaskFailed as error:
             is_cancelled = task.info["state"] == "CANCELLED"
-            head = _describe_cancellation(task) if is_cancelled else f"Task {task.id} failed."
-            if error.error_code != Code.INVALID_INPUT and not task.info.get("cleanup_state"):
+            head = await _describe_cancellation(task) if is_cancelled else f"Task {task.id} failed."
+            is_explained = task.info.get("cleanup_state") or warn_of_owner(task.info)
+            if error.error_code != Code.INVALID_INPUT and not is_explained:
                 head += (
                     " It may have done part of its work. Another call would start from the beginning, but your user"
                     f" can resume this task with `zenmesh task retry {task.id[:8]}`."
@@ -270,6 +271,6 @@ class AgentServer:
                 await request.task.cancel()
 
 
-def _describe_cancellation(task: AsyncTask) -> str:
-    cleanup = cleanup_text(task.info)
-    return f"{cleanup.capitalize()}." if cleanup else f"Task {task.id} was cancelled."
+async def _describe_cancellation(task: AsyncTask) -> str:
+    cleanup = cleanup_text(await task.refresh())  # cleanups and warnings are added just after the cancellation
+    return f"{cleanup.capitalize()}." if cleanup else f"Task {task.id} was cancelled.{warn_of_owner(task.info)}"

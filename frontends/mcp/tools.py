@@ -15,6 +15,7 @@ from typing import Any, Literal
 
 from frontends.text.task_states import cleanup_text, reason_text
 from zenmesh import Client, Task, UsageError, WaitTimeout, ZenmeshError
+from zenmesh.codes import Code
 from zenmesh.coding.conversation.conversation import next_turn
 from zenmesh.coding.conversation.requested import current_requests
 from zenmesh.common.consent import CONSENT, DURABLE
@@ -320,7 +321,7 @@ class Tools:
                 "The project's owner was asked to withdraw the request. If the owner has already decided on it, that"
                 " decision stands. Call wait_task for the outcome."
             )
-        return "The task was cancelled." if is_cancelled else "The task had already finished."
+        return f"The task was cancelled.{warn_of_owner(info)}" if is_cancelled else "The task had already finished."
 
     def run_plan(self, file: str, dry_run: bool = False, keep_base: bool = False) -> str:
         """Run a plan: a TOML file of interdependent steps. Running it again repeats only failed or changed steps.
@@ -477,3 +478,19 @@ def _request_of(row: Any) -> dict[str, Any]:
 
 def _only(row: Any, *names: str) -> dict[str, Any]:
     return {name: row[name] for name in names if row.get(name) is not None}
+
+
+def warn_of_owner(info: TaskInfo) -> str:
+    """Return the sentences to append if a hosted agent may have completed a cancelled task, or else ""."""
+    codes = info.get("warning_codes", ())
+    if Code.CANCEL_TOO_LATE in codes:
+        return (
+            " But the agent had already completed it, so do not run it again. Your user can get its result with"
+            f" `zenmesh task retry {info['id'][:8]}`."
+        )
+    if Code.CANCEL_UNCONFIRMED in codes:
+        return (
+            " But the agent's owner has not confirmed that yet, and may still complete it. Call wait_task to check"
+            " before you run it again."
+        )
+    return ""

@@ -18,6 +18,7 @@ import pytest
 import zenmesh
 from frontends.mcp.tools import Tools
 from tests.support.commands import command
+from zenmesh.testing import Federation
 
 pytestmark = pytest.mark.processes
 protocols = pytest.mark.parametrize("mode", ["legacy", "auto"])  # "auto" negotiates 2026-07-28
@@ -26,6 +27,7 @@ WORKERS = '''
 import asyncio, os
 from typing import Literal
 from pydantic import BaseModel
+from zenmesh.agent import agent
 
 class Order(BaseModel):
     number: int
@@ -51,6 +53,10 @@ async def refund(task, order: Order) -> Receipt:
     answers = [await task.ask_async(f"Step {n}?", answer_type=bool) for n in range(order.questions)]
     return Receipt(task=task.id, answers=answers)
 
+@agent(hosted=True)
+async def hosted(task, order: Order) -> Receipt:
+    return await refund(task, order)
+
 async def ship(task, parcels: list[int]) -> list[Address]:
     return [await task.ask_async(f"Address of {parcel}?", answer_type=Address) for parcel in parcels]
 
@@ -60,13 +66,13 @@ async def relay(task, number: int) -> list[bool]:
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[zenmesh.LocalFederation]:
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Federation]:
     directory = tmp_path_factory.mktemp("workers")
     (directory / "mcp_workers.py").write_text(WORKERS)
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(directory)
-        with zenmesh.LocalFederation("shop", "billing") as running:
-            for name in "refund", "ship", "relay":
+        with Federation("shop", "billing") as running:
+            for name in "refund", "ship", "relay", "hosted":
                 running["billing"].lend(name, f"mcp_workers:{name}", concurrency=8)
             running["billing"].lend("upper.case", ["tr", "a-z", "A-Z"])
             for name in "refund", "ship", "relay", "upper.case":
@@ -279,6 +285,32 @@ def test_cancelling_a_call_cancels_its_task(shop: zenmesh.Client, tmp_path: Path
 
     anyio.run(session)
     assert reports == sorted(set(reports))
+
+
+def test_a_hosted_agent_may_complete_a_cancelled_task(
+    mesh: Federation, shop: zenmesh.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("frontends.mcp.tools.MAX_WAIT_S", 0)
+    order, billing = {"number": 9, "gate": str(tmp_path / "gate")}, mesh["billing"]
+
+    def wait_for_owner(state: str) -> None:
+        mesh.wait_for(lambda: [one["state"] for one in billing.tasks(type="hosted")] == [state] * 2)
+
+    async def session() -> None:
+        async with connect(shop, "auto", agents=["hosted"]) as client:
+            task = id_in(failure(await client.call_tool("hosted", order)))
+            other = shop.submit("hosted", order)
+            wait_for_owner("RUNNING")
+            with mesh.partition("shop", "billing"):
+                (tmp_path / "gate").touch()
+                wait_for_owner("DONE")
+                assert "may still complete" in Tools(shop, tmp_path).cancel_task(other.id)
+                assert "may still complete" in (await client.call_tool("cancel_task", {"task": task})).content[0].text
+            mesh.wait_for(lambda: "cancel_too_late" in shop.task(task).info["warning_codes"])
+            outcome = failure(await client.call_tool("wait_task", {"task": task}))
+            assert ("had already completed" in outcome, "start from the beginning" in outcome) == (True, False)
+
+    anyio.run(session)
 
 
 @pytest.mark.parametrize("is_typed", [True, False])
