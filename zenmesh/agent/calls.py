@@ -163,6 +163,7 @@ class _Subtask:
 def _failure(type_: str, failure: Answer) -> TaskFailed:
     id_, code = failure["task"], failure["error_code"]
     if failure["cancelled"]:
-        return TaskCancelled(Coded(code, f"the call to {type_!r} (task {id_[:8]}) was cancelled"), id_)
+        why = f": {failure['error']}" if failure["error"] else ""
+        return TaskCancelled(Coded(code, f"the call to {type_!r} (task {id_[:8]}) was cancelled{why}"), id_)
     message = f"the call to {type_!r} (task {id_[:8]}) failed: {failure['error']}"
     return TaskFailed(Coded(code, message), id_, failure["exit_status"], failure["error_type"])

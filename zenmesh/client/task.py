@@ -404,7 +404,8 @@ class Task:
             message = info["error"] if info.get("cleans_up") else None
             if info.get("hosted") and info["error"]:  # the owner may have cancelled it, or refused a retry
                 message = f"task {self.id[:8]}: {printable(' '.join(info['error'].splitlines()))}"
-            raise TaskCancelled(Coded(code, message or f"task {self.id[:8]} was cancelled"), self.id)
+            why = f": {printable(' '.join(info['error'].splitlines()))}" if info["error"] else ""
+            raise TaskCancelled(Coded(code, message or f"task {self.id[:8]} was cancelled{why}"), self.id)
         if info["state"] == "FAILED":
             message = f"task {self.id[:8]} failed: {printable(' '.join((info['error'] or '').splitlines()))}"
             raise reword(TaskFailed(Coded(code, message), self.id, info.get("exit_status"), info.get("error_type")))

@@ -72,7 +72,9 @@ def show_failure(task: Result, with_output: bool) -> None:
         with redirect_stdout(sys.stderr):
             show_text("\n".join(f"    {line}".rstrip() for line in _output_of(check)))
     error = " ".join((task["error"] or "").splitlines())
-    what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {error}"
+    what = f"failed: {error}"
+    if task["state"] == "CANCELLED":
+        what = f"was cancelled: {error}" if error else "was cancelled"
     hint = f"; run `zenmesh task logs {short}` to see its log" if task["agent"] and not task.get("hosted") else ""
     if not (cleanup := cleanup_text(task)) or task["state"] == "FAILED":
         warn(f"task {short} {what}{hint}")

@@ -747,7 +747,7 @@ class Tasks(Service):
     def suspend(self, task: Task, questions: tuple[str, ...], now: Instant, out: Outbox) -> None:
         """End the attempt without counting it against the task, and keep the task out of the queue until `wake`."""
         task.lost = 0
-        self.requeue(task, SUSPENDED, 0, now, out, logged=SUSPENDED)
+        self.requeue(task, SUSPENDED, 0, now, out, logged=SUSPENDED, saves=False)
         if not task.ended:
             self.queue.discard(task)
             self._context.timers.cancel(("queue", task.id))
@@ -844,8 +844,12 @@ class Tasks(Service):
         cut_off: bool = False,
         logged: str = REPORTED,
         error: str = "",
+        saves: bool = True,
     ) -> None:
-        """Queue the task for another attempt, or fail it if a retry cannot succeed. `error` is for the log."""
+        """Queue the task for another attempt, or fail it if a retry cannot succeed. `error` is for the log.
+
+        Saving answers the waiting clients, so a caller that changes the task further passes `saves=False`.
+        """
         wall_ms = self._context.wall_ms(now)
         task.leave(cause, wall_ms)
         if useless := self._obstacles.why_no_retry(task):
@@ -866,7 +870,8 @@ class Tasks(Service):
         live.note = ""
         task.not_before_ms = wall_ms + delay // MILLISECOND
         self._enqueue(task, now, delay)
-        self._save(task, now, out)
+        if saves:
+            self._save(task, now, out)
 
     def _may_be_running(self, task: Task) -> bool:
         return task.state is TaskState.RUNNING or task.id in self._cut_off

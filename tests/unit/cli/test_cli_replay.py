@@ -8,12 +8,16 @@ from pathlib import Path
 import pytest
 
 from frontends.mcp.tools import Tools
-from lending.protocol.agent_io import Awaited, StepQuestion
+from lending.protocol.agent_io import Awaited, RunEnded, StepQuestion
+from lending.protocol.commands import TaskEvents
+from mesh.protocol.events import Notice
 from tests.support.borrower import show
 from tests.support.commands import Machine, serving_sim
+from tests.support.lenders import ask
 from tests.unit.lending.protocol.borrower.test_replay_support import SLEEP, cleanup_run, end, newest, start
 from tests.unit.lending.protocol.test_durable_steps import Worker
-from zenmesh import Client
+from zenmesh import Client, TaskCancelled
+from zenmesh.agent import calls
 from zenmesh.agent_contract import HAS_HANDLERS
 from zenmesh.common.times import time_text
 
@@ -76,3 +80,28 @@ def test_a_sleep_shows_its_end_and_needs_no_attention(setup: Setup) -> None:
     assert until in alpha("task", "list").out
     assert until in tools.wait_task(worker.task["id"], seconds=0)
     assert "sleeping" not in alpha("status").out
+
+
+def test_a_client_that_follows_a_task_learns_why_it_was_suspended() -> None:
+    worker = start()
+    worker.get(SLEEP, question=StepQuestion("sleep: trial", timeout_ms=86_400_000))
+    suspended = RunEnded(run=worker.run.order.run, error="waiting", lost=True, suspended=Awaited(questions=(SLEEP,)))
+    worker.sim.world.deliver(worker.sim[worker.run.host], Notice(body=suspended))  # the request below arrives first
+    row = ask(worker.sim, "alpha", TaskEvents(task=worker.task["id"], after=1000, wait_s=5))["task"]
+    assert (row["state"], row["reason_code"]) == ("QUEUED", "sleeping")
+
+
+def test_a_cancelled_task_is_reported_with_its_reason(setup: Setup) -> None:
+    worker, alpha, _ = setup
+    with Client(alpha.home.path) as node:
+        old = node.submit(worker.task["type"], "first", session="chat")
+        node.submit(worker.task["type"], "second", session="chat", if_busy="cancel")
+        with pytest.raises(TaskCancelled, match=r"was cancelled: .* replaced it in its session"):
+            old.result()
+    assert "replaced it in its session" in alpha("task", "wait", old.id).err
+
+
+@pytest.mark.parametrize(("error", "suffix"), [("", ""), ("billing has cancelled it", ": billing has cancelled it")])
+def test_a_cancelled_call_is_reported_with_its_reason(error: str, suffix: str) -> None:
+    failure = {"task": "12e55c66", "cancelled": True, "error": error, "error_code": "cancelled"}
+    assert str(calls._failure("refund", failure)) == f"the call to 'refund' (task 12e55c66) was cancelled{suffix}"
