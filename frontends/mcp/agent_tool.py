@@ -37,8 +37,11 @@ class AgentTool:
         )
 
     def submit_arguments(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Return the keyword arguments of `Client.submit` for a tool call's arguments."""
-        value = input_from_arguments(self._schema["input"], arguments)
+        """Return the keyword arguments of `Client.submit` for a tool call's arguments. Raises UsageError."""
+        try:
+            value = input_from_arguments(self._schema["input"], arguments)
+        except ValueError as error:
+            raise UsageError(str(error)) from None
         if self._schema["hash"] is None and isinstance(value, str):  # a program or a coding agent reads plain text
             return {"text": value}
         return {"input": value, "schema": self._schema["hash"]}

@@ -24,8 +24,15 @@ def tool_parameters(input_schema: JsonSchema | None) -> JsonSchema:
 
 
 def input_from_arguments(input_schema: JsonSchema | None, arguments: Mapping[str, Any]) -> object:
-    """Return the agent's input for the arguments of a tool call. The agent validates it."""
-    return arguments if input_schema and _has_fields(input_schema) else arguments.get("input", arguments)
+    """Return the agent's input for the arguments of a tool call. The agent validates it.
+
+    Raises ValueError if there is an argument beside the `input` wrapper, because the agent would never see it.
+    """
+    if (input_schema and _has_fields(input_schema)) or "input" not in arguments:
+        return arguments
+    if extra := sorted(arguments.keys() - {"input"}):
+        raise ValueError(f"unknown argument {extra[0]!r}: the tool's only argument is 'input'")
+    return arguments["input"]
 
 
 def wrap_schema(schema: JsonSchema, field: str) -> JsonSchema:

@@ -75,7 +75,10 @@ class RemoteAgent:
         """Run the agent, and return its result as text for the model."""
         if not isinstance(arguments, dict):
             raise InvalidArguments("the arguments must be a JSON object that matches the tool's schema")
-        value = input_from_arguments(self.input_schema, arguments)
+        try:
+            value = input_from_arguments(self.input_schema, arguments)
+        except ValueError as error:
+            raise InvalidArguments(str(error)) from None
         try:
             result = await self._run_with_schema(value)
         except TaskFailed as error:
