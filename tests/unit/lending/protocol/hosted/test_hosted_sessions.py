@@ -2,11 +2,15 @@
 
 from dataclasses import replace
 
+import pytest
+
+from lending.protocol.agent_io import EffectAsked, Mode
+from lending.protocol.borrower.reruns import TaskRetry
 from lending.protocol.borrower.sessions.service import RemoveSession, ShowSession
 from lending.protocol.commands import Drain
 from tests.support.borrower import pool, show, sim_of, submit, wait
 from tests.support.hosting import hosted
-from tests.support.lenders import ask
+from tests.support.lenders import ask, tell
 from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
 from wire.time import SECOND
 from zenmesh.agent_contract import HAS_HANDLERS, SESSION_STATE
@@ -87,3 +91,27 @@ def test_a_cleanup_starts_as_soon_as_the_cancelled_run_has_stopped():
     assert first.ended <= chat.run.began < began + 2 * SECOND
     chat.end()
     assert chat.follow() == "second"
+
+
+@pytest.mark.parametrize("is_hosted", [False, True])
+def test_a_retry_from_another_state_resumes_its_failed_call(is_hosted):
+    pools = {"beta": (pool(mode=Mode.LINES),), "gamma": (pool("other", mode=Mode.LINES, hosted=is_hosted),)}
+    chat = Chat(*sim_of(pools), subtask_depth=1)
+    parent = chat.run
+    chat.answer(chat.call("start", swarms=["gamma"]))
+    key = chat.follow()
+    tell(chat.sim, "gamma", EffectAsked(run=chat.run.order.run, key="pay"))
+    chat.put("pay", b'"receipt"', once=True)
+    chat.end(error="it failed after paying")
+    callee, chat.run = chat.run, parent
+    assert chat.answer(chat.call("wait")).result.failed
+    chat.end(error="its call failed")
+
+    chat.run = callee
+    chat.queue("second")
+    chat.follow()
+    chat.end(b"1")
+    ask(chat.sim, "alpha", TaskRetry(tasks=(chat.task["id"],)))
+    assert (chat.follow(), chat.get(SESSION_STATE)) == ("order", b"1")
+    chat.answer(chat.call("start", swarms=["gamma"]))
+    assert (chat.follow(), chat.get("pay", once=True)) == (key, b'"receipt"')
