@@ -46,6 +46,10 @@ def test_in_a_cleanup_only_a_handler_starts_tasks() -> None:
     assert [one.input for one in run_worker(worker, answers=[TaskCancelled]).started] == ["hello", "sorry"]
 
 
+def test_none_means_no_delay() -> None:
+    assert run_worker(lambda task: task.start_sync("mail", delay_s=None)).started == [StartedTask("mail", None, 0)]
+
+
 @pytest.mark.parametrize("delay_s", [-1, float("nan"), 400 * 86_400, "1h"])
 def test_an_invalid_delay_is_an_error(delay_s) -> None:
     with pytest.raises(ValueError, match="delay_s must be"):

@@ -453,7 +453,7 @@ class Task:
         type: str,
         input: object = None,
         *,
-        delay_s: float = 0,
+        delay_s: float | None = 0,
         name: str | None = None,
         to: str | Sequence[str] = (),
         retries: int = 0,
@@ -484,7 +484,7 @@ class Task:
         type: str,
         input: object = None,
         *,
-        delay_s: float = 0,
+        delay_s: float | None = 0,
         name: str | None = None,
         to: str | Sequence[str] = (),
         retries: int = 0,
@@ -499,11 +499,11 @@ class Task:
         call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema, session, if_busy)
         return run_blocking(self._start(call, delay_s, blocking_runner("start")))
 
-    async def _start(self, call: Call, delay_s: float, runner: Runner) -> str:
+    async def _start(self, call: Call, delay_s: float | None, runner: Runner) -> str:
         if call.name is not None:
             validate_key(call.name, "the name of a start")
         with span(f"start {call.type}", {"zenmesh.task.type": call.type}, "CLIENT"):
-            return await run_start(self._context, call, delay_s, runner)
+            return await run_start(self._context, call, 0 if delay_s is None else delay_s, runner)
 
     def ask(
         self,
