@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema
@@ -32,12 +32,14 @@ def reference(descriptions: dict[str, str]) -> Iterator[str]:
     schemas: dict[str, Schema] = {}
     operations = [name for name in RESULTS if name in OPERATIONS]
     returns = {name: _type(result_schema(name), schemas) for name in operations}
-    requests = {name: _request_rows(request_schema(name), schemas) for name in operations}
-    objects: dict[str, Rows] = {}
-    while left := [name for name in schemas if name not in objects]:
-        objects[left[0]] = _object_rows(schemas[left[0]], schemas)
+    objects = _linked_objects(schemas, _object_rows)
+    in_results = set(schemas)
+    requests = {_operation_link(name): _request_rows(request_schema(name), schemas) for name in operations}
+    arguments = {
+        name: rows for name, rows in _linked_objects(schemas, _request_rows).items() if name not in in_results
+    }
 
-    request_fields = inherit({_operation_link(name): rows for name, rows in requests.items()})
+    request_fields = inherit(requests | {_object_link(name): rows for name, rows in arguments.items()})
     smallest_first = sorted(objects, key=lambda name: len(objects[name]))
     object_fields = inherit({_object_link(name): objects[name] for name in smallest_first})
     common_in_requests = _common_rows(rows for _, rows in request_fields.values())
@@ -48,7 +50,7 @@ def reference(descriptions: dict[str, str]) -> Iterator[str]:
 
     yield "\n## Common fields\n\nIn requests:"
     yield from _fields(_REQUEST_HEAD, "", common_in_requests, {})
-    yield "\nIn results and other objects:"
+    yield "\nIn results:"
     yield from _fields(_OBJECT_HEAD, "", common_in_objects, {})
     yield "\n## Operations"
     for name in operations:
@@ -61,6 +63,9 @@ def reference(descriptions: dict[str, str]) -> Iterator[str]:
         else:
             yield f"\nReturns {returns[name]}."
     yield "\n## Objects"
+    for name in arguments:
+        yield f"\n### {name} object\n\n{descriptions[name]}"
+        yield from _fields(_REQUEST_HEAD, *request_fields[_object_link(name)], common_in_requests)
     for name in objects:
         if _object_link(name) not in inlined:
             is_shared = mentions.count(_object_link(name)) > 1
@@ -69,12 +74,20 @@ def reference(descriptions: dict[str, str]) -> Iterator[str]:
             yield from _fields(_OBJECT_HEAD, *object_fields[_object_link(name)], common_in_objects)
 
 
+def _linked_objects(schemas: dict[str, Schema], rows: Callable[[Schema, dict[str, Schema]], Rows]) -> dict[str, Rows]:
+    """Return the rows of the objects in `schemas`, and of all objects that they link to."""
+    objects: dict[str, Rows] = {}
+    while left := [name for name in schemas if name not in objects]:
+        objects[left[0]] = rows(schemas[left[0]], schemas)
+    return objects
+
+
 def inherit(tables: dict[str, Rows]) -> dict[str, tuple[str, Rows]]:
     """Return, for each table, a phrase that refers to the earlier table that it extends, and its remaining rows."""
     result: dict[str, tuple[str, Rows]] = {}
     for name, rows in tables.items():
         same = {base: [field for field, row in tables[base].items() if rows.get(field) == row] for base in result}
-        bases = [base for base in same if len(same[base]) >= max(_INHERITED_ROWS, len(tables[base]) * 0.6)]
+        bases = [base for base in same if len(same[base]) >= max(_INHERITED_ROWS, len(tables[base]) / 2)]
         if not bases:
             result[name] = "", rows
             continue
