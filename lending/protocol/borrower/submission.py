@@ -20,6 +20,7 @@ from lending.protocol.borrower.derivation import charge_to, derive, derive_repla
 from lending.protocol.borrower.notices import Attached, CheckSubmitted
 from lending.protocol.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from lending.protocol.borrower.queue import requirements_of
+from lending.protocol.borrower.same_input import reuse_input
 from lending.protocol.borrower.sessions.admission import check_session, is_final, supersede
 from lending.protocol.borrower.started_limits import payers, subtasks_left
 from lending.protocol.borrower.starts import detach, lenders_above, may_use_open_agents
@@ -312,8 +313,10 @@ class Submission(Service):
                 task.id = task.key
             elif options.submission_id:  # a retry derives the same ID, and so recognizes the task that it created
                 task.id = sha256(f"{options.submission_id}/{task.key}".encode())[:16].hex()
-            if known is not None and (options.strict_key or task.terms.session or known.terms.session):
-                _check_same_work(known, task)
+            if known is not None:
+                reuse_input(self._store, known, task)
+                if options.strict_key or task.terms.session or known.terms.session:
+                    _check_same_work(known, task)
             may_rerun = options.rerun and known is not None and known.state in _REPEATABLE and not is_final(known)
             if known is None or (may_rerun and self._store.get(task.id) is None):
                 task.reuses_key = known is not None

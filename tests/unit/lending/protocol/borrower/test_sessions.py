@@ -16,7 +16,7 @@ from lending.protocol.commands import MoveAgent, TaskRemove, TaskSubmit
 from lending.protocol.step_messages import state_digest
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature
-from tests.support.borrower import ask, batch, pool, refused, show, sim_of, submit
+from tests.support.borrower import ask, batch, pool, refused, show, sim_of, submit, wait
 from tests.support.lenders import forget_feature, pass_days
 from tests.unit.lending.protocol.test_durable_steps import Worker, drop
 from wire.time import SECOND
@@ -262,6 +262,18 @@ def test_a_key_with_other_input_is_an_error_in_a_session_or_on_request(fields: d
         assert code_in(failure.message) == "key_reused"
     else:
         assert submit(sim, key="k", input=b"2")["warning_codes"] == ["key_reused"]
+
+
+def test_a_key_ignores_the_formatting_of_its_input() -> None:
+    sim, _ = sim_of({"beta": (pool(),)})
+    first = submit(sim, key="k", input=b'{"a":1,"b":{"c":0.1,"d":[1,2]}}', strict_key=True)
+    for _ in ("while it is open", "after it has ended"):
+        again = submit(sim, key="k", input=b'{"b": {"d": [1, 2], "c": 0.1}, "a": 1}', strict_key=True)
+        assert (again["id"], again["warning_codes"]) == (first["id"], [])
+        wait(sim, first)
+    for other in (b'{"a":true,"b":{"c":0.1,"d":[1,2]}}', b'{"a":1,"b":{"c":0.10000000000000000001,"d":[1,2]}}'):
+        failure = refused(sim, "alpha", TaskSubmit(type="indexer", key="k", input=other, strict_key=True))
+        assert code_in(failure.message) == "key_reused"
 
 
 def call(chat: Chat, session: str):
