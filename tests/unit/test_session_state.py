@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
+
 import pytest
 
 from zenmesh.agent import Failed, Task
-from zenmesh.testing import CrashTestFailed, run_with_crashes, run_worker
+from zenmesh.testing import run_with_crashes, run_worker
 
 
 async def chat(task: Task) -> int:
@@ -22,12 +25,33 @@ def test_every_attempt_starts_from_the_same_state(message: str) -> None:
     assert [run.session_state for run in runs] == [["earlier", message, message.upper()]] * len(runs)
 
 
-def test_a_crash_test_finds_a_change_inside_a_step() -> None:
+@pytest.mark.parametrize("once", [False, True])
+def test_a_change_inside_a_step_fails_the_task(once: bool) -> None:
     def worker(task: Task) -> None:
-        task.step("append", lambda: task.session.state.append(1))
+        with suppress(Exception):
+            task.step("append", list.append, task.session.state, 1, once=once)
+        task.ask("Continue?")
 
-    with pytest.raises(CrashTestFailed, match="session_state"):
-        run_with_crashes(worker, session="user/42", session_state=[])
+    run = run_worker(worker, session="user/42", session_state=[], answers=["yes"], allow=Failed)
+    assert ("changed during step 'append'" in str(run.error), run.session_state) == (True, [])
+
+
+def test_a_branch_can_change_the_state_during_another_branchs_step() -> None:
+    async def worker(task: Task) -> None:
+        began, changed = asyncio.Event(), asyncio.Event()
+
+        async def slow() -> None:
+            began.set()
+            await changed.wait()
+
+        async def quick() -> None:
+            await task.step_async("quick", began.wait)
+            task.session.state.append("quick")
+            changed.set()
+
+        await asyncio.gather(task.step_async("slow", slow), quick())
+
+    assert run_worker(worker, session="user/42", session_state=[]).session_state == ["quick"]
 
 
 def set_in_step(task: Task) -> None:

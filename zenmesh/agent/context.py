@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,7 @@ class TaskContext:
         self.stream = Stream(attempt.send, can_restart=message.get("restarts_stream", False))
         self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised
         self.has_unordered_result = False  # the function has received a result that its history lacks
+        self.show_session_state: Callable[[], str] = str
 
     def _may_suspend(self) -> bool:
         return not self.once.in_progress and self.replay.store.flush()

@@ -78,6 +78,7 @@ class Replay:
         self.is_closed = False  # only cancellation handlers may use steps
         self.parked: list[Key] = []  # the steps that would start something new; () for `Task.once`
         self.function_thread = 0  # the thread that runs a synchronous function
+        self.outcomes = 0  # how many the function has received, outside of steps
         self.warnings: list[str] = []
         self.skipped: list[str] = []  # the once-only steps that this attempt has been found to skip
         self.causes = FailureCauses()
@@ -192,6 +193,7 @@ class Replay:
         finally:
             with self._attempt.changes:
                 self.turns.close(turn)
+                self.outcomes += len(turn.key) == 1
 
     def _attach(self, turn: Turn) -> None:
         self._asked.add(turn.name)

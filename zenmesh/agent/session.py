@@ -30,6 +30,7 @@ class TaskSession:
         self._state: Any = None
         self._start: str | None = None  # the state as JSON, once it has been read
         context.replay.is_strict |= name is not None
+        context.show_session_state = lambda: repr(self._state)
 
     def __bool__(self) -> bool:
         return self.name is not None

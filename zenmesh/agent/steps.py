@@ -118,6 +118,8 @@ class _Use:
             restore_traces=self._restore_traces,
         )
         self._began = 0.0
+        self._outcomes = context.replay.outcomes
+        self._has_changed_state = False
         # For a once-only step:
         self._shield = ExitStack()
         self._results: list[object] = []  # its result, if this attempt has obtained it
@@ -127,7 +129,13 @@ class _Use:
         """Return the step as the borrower has it, or raise its exception."""
         context, name = self._context, self._step.name
         context.attempt.check_running()
-        with context.names.claim(name), context.suspension.working(name), self._shield, self._recorded():
+        with (
+            self._refusing_state_changes(),
+            context.names.claim(name),
+            context.suspension.working(name),
+            self._shield,
+            self._recorded(),
+        ):
             try:
                 return await context.replay.run(name, self._runner, self._work)
             except Interrupted:
@@ -169,6 +177,16 @@ class _Use:
                 context.failed_writes[self._step.name] = self._recording
                 raise
 
+    @contextmanager
+    def _refusing_state_changes(self) -> Iterator[None]:
+        """Fail the task if the step has changed the session's state, but only after its outcome has been stored."""
+        try:
+            yield
+        finally:
+            if self._has_changed_state:
+                problem = f"the session's state changed during step {self._step.name!r}, which a replay would skip"
+                self._context.attempt.abort(Failed(f"{problem}: change it after the step has returned", retry=False))
+
     def _describe_traces(self) -> dict[str, Any]:
         traces = {"names": self._context.names.generated_in(self._step.name), "writes": self._recording.values}
         return {name: items for name, items in traces.items() if items and size_of(items) <= _MAX_TRACES // 2}
@@ -189,8 +207,14 @@ class _Use:
 
     async def _call(self, function: Callable[..., object]) -> object:
         context, step = self._context, self._step
-        async with context.hooks.running_step(step.name, self._runner, once=step.once):
-            result = await _within(step, self._runner.resolve(function(*step.args)))
+        state = context.show_session_state()
+        try:
+            async with context.hooks.running_step(step.name, self._runner, once=step.once):
+                result = await _within(step, self._runner.resolve(function(*step.args)))
+        finally:
+            # A concurrent branch may change the state after one of its own steps.
+            is_alone = context.replay.outcomes == self._outcomes
+            self._has_changed_state = is_alone and context.show_session_state() != state
         return context.suspension.accept_result(result if step.keeps_result else None)
 
     def _describe(self, describe: Callable[..., Answer], result: object) -> Answer:
