@@ -306,6 +306,7 @@ class HostedCalls(Service):
         wall_ms = self._context.wall_ms(now)
         free, (traceparent, tracestate) = task.budget.allowance or Allowance(), task.trace_context or ("", "")
         left_s = None if task.deadline_ms is None else min(YEAR_S, max(1, -(-task.left_ms(wall_ms) // 1000)))
+        head = self._tasks.sessions.head_of(task)
         return HostedWork(
             type=task.type,
             input=task.input,
@@ -320,7 +321,7 @@ class HostedCalls(Service):
             tracestate=tracestate,
             hops=task.terms.hops,
             session=task.terms.session,
-            resets_session=self._tasks.sessions.head_of(task).was_removed,
+            resets_session=bool(task.terms.session) and (head.was_removed or not head.task),  # a removal expires too
         )
 
     def _answers(self, call: Call, task: Task) -> list[HostedAnswer]:

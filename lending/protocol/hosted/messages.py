@@ -46,7 +46,7 @@ class HostedWork(Struct, frozen=True, array_like=True):
     tracestate: TraceHeader = ""
     hops: Natural = 0  # how many hosted agents the calling task is already serving
     session: User = ""
-    resets_session: bool = False  # the caller has removed the session, so its state must not be used
+    resets_session: bool = False  # the caller has no such session, so any old state must not be used
 
 
 class HostedAnswer(Struct, frozen=True, array_like=True):

@@ -10,7 +10,7 @@ from lending.protocol.borrower.sessions.service import RemoveSession, ShowSessio
 from lending.protocol.commands import Drain
 from tests.support.borrower import pool, show, sim_of, submit, wait
 from tests.support.hosting import hosted
-from tests.support.lenders import ask, tell
+from tests.support.lenders import ask, pass_days, tell
 from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
 from wire.time import SECOND
 from zenmesh.agent_contract import HAS_HANDLERS, SESSION_STATE
@@ -47,6 +47,22 @@ def test_a_removed_session_starts_again_without_the_owners_state():
         chat.queue(key)
         assert (chat.follow(), chat.get(SESSION_STATE)) == (key, before)
         chat.end(b'"new"')
+
+
+def test_a_removed_session_does_not_return_after_the_callers_record_has_expired():
+    chat = start()
+    context = chat.sim.node("alpha").context
+    context.config = replace(context.config, archive_days=1)
+    chat.end(b'"old"')
+    ask(chat.sim, "alpha", RemoveSession(**CHAT))
+    for key in ("before", "after"):  # each task causes an archive write, which removes what has expired
+        submit(chat.sim, key=key)
+        chat.follow()
+        chat.end()
+        chat.sim.world.run(90 * SECOND)
+        pass_days(chat.sim, 2)
+    chat.queue("second")
+    assert (chat.follow(), chat.run.host, chat.get(SESSION_STATE)) == ("second", "beta", b"null")
 
 
 def test_a_caller_cannot_fill_the_owners_disk_with_sessions():
