@@ -94,7 +94,7 @@ class Admission:
         except Refused as refused:
             raise _without_details(refused) from None
         self._store.commit(now, out)  # or it could start, be lost in a crash, and then be refused
-        self._today[caller, pool.type] += 1 + len(work.input) // BYTES_PER_REQUEST
+        self.count(task, len(work.input))
         account.add(task)
         self.track(task)
         return task
@@ -111,13 +111,11 @@ class Admission:
         return pool
 
     def _check_room(self, caller: SwarmId, key: str, pool: Pool, size: int, now: Instant) -> _Account:
-        if (day := self._context.wall_ms(now) // DAY_MS) != self._day:
-            self._day, self._today = day, Counter()
         account = self._accounts.get(caller)
         if account is None or (_is_full(account, size) and now >= account.counted + RECOUNT_AFTER):
             account = self._accounts[caller] = self._count(key[: key.index("/", len(KEY_PREFIX)) + 1], now)
         waiting, in_memory = self._store.load_in_memory()
-        is_used_up = 0 < pool.requests_per_day <= self._today[caller, pool.type]
+        is_used_up = self._is_used_up(caller, pool, now)
         rules = {
             f"this swarm has used its {pool.requests_per_day:,} requests for today": is_used_up,
             f"this swarm already has {MAX_ACTIVE:,} queued or running requests": len(account.active) >= MAX_ACTIVE,
@@ -129,6 +127,20 @@ class Admission:
         if why := next((rule for rule, applies in rules.items() if applies), ""):
             raise Refusal(Status.BUSY, why)
         return account
+
+    def _is_used_up(self, caller: bytes, pool: Pool, now: Instant) -> bool:
+        if (day := self._context.wall_ms(now) // DAY_MS) != self._day:
+            self._day, self._today = day, Counter()
+        return 0 < pool.requests_per_day <= self._today[caller, pool.type]
+
+    def allows_message(self, task: Task, now: Instant) -> bool:
+        """Return False if the task's caller has used today's requests, which its messages count towards."""
+        pool = self._lending.hosted_pool(task.type)
+        return pool is not None and not self._is_used_up(task.terms.caller, pool, now)
+
+    def count(self, task: Task, size: int) -> None:
+        """Count a stored input or message towards its caller's requests for today."""
+        self._today[task.terms.caller, task.type] += 1 + size // BYTES_PER_REQUEST
 
     def _check_sessions(self, caller: SwarmId, now: Instant) -> None:
         """Limit the disk space of a caller's sessions, which a full archive never evicts."""

@@ -16,6 +16,7 @@ from lending.protocol.borrower.answers import Refused
 from lending.protocol.borrower.mailbox.records import Message
 from lending.protocol.borrower.mailbox.service import Mailboxes, check_message
 from lending.protocol.borrower.task import Task
+from lending.protocol.hosted.admission import Admission
 from lending.protocol.hosted.messages import HostedMessage, HostedReceipt
 from mesh.protocol.outbox import Outbox
 from wire import cbor
@@ -82,8 +83,9 @@ class OutgoingMessages:
 class IncomingMessages:
     """The owner's side, for one request."""
 
-    def __init__(self, mailboxes: Mailboxes) -> None:
+    def __init__(self, mailboxes: Mailboxes, admission: Admission) -> None:
         self.stored = 0  # how many of the request's first messages the task has
+        self._admission = admission
         self._mailboxes = mailboxes
         self._awaited: dict[str, deque[tuple[bytes, int]]] = {}  # by name: the ID and position of each message
         self._receipts: list[HostedReceipt] = []  # that the caller has not acknowledged
@@ -95,9 +97,12 @@ class IncomingMessages:
         with suppress(Refused):
             for one in messages:
                 if (place := known.get(key := f"caller:{one.id.hex()}")) is None:
+                    if not self._admission.allows_message(task, now):
+                        return
                     check_message(one.name, one.value)
                     name = FROM_CALLER + one.name
                     place = known[key] = name, self._mailboxes.put(task, name, one.value, key, now, out)
+                    self._admission.count(task, len(one.value))
                 self._awaited.setdefault(place[0], deque()).append((one.id, place[1]))
                 self.stored += 1
 

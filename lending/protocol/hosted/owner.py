@@ -289,7 +289,7 @@ class Hosting(Service):
         for old in dict.fromkeys(filter(None, (last, self._requests.get((peer, request))))):
             self._forget(old)
         watch = self._watches[task.id] = self._requests[peer, request] = _Watch(
-            peer, request, task, IncomingMessages(self._mailboxes), displaced
+            peer, request, task, IncomingMessages(self._mailboxes, self._admission), displaced
         )
         return watch
 

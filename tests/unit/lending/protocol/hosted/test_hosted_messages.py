@@ -7,7 +7,7 @@ from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.reruns import TaskRetry
 from lending.protocol.hosted.messages import HostedMessage, HostedRequest
 from tests.support.borrower import submit, wait
-from tests.support.hosting import World
+from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, forge, tell
 from wire.types import MessageType
 from zenmesh.agent_contract import receipt_step
@@ -91,3 +91,13 @@ def test_the_owner_stores_no_invalid_message_and_none_after_it():
         request = HostedRequest(id=bytes(16), key="k", number=1, messages=(bad, HostedMessage(b"1" * 16, "a", b"1")))
         forge(world.sim, "alpha", "beta", MessageType.HOSTED_REQUEST, request)
     assert at_owner(world) == []
+
+
+def test_messages_count_towards_the_callers_daily_requests():
+    world = World(beta=(hosted(requests_per_day=4),))
+    task, _ = world.start()
+    large = "x" * 5000  # counts twice
+    for value in (b'"%s"' % large.encode(), b"1", b"2"):
+        send(world, task, value)
+    world.run(10)
+    assert (at_owner(world), listed(world, task)) == ([large, 1], [large, 1, 2])
