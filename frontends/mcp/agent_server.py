@@ -244,9 +244,9 @@ class AgentServer:
             if error.error_code != Code.INVALID_INPUT and not is_explained:
                 head += (
                     " It may have done part of its work. Another call would start from the beginning, but your user"
-                    f" can resume this task with `zenmesh task retry {task.id[:8]}`."
+                    f" can try to resume this task with `zenmesh task retry {task.id[:8]}`."
                 )
-            return error_result(head if is_cancelled else f"{head}\n{quote_note(str(error))}")
+            return error_result(f"{head}\n{quote_note(str(error))}")
         structured, text = tool.structure_result(result), quoted(result, offset)
         if offset is None and not text.endswith(">"):
             text += " To read the rest, call wait_task."
