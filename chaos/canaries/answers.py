@@ -7,6 +7,7 @@ from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
 from lending.protocol.borrower.questions.index import AskedQuestion
 from lending.protocol.borrower.questions.service import DurableQuestions
+from lending.protocol.borrower.task import Answerer
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 
@@ -16,11 +17,16 @@ class AnswerNotPersisted(Rules):
 
     def booted(self, process: Running) -> None:
         def settle(
-            questions: DurableQuestions, question: AskedQuestion, value: bytes | None, now: Instant, out: Outbox
+            questions: DurableQuestions,
+            question: AskedQuestion,
+            value: bytes | None,
+            now: Instant,
+            out: Outbox,
+            answerer: Answerer | None = None,
         ) -> bytes | None:
             questions._store.commit(now, out)
             before = len(out.effects)
-            stored = DurableQuestions._settle(questions, question, value, now, out)
+            stored = DurableQuestions._settle(questions, question, value, now, out, answerer)
             del out.effects[before:]
             return stored
 
