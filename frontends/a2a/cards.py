@@ -11,12 +11,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from a2a.types import AgentCard
-from a2a.utils.errors import ContentTypeNotSupportedError
+from a2a.utils.errors import ContentTypeNotSupportedError, InvalidParamsError
 from google.protobuf.json_format import ParseDict
 
 from frontends.a2a.gate import HttpError
 from frontends.a2a.parts import JSON, TEXT, Content, parse_json
 from zenmesh import AsyncClient, ZenmeshError
+from zenmesh.client.session import encode
+from zenmesh.client.submission import MAX_DATA
 
 if TYPE_CHECKING:
     from zenmesh.results import AgentSchema
@@ -89,13 +91,20 @@ def make_card(schema: AgentSchema, url: str) -> AgentCard:
 def input_arguments(schema: AgentSchema, content: Content) -> dict[str, Any]:
     """Return the arguments of `submit` that pass `content` to the agent, which validates it. Raises A2AError."""
     if content.is_text and schema["input"] is None:
-        return {"text": content.value}
+        return {"text": _check_limits(content.value)}
     if not content.is_text or accepts_text(schema["input"]):
-        return {"input": content.value}
+        return {"input": _check_limits(content.value)}
     with suppress(ValueError):  # many clients can send only text
-        return {"input": parse_json(content.value)}
+        return {"input": _check_limits(parse_json(content.value))}
     advice = f"send JSON that matches this schema: {json.dumps(schema['input'])}"
     raise ContentTypeNotSupportedError(f"{schema['type']} does not accept plain text: {advice}")
+
+
+def _check_limits(value: object) -> object:
+    """Return `value` if it can be sent inline, which hosted agents and shared tasks require. Raises A2AError."""
+    if (size := len(encode(value))) > MAX_DATA:
+        raise InvalidParamsError(f"the input is {size:,} bytes as JSON, which exceeds the limit of {MAX_DATA:,}")
+    return value
 
 
 def accepts_text(schema: Mapping[str, Any] | None) -> bool:

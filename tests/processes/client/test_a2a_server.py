@@ -421,7 +421,16 @@ def test_requests_need_a_token_and_a_small_json_body(desk: Desk) -> None:
     assert client.http.post(client.url, content=json.dumps(call)).json()["error"]["code"] == -32005
     assert client.list()["totalSize"] == 0
     assert state(client.http.post(client.url, json=call).json()["result"]["task"]) == "COMPLETED"
-    assert state(client.send("x" * 1_040_000)) == "COMPLETED"
+
+
+@both_kinds
+def test_an_input_over_the_limit_is_refused_with_the_limit(desk: Desk, agent: str) -> None:
+    client = desk.client(agent=agent)
+    expanding = [{"text": f"[{'1e15,' * 60_000}0]", "mediaType": "application/json"}]  # 300 kB in the request
+    for content in "x" * 749_999, "x" * 1_040_000, expanding:
+        refused = client.post(content)
+        assert (reason(refused), "750,000" in refused.text) == ("INVALID_PARAMS", True)
+    assert state(client.send("x" * 749_998)) == "COMPLETED"
 
 
 def test_a_damaged_token_file_refuses_everyone(desk: Desk) -> None:
