@@ -19,6 +19,7 @@ from frontends.a2a.parts import JSON, TEXT, Content, parse_json
 from zenmesh import AsyncClient, ZenmeshError
 from zenmesh.client.session import encode
 from zenmesh.client.submission import MAX_DATA
+from zenmesh.common.nesting import check_value_depth
 
 if TYPE_CHECKING:
     from zenmesh.results import AgentSchema
@@ -102,6 +103,10 @@ def input_arguments(schema: AgentSchema, content: Content) -> dict[str, Any]:
 
 def _check_limits(value: object) -> object:
     """Return `value` if it can be sent inline, which hosted agents and shared tasks require. Raises A2AError."""
+    try:
+        check_value_depth(value)
+    except ValueError as error:
+        raise InvalidParamsError(str(error)) from None
     if (size := len(encode(value))) > MAX_DATA:
         raise InvalidParamsError(f"the input is {size:,} bytes as JSON, which exceeds the limit of {MAX_DATA:,}")
     return value

@@ -196,6 +196,7 @@ def test_large_integers_are_never_rounded(desk: Desk) -> None:
         ([{"text": "see"}, {"url": "file:///report.pdf"}], "CONTENT_TYPE_NOT_SUPPORTED"),
         ([{"text": "see"}, {"data": {}}], "INVALID_PARAMS"),
         ([{"text": "{", "mediaType": "application/json"}], "INVALID_PARAMS"),
+        ([{"text": "[" * 65 + "]" * 65, "mediaType": "application/json"}], "INVALID_PARAMS"),
         ([{}], "INVALID_PARAMS"),
         ([], "INVALID_PARAMS"),
     ],
