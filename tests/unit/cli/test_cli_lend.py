@@ -270,7 +270,7 @@ def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
 def test_lending_a_key_to_others_points_to_the_vendors_terms(home):
     model = "--model-url", URL, "--model", "mine", "--to", "bob"
     assert "terms" not in command("lend", "a", *model, "--", "cat").out
-    assert "coding-agents.md#whom-you-may-lend-to" in command("lend", "a", "--key-env", "KEY").out
+    assert "coding/start.md#whom-you-may-lend-to" in command("lend", "a", "--key-env", "KEY").out
 
 
 @pytest.mark.parametrize("query", ["?key=secret", "?api-version=1&key=secret"])
