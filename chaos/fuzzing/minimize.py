@@ -93,7 +93,6 @@ class Minimizer:
         """
         try:
             candidate = replace(self.best, digest=None, **changes)
-            candidate.__post_init__()  # in msgspec 0.19, `replace` does not validate
         except ValueError:  # not a valid scenario: for example, a rollout needs all of its founders
             return False
         if candidate == replace(self.best, digest=None) or candidate in self._passed:
