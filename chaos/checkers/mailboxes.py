@@ -32,6 +32,7 @@ class _Mailbox:
     acknowledged: list[bytes] = field(default_factory=list)
     after: dict[bytes, list[bytes]] = field(default_factory=dict)  # those acknowledged before it was first sent
     received: dict[int, bytes] = field(default_factory=dict)  # by position
+    delivered: set[bytes] = field(default_factory=set)  # also by dishonest lenders, whose order proves nothing
 
 
 class ReceivedOnce(Checker):
@@ -56,11 +57,12 @@ class ReceivedOnce(Checker):
             case Reply(request_id=request, outcome=Success()) if request in self._sent.of(process):
                 sent = self._sent.of(process).pop(request)
                 self._mailboxes[sent.task].acknowledged.append(sent.value)
-            case Instruct(order=AnswerStep(run=run, result=StepResult(value=value)) as answer) if process.host.honest:
+            case Instruct(order=AnswerStep(run=run, result=StepResult(value=value)) as answer):
                 position, borrower = position_in(answer), honest_borrower(world, run)
                 if position is not None and borrower is not None and is_bound(world, borrower):
                     mailbox = self._mailboxes.setdefault(task_in(run), _Mailbox(borrower))
-                    if problem := _note_received(mailbox, position, value):
+                    mailbox.delivered.add(value)
+                    if process.host.honest and (problem := _note_received(mailbox, position, value)):
                         yield f"task {run[:8]} received {value.decode()} at position {position}, {problem}"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
@@ -75,7 +77,7 @@ class ReceivedOnce(Checker):
             for value in dict.fromkeys(mailbox.acknowledged):
                 if (count := stored.count(value)) != 1:
                     yield f"{borrower.name} has {count} copies of the message {value.decode()} to task {id_[:8]}"
-                elif is_silent and value not in mailbox.received.values():
+                elif is_silent and value not in mailbox.delivered:
                     yield f"task {id_[:8]} has ended without the message {value.decode()}, and without a warning"
 
 
