@@ -34,6 +34,7 @@ def test_a_change_inside_a_step_fails_the_task(once: bool) -> None:
 
     run = run_worker(worker, session="user/42", session_state=[], answers=["yes"], allow=Failed)
     assert ("changed during step 'append'" in str(run.error), run.session_state) == (True, [])
+    assert ("append" in run.steps) == once  # a retry must fail again, but must never repeat an action
 
 
 def test_a_branch_can_change_the_state_during_another_branchs_step() -> None:

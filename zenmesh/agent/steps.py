@@ -179,7 +179,7 @@ class _Use:
 
     @contextmanager
     def _refusing_state_changes(self) -> Iterator[None]:
-        """Fail the task if the step has changed the session's state, but only after its outcome has been stored."""
+        """Fail the task if the step has changed the session's state. A once-only step first stores its result."""
         try:
             yield
         finally:
@@ -250,6 +250,8 @@ class _Use:
         self._began = time.monotonic()
         result = await self._call(runner.adapt(self._step.function))
         if context.attempt.is_unwinding:  # the function may have caught its interruption, and returned a fallback
+            raise Interrupted
+        if self._has_changed_state:  # if the result were stored, a retry would succeed without the change
             raise Interrupted
         return await context.requests.put(self._stored_as, self._describe(describe_result, result), runner)
 
