@@ -8,6 +8,8 @@ It runs each line of a message that begins with `$ ` in a shell. The last word o
     choices   add "model: …, effort: …, process: …" to the history. The values are small or large, low or high
     servers   add "servers: …" to the history, with URL#TOKEN of each of its MCP servers
     propose   propose a plan although it is not in plan mode
+    belated   report the end of its tool call only after it has answered
+    unended   never report the end of its tool call
     crash     exit
     refuse    refuse
 
@@ -25,6 +27,7 @@ import os
 import re
 import subprocess
 import sys
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -59,6 +62,10 @@ def announce():
 
 def say(text):
     update("agent_message_chunk", content={"type": "text", "text": text})
+
+
+def end_call():
+    update("tool_call_update", toolCallId="1", status="completed")
 
 
 def remember(text):
@@ -168,6 +175,10 @@ def prompt(text):
     for part in ("Let me", " look.\nOne", " moment \ud83d"):
         say(part)
     assert may(toolCallId="1", title="cat\nhistory")
+    if text.endswith("belated"):
+        threading.Timer(0.1, end_call).start()
+    elif not text.endswith("unended"):
+        end_call()
     obey(text)
     while steered:
         run(text := steered.pop(0))

@@ -63,6 +63,11 @@ class ToolCall:
         self._reported = ""
         self._pause: asyncio.TimerHandle | None = None
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the call has emitted its start, but not yet its end."""
+        return self._start is not None and not self._ended
+
     def take(self, update: Update, *, granted: bool = False) -> None:
         """Apply an update to this tool call.
 

@@ -51,6 +51,11 @@ class Transcript:
         """
         return bounded(self._answer.strip())
 
+    @property
+    def has_running_calls(self) -> bool:
+        """Whether a tool call of the present prompt has started, but not yet ended."""
+        return any(call.is_running for call in self._calls.values())
+
     def begin(self) -> None:
         """Start recording the agent's updates for a new prompt, and forget the previous answer."""
         self.live, self._answer, self._calls = True, "", {}

@@ -31,6 +31,7 @@ from lending.protocol.agent_io import Reply
 from lending.protocol.task_events import Answered, Plan, Question, Said
 
 CANCEL_S = 2.5  # the time that the agent has to finish a cancelled turn
+LATE_END_S = 1.0  # how long to wait for a tool call's end after the answer; Codex can report it 0.1 s late
 REPLY_S = 0.2  # the time for the agent to read a reply; it may delay a message that comes sooner
 BEGINNING = 200  # how many leading characters of a message the record stores to recognize it
 
@@ -323,6 +324,8 @@ class _Turn:
             await asyncio.sleep(0)  # the prompt is sent before any steering
             await self._steer(answer)
             reason = answer.result().stop_reason
+            if reason == "end_turn":
+                await self._wait_for_late_ends()
         except asyncio.CancelledError:
             transcript.live = False
             with suppress(TimeoutError, ConnectionError, acp.RequestError):
@@ -335,6 +338,12 @@ class _Turn:
             transcript.live = False
         self._answers.append(transcript.answer)
         return "end_turn" if reason == "cancelled" and self._declined is not None else reason  # after a declined plan
+
+    async def _wait_for_late_ends(self) -> None:
+        """Wait briefly for the running tool calls to end. A command that runs in the background may never end."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LATE_END_S):
+                await self._borrower.until(lambda: not self._transcript.has_running_calls)
 
     async def _steer(self, answer: asyncio.Future[Any]) -> None:
         """Forward the borrower's new messages to the agent while it is working, until the future `answer` is done.
@@ -366,6 +375,7 @@ class _Turn:
         await self._transcript.session_update(update)
         if isinstance(update, schema.ToolCallStart) and self._session.steers and not self._may_steer:
             self._may_steer = True
+        if isinstance(update, schema.ToolCallStart | schema.ToolCallProgress):
             self._borrower.notify()
 
     async def permit(

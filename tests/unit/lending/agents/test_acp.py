@@ -54,7 +54,7 @@ def test_second_turn_has_the_firsts_history_and_shows_only_its_own_output(adapte
     assert adapter.turn(tmp_path, "grüße") == "grüße"
     assert adapter.turn(tmp_path, "again") == "grüße\nagain"
     said = [("text", "Let me look."), ("text", "One moment ?"), ("tool_start", "cat history")]
-    assert adapter.shown == [*said, ("text", "grüße"), ("text", "again")]
+    assert adapter.shown == [*said, ("tool_end", "cat history"), ("text", "grüße"), ("text", "again")]
 
 
 @pytest.mark.long

@@ -97,6 +97,17 @@ def test_steering_message_becomes_the_next_prompt_if_the_agent_cannot_be_steered
     assert plain.answer() == "ask\ncolour: Red\n\nask\ncolour: Red\nmore"
 
 
+def test_tool_call_that_ends_after_the_answer_is_reported(adapter, tmp_path):
+    assert adapter.begin(tmp_path, "belated").answer() == "belated"
+    assert [event["text"] for event in adapter.events("tool_end")] == ["cat history"]
+
+
+@pytest.mark.long
+def test_turn_ends_although_a_tool_call_never_does(adapter, tmp_path):
+    assert adapter.begin(tmp_path, "unended").answer() == "unended"
+    assert (len(adapter.events("tool_start")), adapter.events("tool_end")) == (1, [])
+
+
 def test_late_steering_message_is_reported_only_if_the_agent_received_it(adapter, tmp_path):
     adapter.begin(tmp_path, "wait").until("waiting")
     said = []
