@@ -2,7 +2,7 @@
 
 A pool *honors* its current schema, and each earlier one that the current one is compatible with. A task that was
 submitted for a schema runs only in a pool that honors it. A task that began under a schema may also continue in
-another pool, provided that its input fits there.
+another pool, provided that its input fits there. Any task's input is checked for fields that the pool has removed.
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ from lending.protocol.agent_io import Pool
 from lending.protocol.messages import TaskOrder
 from lending.protocol.schemas import MAX_EARLIER, hash_schema
 from lending.protocol.schemas.compatibility import is_compatible
-from lending.protocol.schemas.inputs import input_problems
+from lending.protocol.schemas.inputs import field_names, ignored_fields, input_problems
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor
+
+NAMED_FIELDS = 3  # in one warning
 
 
 class SchemaRecord(Struct, frozen=True, array_like=True):
@@ -35,6 +37,7 @@ class PublishedSchemas:
         self._current: dict[str, bytes] = {}  # empty if the agent is untyped; missing while it is unknown
         self._honored: dict[str, tuple[bytes, ...]] = {}  # hashes, the current one first
         self._history: dict[str, list[bytes]] = {}  # the newest first
+        self._former_fields: dict[str, set[str]] = {}  # of the earlier schemas that the current one does not honor
 
     def restore(self, body: bytes) -> None:
         record = cbor.decode_as(body, SchemaRecord)
@@ -65,7 +68,9 @@ class PublishedSchemas:
             self._remember(type_, text)
             out.persist(RecordKind.SCHEMA, cbor.encode_struct(SchemaRecord(type_, text)))
         self._current[type_] = text
-        self._honored[type_] = honored_by(text, self.history(type_))
+        self._honored[type_] = honored = honored_by(text, self.history(type_))
+        replaced = (one for one in self.history(type_) if hash_schema(one) not in honored)
+        self._former_fields[type_] = {name for one in replaced for name in field_names(one)}
         return True
 
     def current(self, type_: str) -> bytes | None:
@@ -94,6 +99,14 @@ class PublishedSchemas:
             return f"its agents of type {type_} have not reported their schema yet" if began else ""
         problems = input_problems(text, None if order.input_files else order.input, raw=order.raw)
         return f"its agents of type {type_} have a different schema: {problems[0]}" if problems else ""
+
+    def why_outdated(self, type_: str, order: TaskOrder) -> str:
+        """Return which fields of an order's input an earlier release declared and the current one ignores, or ""."""
+        names, text = self._former_fields.get(type_), self.current(type_)
+        if not (names and text) or order.raw or not (paths := ignored_fields(text, order.input, names)):
+            return ""
+        fields = ", ".join(paths[:NAMED_FIELDS]) + (", …" if paths[NAMED_FIELDS:] else "")
+        return f"the input has fields that the agent no longer reads: {fields}"
 
 
 def honored_by(text: bytes, history: Iterable[bytes]) -> tuple[bytes, ...]:

@@ -310,6 +310,11 @@ class Runs(Service):
             error = Coded(Code.SCHEMA_MISMATCH, f"the lender refused the task: {why}")
             self._finish(run, RunEnded(run=run.name, error=error, lost=True, interrupted=True), now, out)
             return
+        run.warning = self._roster.schemas.why_outdated(run.pool.type, order)
+        if run.warning and (is_hosted or order.session) and not order.cleanup:  # their callers may see no warnings
+            error, run.warning = Coded(Code.INVALID_INPUT, run.warning), ""
+            self._finish(run, RunEnded(run=run.name, error=error, error_type="InvalidInput"), now, out)
+            return
         run.schema = self._roster.schema_hash(agent.pool)
         run.started = True
         agent.ready = False
@@ -889,7 +894,7 @@ class Runs(Service):
             files=ended.files,
             others_wait=self._wanted_back(run.lent, now),
             exit_status=ended.exit_status,
-            warning=ended.warning[:512],
+            warning="; ".join(filter(None, (run.warning, ended.warning)))[:512],
             output=ended.output,
             output_files=ended.output_files,
             check=ended.check,

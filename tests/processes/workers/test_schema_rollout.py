@@ -35,6 +35,16 @@ def refund(task, request: Request) -> str:
     return task.ask("Refund?", to="caller")
 """
 
+AMOUNT = """
+from pydantic import BaseModel
+
+class Request(BaseModel):
+    {field}: int = 100
+
+def refund(task, request: Request) -> int:
+    return request.{field}
+"""
+
 
 def test_a_function_that_declares_itself_hosted_protects_its_unfinished_requests(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
@@ -104,3 +114,23 @@ def test_a_deploy_is_checked_against_a_suspended_task(tmp_path, monkeypatch):
             "input:",
             "  user: string",
         ]
+
+
+def test_a_renamed_optional_field_is_never_ignored_silently(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    with zenmesh.LocalFederation("shop", "billing") as mesh:
+        shop, billing = mesh.nodes
+        for field in ("usd", "dollars"):
+            (tmp_path / "amounts.py").write_text(AMOUNT.format(field=field))
+            billing.lend("ordinary", "amounts:refund")
+            billing.lend("hosted", "amounts:refund", hosted=True)
+            results = [shop.submit(name, {field: 7, "trace": 1}).result(60) for name in ("ordinary", "hosted")]
+            assert results == [7, 7]
+
+        task = shop.submit("ordinary", {"usd": 7})
+        assert (task.result(60), "no longer reads: usd" in task.info["warnings"][0]) == (100, True)
+        for name, options in (("hosted", {}), ("ordinary", {"session": "user/42"})):
+            with pytest.raises(zenmesh.TaskFailed, match="no longer reads: usd") as failed:
+                shop.submit(name, {"usd": 7}, retries=3, **options).result(60)
+            assert (failed.value.error_code, failed.value.error_type) == ("invalid_input", "InvalidInput")
+        assert shop.submit("ordinary", {"dollars": 8}, session="user/42").result(60) == 8

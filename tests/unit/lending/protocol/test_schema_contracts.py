@@ -168,6 +168,26 @@ def test_a_lost_task_waits_for_its_schema_only_until_the_rollout_ends(rollout):
     assert ended(sim, task)["state"] == "DONE"
 
 
+@pytest.mark.parametrize(
+    ("schema", "input_", "ignored"),
+    [
+        (IGNORING, b'{"user": "u1", "trace": 1}', ["user"]),
+        (IGNORING, b'{"customer": "u1", "trace": 1}', []),
+        (EXTENDED, b'{"user": "u1", "trace": 1}', []),
+    ],
+)
+def test_a_task_without_a_schema_is_warned_of_a_removed_field(rollout, schema, input_, ignored):
+    world = rollout(beta=OLD)
+    sim = world.sim
+    ask(sim, "beta", Drain())
+    task = submit(sim, input=input_)
+    world.deploy("beta", schema)
+    restart(sim, "beta")
+    ask(sim, "beta", Drain(undo=True))
+    task = ended(sim, task)
+    assert (task["state"], [one.rpartition(": ")[2] for one in task["warnings"]]) == ("DONE", ignored)
+
+
 def test_a_deploy_replaces_the_schema_while_the_agent_is_busy(rollout):
     sim = rollout(beta=OLD).sim
     submit(sim, input=INPUT)
