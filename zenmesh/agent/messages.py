@@ -27,12 +27,13 @@ from zenmesh.agent.step_requests import Answer
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, read_answer
-from zenmesh.agent.waiting import Runner, Signal, blocks_loop
+from zenmesh.agent.waiting import Runner, blocks_loop
+from zenmesh.agent.watch import Watch
 from zenmesh.agent_contract import FROM_CALLER, INVALID_MESSAGE_NAME, MESSAGE_NAME, TIMER, message_step, receipt_step
 from zenmesh.tracing.spans import span
 
 _SHORTEST_S = 0.001
-_FIRST_POLL_S = 0.02
+_SHORTEST_PAUSE_S = 0.02
 _IN_STEP = (
     "a message cannot be received inside a step, because a replay would skip it: call `receive` first, and pass the"
     " message to the step"
@@ -125,7 +126,7 @@ class Inbox:
                 queue.waiting.remove(call)
                 call.withdraw()
                 if queue.waiting:
-                    queue.waiting[0].signal.set()
+                    queue.waiting[0].watch.signal.set()
 
     def _take(self, call: _Receive) -> None:
         def on_answer(answer: Answer) -> None:
@@ -148,7 +149,7 @@ class _Receive:
         self.step = f"{TIMER}receive:{self.number}:{name}"  # its name in the history
         self.value: Any = None
         self.has_receipt = False
-        self.signal = Signal()  # set when it becomes the oldest call
+        self.watch = Watch(context, runner)  # its signal is also set when this becomes the oldest call
         self._context = context
         self._queue = queue
         self._position = queue.position  # of the message that it has looked up last
@@ -199,9 +200,15 @@ class _Receive:
         """Wait for a valid message or the timeout. Raises `Interrupted` to suspend the task."""
         if self._has_succeeded:
             await self._await_earlier_calls()
-        context, pause_s = self._context, _FIRST_POLL_S
+        context, pause_s = self._context, _SHORTEST_PAUSE_S
         due = time.monotonic() + (float("inf") if self._limit is None else self._limit)
         is_short = self._limit is not None and self._limit < 2 * context.suspension.after_s
+
+        def next_pause_s() -> float:
+            nonlocal pause_s
+            pause_s = max(min(2 * pause_s, context.hooks.idle_s, abs(due - time.monotonic())), _SHORTEST_PAUSE_S)
+            return pause_s
+
         with ExitStack() as waits:
             awaited: list[str | None] = []
             while (stored := await self._poll()) is None:
@@ -210,9 +217,7 @@ class _Receive:
                     waits.close()
                     for name in (awaited := names):
                         waits.enter_context(context.suspension.waiting("questions", name))
-                await context.suspension.suspend_if_idle(self._runner)
-                pause_s = min(2 * pause_s, context.hooks.idle_s, abs(due - time.monotonic()))
-                await context.attempt.wait(self.signal, self._runner, pause_s := max(pause_s, _FIRST_POLL_S))
+                await self.watch.wait(list(filter(None, names)), next_pause_s)
         return stored
 
     def check(self, stored: Answer) -> None:
@@ -232,7 +237,7 @@ class _Receive:
 
     async def _await_earlier_calls(self) -> None:
         while not self._is_oldest:
-            await self._context.attempt.wait(self.signal, self._runner)
+            await self._context.attempt.wait(self.watch.signal, self._runner)
 
     async def _poll(self) -> Answer | None:
         """Open the waits at the borrower, and return the outcome if there is one."""

@@ -13,7 +13,8 @@ from zenmesh.agent.replay import Work
 from zenmesh.agent.step_requests import Answer
 from zenmesh.agent.suspension import ENCLOSING_STEPS
 from zenmesh.agent.values import InvalidValue, json_schema, read_answer
-from zenmesh.agent.waiting import Runner, Signal
+from zenmesh.agent.waiting import Runner
+from zenmesh.agent.watch import Watch
 from zenmesh.tracing.spans import span
 
 MAX_TEXT = 8000  # characters; the node allows more, for the note about an invalid answer
@@ -21,7 +22,7 @@ MAX_NAME = 200
 MAX_TIMEOUT_S = 366 * 24 * 3600
 INVALID_NOTE = "\n\nThe previous answer was invalid: "
 
-_POLLS_S = (0.05, 0.15, 0.3, 0.5)  # the first intervals between lookups; then one second
+_PAUSES_S = (0.05, 0.15, 0.3, 0.5)  # the first pauses of `Watch.wait`; then one second
 _PLAIN = {bool: "boolean", int: "integer", float: "number", str: "string"}  # these types need no pydantic
 
 
@@ -123,10 +124,9 @@ class _Question:
         request = partial(context.requests.request, "get_step", self._step, runner, **fields)
         if not (stored := await request())["found"]:
             with context.suspension.waiting("questions", self._step):
-                intervals = itertools.chain(_POLLS_S, itertools.repeat(1.0))
+                watch, pauses = Watch(context, runner), itertools.chain(_PAUSES_S, itertools.repeat(1.0))
                 while not stored["found"]:
-                    await context.suspension.suspend_if_idle(runner)
-                    await context.attempt.wait(Signal(), runner, next(intervals))
+                    await watch.wait([self._step], partial(next, pauses))
                     stored = await request()
         return stored
 

@@ -53,7 +53,7 @@ class StepRequests:
         # `attempt.changes` guards the fields below.
         self._queued: deque[_Request] = deque()
         self._open: dict[int, _Request] = {}
-        self._waits = 0  # the open requests that wait for a subtask
+        self._waits = 0  # the open requests that wait for a subtask or a question
         self._sent: set[str] = set()  # the steps whose results this attempt has sent
         self._inherited: int | None = None  # how many steps earlier attempts have stored
         self._found: set[str] = set()  # those that this attempt has read
@@ -66,7 +66,7 @@ class StepRequests:
 
     @property
     def is_idle(self) -> bool:
-        """Whether all requests have been answered, apart from those that wait for a subtask."""
+        """Whether all requests have been answered, apart from those that wait for a subtask or a question."""
         return len(self._open) == self._waits
 
     async def find(self, name: str, runner: Runner) -> Answer | None:

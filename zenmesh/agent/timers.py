@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import time
 from contextlib import nullcontext
+from functools import partial
 
 from zenmesh.agent.context import TaskContext
 from zenmesh.agent.replay import Work, requires_history
 from zenmesh.agent.step_requests import Answer
 from zenmesh.agent.step_signatures import hash_arguments
 from zenmesh.agent.waiting import Runner
+from zenmesh.agent.watch import Watch
 from zenmesh.agent_contract import TIMER
 
 MAX_SLEEP_S = 366 * 24 * 3600
 _SHORTEST_S = 0.001
-_SHORTEST_POLL_S = 0.02
+_SHORTEST_PAUSE_S = 0.02
 # A leader before 0.10 shows a timer as a question, and must not accept an answer.
 _NO_ANSWER: Answer = {"enum": []}
 
@@ -38,15 +40,16 @@ async def wait_durably(context: TaskContext, seconds: float, runner: Runner, *, 
     text = f"sleep: {context.replay.current_key[-1][0]}"
     question = {"text": text, "schema": _NO_ANSWER, "timeout_s": max(seconds, _SHORTEST_S)}
     is_short = seconds < 2 * context.suspension.after_s  # it would end before the slot is free
+    request = partial(context.requests.request, "get_step", name, runner, question=question)
+    watch = Watch(context, runner)
+
+    def next_pause_s() -> float:  # shortest around the end
+        return max(min(abs(due - time.monotonic()), context.hooks.idle_s), _SHORTEST_PAUSE_S)
+
     try:
         with nullcontext() if is_short else context.suspension.waiting("questions", name):
-            while not (stored := await context.requests.request("get_step", name, runner, question=question))[
-                "found"
-            ]:
-                await context.suspension.suspend_if_idle(runner)
-                left_s = due - time.monotonic()
-                pause_s = max(min(abs(left_s), context.hooks.idle_s), _SHORTEST_POLL_S)  # shortest around its end
-                await attempt.pause(runner, pause_s)
+            while not (stored := await request())["found"]:
+                await watch.wait([name], next_pause_s)
     except BaseException as error:
         if not (isinstance(error, Exception) or attempt.is_stopping):
             context.requests.start("cancel_timer", name)

@@ -413,6 +413,8 @@ class _SimulatedNode:
                 self.reach("after_once", key)
             case "get_step" | "put_step" | "call":
                 self._reply({**self._answer_step(message), "id": message["id"]})
+            case "wait_call":  # the worker then polls, and its lookups deliver the scripted answers
+                self._reply({"id": message["id"], "found": False})
             case "cancel_call" | "cancel_timer":
                 self.execution.waits.withdraw(message["name"])
                 self._reply({"id": message["id"], "found": False})

@@ -10,7 +10,8 @@
 `call`, `wait_call` and `cancel_call` control a subtask whose outcome the borrower stores as the step's result.
 
 A `get_step` message can carry a `question`. If the step has no result, the borrower asks its user, and stores the
-answer as the result. A question with a timer's name is shown to nobody, and `cancel_timer` withdraws it.
+answer as the result. `wait_call` with the same name waits for that. A question with a timer's name is shown to
+nobody, and `cancel_timer` withdraws it.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from zenmesh.agent_contract import HISTORY, SESSION_STATE
 from zenmesh.common.nesting import check_nesting
 from zenmesh.common.structs import prepare
 
-MAX_OPEN = 1000  # unanswered requests per run
+MAX_OPEN = 1100  # unanswered requests per run: a wait for each subtask and question, and room for other steps
 MAX_OPEN_BYTES = 64 << 20  # of the results in those requests
 
 _ACTIONS: dict[str, Literal["start", "wait", "cancel"]] = {

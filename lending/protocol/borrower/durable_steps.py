@@ -64,6 +64,8 @@ class Steps(Service):
         self._tallies: dict[tuple[str, str], Tally] = {}  # by task ID and run
         # Opens the question for a step that has no result, or withdraws it. It raises StepLimit.
         self.on_question: Callable[[Task, str, StepQuestion | None, Instant, Outbox], None] = lambda *_: None
+        # Returns True if the step has an open question, and then handles the request again when that closes.
+        self.hold_for_question: Callable[[Task, StepRequest], bool] = lambda *_: False
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -191,7 +193,10 @@ class Steps(Service):
             self._store.save_stream(task)
         if request.name == SESSION_STATE:
             return self.on_session_state(task, request, self._tally(task).repeatable, now, out)
-        if request.subtask is not None and request.name.startswith(TIMER):
+        action = request.subtask and request.subtask.action
+        if action == "wait" and self.hold_for_question(task, request):
+            return None
+        if action not in (None, "wait") and request.name.startswith(TIMER):
             self.on_question(task, request.name, None, now, out)
             return StepAnswer(request.run, request.number, count=self._tally(task).repeatable)
         if request.subtask is not None:

@@ -27,6 +27,46 @@ def billing(task):
     task.save((task.saved or 0) + 1)
     return [amount, task.ask(f"Refund ${amount}?", answer_type=bool), task.saved]
 """
+BUSY = """
+import asyncio
+
+async def busy(task):
+    '''Wait in three ways while a step keeps the task from being suspended. Return how often each was asked.'''
+    requests, asked = task._context.requests, []
+    send = requests.send
+
+    def counting(op, name, on_answer, **fields):
+        if "question" in fields:
+            asked.append(name)
+        send(op, name, on_answer, **fields)
+
+    async def wait():
+        nap = task.sleep_async(1.5, name="nap")
+        results = await asyncio.gather(task.ask_async("Go?"), task.receive_async("note"), napped(nap))
+        done.set()
+        return results[:2]
+
+    async def napped(nap):
+        await nap
+        task.write("napped")
+
+    requests.send, done = counting, asyncio.Event()
+    results, _ = await asyncio.gather(wait(), task.step_async("work", done.wait))
+    return results, [asked.count(name) for name in set(asked)]
+"""
+
+
+def test_a_busy_task_does_not_poll_for_an_answer_a_message_or_a_timer(tmp_path, monkeypatch) -> None:
+    (tmp_path / "busy_worker.py").write_text(BUSY)
+    monkeypatch.syspath_prepend(tmp_path)
+    with Federation("shop", "team") as federation:
+        federation["team"].lend("busy", worker="busy_worker:busy")
+        task = federation["shop"].submit("busy")
+        assert next(task.stream(PATIENCE_S)) == "napped"
+        task.answer(task.wait_for_question(PATIENCE_S)["id"], value="yes")
+        task.send("note", "hello")
+        # One request opens each wait, and one reads its outcome.
+        assert (task.result(PATIENCE_S), task.info["attempt"]) == ([["yes", "hello"], [2, 2, 2]], 1)
 
 
 def test_a_subtask_and_its_caller_wait_without_slots_across_crashes(tmp_path, monkeypatch) -> None:

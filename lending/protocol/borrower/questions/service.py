@@ -2,8 +2,8 @@
 
     STEP with a question ──► QUESTION record ──task/answer, or the timeout──► a stored step, and the task resumes
 
-The agent repeats its STEP request until the step exists, or suspends the task. Only the step records the answer, so
-the first answer is final, and every later attempt receives it.
+The agent then sends a `wait` request, which is answered when the question closes, or it suspends the task. Only the
+step records the answer, so the first answer is final, and every later attempt receives it.
 
 A question is also shown on the task's ancestors, and can be answered through them, because a client usually knows
 only the task that it submitted.
@@ -37,6 +37,7 @@ from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import SUMMARY, Answerer, Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import Cursor, Id, TaskAnswer, TaskState
+from lending.protocol.step_messages import StepRequest
 from lending.protocol.task_events import Answered, escaped
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
@@ -45,7 +46,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import StoreError
-from wire.ids import sha256
+from wire.ids import PeerId, sha256
 from wire.time import MILLISECOND, Instant, seconds
 from wire.types import KIB, MIB
 from zenmesh import results
@@ -98,7 +99,9 @@ class DurableQuestions(Service):
         self._outcomes = QuestionOutcomes(context, store)
         self._number = 0
         self._announced: set[str] = set()  # tasks that cause no further notification until the user has answered
+        self._held: dict[str, tuple[PeerId, StepRequest]] = {}  # by question ID: the `wait` of a running task
         steps.on_question = self._ask
+        steps.hold_for_question = self._hold
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {ListQuestions: refusable(self._list)}
@@ -202,6 +205,13 @@ class DurableQuestions(Service):
                 return
         raise StepLimit("the schema of an answer must be a JSON object, nested at most 64 levels deep")
 
+    def _hold(self, task: Task, request: StepRequest) -> bool:
+        question = self._open.named(task.id, request.name)
+        if question is None or self._steps.outcome(task, request.name):  # a crash may have left the question open
+            return False
+        self._held[question.id] = PeerId(task.lender), request
+        return True
+
     # closing
 
     def end_wait(self, task: Task, name: str, now: Instant, out: Outbox) -> None:
@@ -238,6 +248,8 @@ class DurableQuestions(Service):
             self._remember(question, why, reply, answer, now, out)
         self._save(closed, now, out)
         self._show(question, shown, now, out)
+        if (held := self._held.pop(question.id, None)) is not None:
+            self._context.timers.set(("held step", question.id), now + 1, partial(self._steps.handle, *held))
         for caller in filter(None, map(self._store.active, question.callers)):
             self._tasks.limit_suspension(caller, now)
 
@@ -304,11 +316,13 @@ class DurableQuestions(Service):
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         self._announced.discard(notice.task.id)
         for question in self._open.of(notice.task.id):
+            self._held.pop(question.id, None)
             self._close(question, _WITHDRAWN, "withdrawn", now, out)
 
     def _on_suspended(self, notice: TaskSuspended, now: Instant, out: Outbox) -> None:
         """Withdraw the questions that the task no longer waits for, such as those of an earlier attempt."""
         for question in self._open.of(notice.task.id):
+            self._held.pop(question.id, None)
             if question.name not in notice.questions:
                 self._close(question, _WITHDRAWN, "withdrawn", now, out)
 

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from chaos.scenarios.actions import Ask
-from lending.protocol.agent_io import Awaited, StepQuestion, StepResult
+from lending.protocol.agent_io import Awaited, StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.borrower.durable_steps import Steps
 from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.store import TaskStore
@@ -23,6 +23,7 @@ from tests.support.lenders import ask, forget_feature
 from wire import cbor
 from wire.time import SECOND
 from wire.types import Channel, MessageType
+from zenmesh.agent_contract import TIMER
 
 
 @pytest.fixture
@@ -181,6 +182,26 @@ def test_a_suspension_withdraws_the_questions_that_it_does_not_list(world) -> No
     assert "2 open questions" in refused(sim, "alpha", TaskAnswer(task=task["id"], text="x")).message
     sim.world.run(5 * SECOND)
     assert (show(sim, task)["question"]["text"], open_questions(sim), len(agents.runs)) == ("b", [task["id"]], 1)
+
+
+@pytest.mark.parametrize("name", ["amount", TIMER + "nap"])
+def test_a_wait_is_answered_when_its_question_closes(world, name) -> None:
+    sim, agents = world
+    _, run = running(sim, agents, swarms=("beta",))
+    heard = overhear(sim, MessageType.STEP_ANSWER)
+
+    def answers() -> list[tuple[int, bool]]:
+        decoded = (cbor.decode_as(body, StepAnswer) for body in heard)
+        return [(one.number, one.stored is not None) for one in decoded]
+
+    says(sim, "beta", MessageType.STEP, StepRequest(run, 1, name, subtask=SubtaskRequest("wait")))
+    says(sim, "beta", MessageType.STEP, StepRequest(run, 2, name, question=StepQuestion("?", timeout_ms=1000)))
+    for _ in range(2):  # the lender resends it
+        says(sim, "beta", MessageType.STEP, StepRequest(run, 3, name, subtask=SubtaskRequest("wait")))
+    sim.world.run(SECOND // 2)
+    assert answers() == [(1, False), (2, False)]
+    sim.world.run(SECOND)
+    assert answers()[2:] == [(3, True)]
 
 
 def test_an_agent_that_suspends_without_a_question_does_not_loop_forever(world) -> None:
