@@ -28,4 +28,4 @@ def gated_benchmark(task: Task) -> dict[str, float]:
         task.sleep = wait_for_gate
 
     task.sleep = first_round
-    return benchmark(task)
+    return benchmark.work(task)

@@ -104,7 +104,7 @@ def test_a_retry_finds_its_line_among_later_ones(job: dict[str, str], report: Pa
         if task.resumed:
             with report.open("a") as file:
                 file.write(EARLIER_LINE)
-        return benchmark(task)
+        return benchmark.work(task)
 
     def check(run: WorkerRun) -> None:
         assert report.read_text().count(run.task_id) == 1

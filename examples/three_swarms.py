@@ -1,28 +1,31 @@
 """Three swarms fix a slow page: one finds it, one writes a patch, one benchmarks it, and all vote on deploying it.
 
-Install zenmesh with pip, and run `python three_swarms.py`. The agents are plain functions, so you need no API key.
+Install zenmesh with pip, and run `python three_swarms.py`. The agents call no model, so you need no API key.
 """
 
 from pathlib import Path
 from statistics import mean
 
 import zenmesh
-from zenmesh.agent import Task
+from zenmesh.agent import Task, agent
 
 LOAD_TIMES_MS = {"/home": 80, "/search": 900, "/cart": 120}
 ROUNDS = 20
 
 
+@agent(strict=True)
 def research(task: Task) -> str:
     """Return the slowest page."""
     return max(task.input, key=task.input.get)
 
 
+@agent(strict=True)
 def write_patch(task: Task) -> str:
     """Return a fix for a page. A real agent would call a model here."""
     return f"cache {task.input}"
 
 
+@agent(strict=True)
 def benchmark(task: Task) -> dict[str, float]:
     """Measure the load time with a patch, and add it to a report file, which stands in for an external service."""
     samples = task.saved or []  # after a migration or a crash, resume from the checkpoint
