@@ -7,11 +7,13 @@ Older nodes treat it as an ordinary key.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 from zlib import crc32
 
 RANDOM_BYTES = 12
+_SUBTASK_KEY = re.compile(r"[0-9a-f]{32}/[0-9a-f]{32}")
 
 
 def default_key(random: bytes) -> str:
@@ -36,5 +38,5 @@ def chosen_key(row: Mapping[str, Any]) -> str:
 def shown_key(row: Mapping[str, Any]) -> str:
     """Like `chosen_key`, but for a request to a hosted agent, return the key that its caller chose."""
     if key := row.get("caller_key"):
-        return "" if is_default_key(key) else str(key)
+        return "" if is_default_key(key) or _SUBTASK_KEY.fullmatch(key) else str(key)
     return chosen_key(row)

@@ -19,7 +19,9 @@ export const cost = ({ cost }) => (cost?.usd == null ? null : dollars(cost.usd) 
 export const title = (task) => (task.summary && task.summary !== "null" ? task.summary : `Task ${shortId(task.id)}`);
 /** Returns the key that the task's submitter chose, or "". A subtask's key is a hash. */
 export const keyOf = (task) =>
-    task.parent || task.started_by || task.key === task.id ? "" : visible(task.caller_key ?? task.key);
+    task.parent || task.started_by || task.key === task.id || /^[0-9a-f]{32}\/[0-9a-f]{32}$/.test(task.caller_key)
+        ? ""
+        : visible(task.caller_key ?? task.key);
 /** Says who sent a request to a hosted agent. The swarm comes first, because the user is only its claim. */
 export const sender = ({ swarm, user }) => (user ? `${swarm} (as ${JSON.stringify(shorten(user, 40))})` : swarm);
 export const requestOf = ({ caller, user }) => caller && `request from ${sender({ swarm: caller, user })}`;
