@@ -132,11 +132,11 @@ def _form(story: Story, swarms: list[Swarm], lend: Callable[[list[Swarm]], None]
         lend(swarms)
         first.zenmesh("federation", "create", "--name", "demo", *INVITES)
         first.start()
-        until(lambda: _operational([first], 1), f"{first.name} is operational")
+        until(lambda: _have_started([first]), f"{first.name} is operational")
         _run_concurrently(lambda swarm: swarm.zenmesh("join", first.call("invite")["ticket"]), swarms[1:])
         for swarm in swarms[1:]:
             swarm.start()
-        until(lambda: _operational(swarms, len(swarms)), "all members are operational")
+        until(lambda: _have_started(swarms), "all members are operational")
 
 
 def _run_concurrently(work: Callable[[Swarm], object], swarms: list[Swarm]) -> None:
@@ -183,6 +183,14 @@ def _row(swarm: Swarm) -> dict[str, Any]:
 
 def _has_vote(swarm: Swarm) -> bool:
     return bool(swarm.ask("status").get("consensus", {}).get("voting"))
+
+
+def _have_started(swarms: list[Swarm]) -> bool:
+    """Raises Unavailable if a node has exited."""
+    for swarm in swarms:
+        if swarm.process is not None and swarm.process.poll() is not None:
+            raise Unavailable(f"the node of {swarm.name} failed to start: {swarm.last_log_line()}")
+    return _operational(swarms, len(swarms))
 
 
 def _operational(swarms: list[Swarm], members: int) -> bool:

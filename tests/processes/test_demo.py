@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -10,9 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from chaos.live.swarm import Swarm
+from frontends.demo.story import run_demo
 from tests.support.cases import in_soak
 from tests.support.commands import conforms
 from tests.support.processes import ZENMESH, zenmesh
+from wire.errors import Unavailable
 
 pytestmark = pytest.mark.processes
 
@@ -76,6 +80,7 @@ def test_demo_refunds_once_without_any_other_program(
         "Your refund is on its way (receipt R-7).",
         "billing$ cat payments.txt\npaid $480 for order 7\n\n",
     )
+    assert not re.search(r"[0-9a-f]{32}/[0-9a-f]", told), "a subtask's generated key tells the reader nothing"
 
 
 @pytest.mark.sandbox
@@ -149,3 +154,15 @@ def test_a_terminated_demo_cleans_up(surroundings: dict[str, str]) -> None:
         demo.terminate()
         demo.communicate()
     assert demo.returncode == 128 + signal.SIGTERM
+
+
+def test_demo_reports_why_a_node_failed_to_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    start = Swarm.start
+
+    def start_with_a_typo(swarm: Swarm) -> None:
+        (swarm.path / "config.toml").write_text("[")
+        start(swarm)
+
+    monkeypatch.setattr(Swarm, "start", start_with_a_typo)
+    with pytest.raises(Unavailable, match=r"the node of shop failed to start: .*config\.toml"):
+        run_demo(2, False, aloud=False)
