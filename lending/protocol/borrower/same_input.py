@@ -1,16 +1,15 @@
-"""Recognizes the input of a repeated key when its JSON is formatted differently."""
+"""Recognizes a repeated input, answer or message when its JSON is formatted differently."""
 
 from __future__ import annotations
-
-from decimal import Decimal
 
 import msgspec
 
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
+from wire.ids import sha256
 
-_DECODER = msgspec.json.Decoder(float_hook=Decimal)  # a float would make different numbers equal
-_ENCODER = msgspec.json.Encoder(decimal_format="number", order="sorted")
+_DECODER = msgspec.json.Decoder(float_hook=msgspec.Raw)  # a float would make different numbers equal
+_ENCODER = msgspec.json.Encoder(order="sorted")
 
 
 def reuse_input(store: TaskStore, known: Task, task: Task) -> None:
@@ -22,13 +21,14 @@ def reuse_input(store: TaskStore, known: Task, task: Task) -> None:
         return
     earlier = (store.whole(known) or known).input
     try:
-        is_same = _normalize(earlier) == _normalize(task.input)
-    except (msgspec.MsgspecError, ValueError, ArithmeticError, RecursionError):
+        is_same = digest_json(earlier) == digest_json(task.input)
+    except (msgspec.MsgspecError, ValueError, RecursionError):
         return
     if is_same:
         task.input = earlier
         task.describe()
 
 
-def _normalize(text: bytes) -> bytes:
-    return _ENCODER.encode(_DECODER.decode(text))
+def digest_json(text: bytes) -> bytes:
+    """Return a hash of valid JSON that ignores whitespace and the order of properties."""
+    return sha256(_ENCODER.encode(_DECODER.decode(text)))[:16]

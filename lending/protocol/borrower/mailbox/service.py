@@ -26,8 +26,8 @@ from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.mailbox.records import Message, Receipt, list_places, message_in, read_receipt
 from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
-from lending.protocol.borrower.questions.outcomes import digest_json
 from lending.protocol.borrower.questions.service import DurableQuestions
+from lending.protocol.borrower.same_input import digest_json
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import Tasks

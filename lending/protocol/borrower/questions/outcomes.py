@@ -32,11 +32,6 @@ class Outcome(Struct, frozen=True, array_like=True, kw_only=True):
     digest: bytes = b""  # of the answer
 
 
-def digest_json(text: bytes) -> bytes:
-    """Return a hash of valid JSON that ignores whitespace and the order of properties."""
-    return sha256(msgspec.json.encode(msgspec.json.decode(text), order="sorted"))[:16]
-
-
 class QuestionOutcomes:
     """The methods that read raise StoreError."""
 

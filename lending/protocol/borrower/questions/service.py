@@ -31,8 +31,9 @@ from lending.protocol.borrower.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.notices import TaskAsks, TaskEnded, TaskSuspended
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
 from lending.protocol.borrower.questions.index import AskedQuestion
-from lending.protocol.borrower.questions.outcomes import Outcome, QuestionOutcomes, digest_json
+from lending.protocol.borrower.questions.outcomes import Outcome, QuestionOutcomes
 from lending.protocol.borrower.questions.rows import listed_question, question_event
+from lending.protocol.borrower.same_input import digest_json
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import SUMMARY, Answerer, Task
 from lending.protocol.borrower.tasks import Tasks

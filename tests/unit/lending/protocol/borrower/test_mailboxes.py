@@ -98,6 +98,15 @@ def test_a_key_stores_one_message_even_after_a_restart_and_the_end_of_the_task()
     assert len(listed(sim, task)) == 1
 
 
+def test_numbers_in_a_repeated_message_are_compared_exactly() -> None:
+    worker = start()
+    for key, number in (("a", b"0.1"), ("b", b"1e-99999999999999999999")):
+        for _ in range(2):
+            ask(worker.sim, "alpha", message(worker.task, number, key))
+        other = message(worker.task, b"0.10000000000000000001", key)
+        assert refused(worker.sim, "alpha", other).message.code == Code.KEY_REUSED
+
+
 def test_unreceived_messages_are_reported_and_a_retry_inherits_them() -> None:
     worker = start()
     sim, task = worker.sim, worker.task
