@@ -11,6 +11,7 @@ from tests.support.coding import typed
 from tests.support.earlier import BEFORE_LARGE_STEPS, Earlier
 from tests.support.fleets import one_federation
 from tests.support.processes import ZENMESH, Federation, Home, free_port, zenmesh
+from zenmesh import ZenmeshError
 
 pytestmark = [pytest.mark.processes, pytest.mark.history, pytest.mark.soak]
 
@@ -74,8 +75,8 @@ def test_an_old_fleet_is_upgraded_with_failovers(
         one_federation(homes, voters=3)
         leader_seen_by(home, homes)
 
-    def use_handler(key: str) -> dict:
-        task = call(first, "submit", type="pay", input=str(bank), key=key)
+    def use_handler(key: str, **options: str) -> dict:
+        task = call(first, "submit", type="pay", input=str(bank), key=key, **options)
         return call(first, "wait", task=task["id"], wait_s=60)
 
     with Federation(tmp_path) as federation:
@@ -93,6 +94,10 @@ def test_an_old_fleet_is_upgraded_with_failovers(
         upgrade(first)
         assert leader_seen_by(first, homes) is first or any(fail_over() is first for _ in range(6))
         assert "most of the voters" in use_handler("handler-1")["error"]
+        with pytest.raises(ZenmeshError, match="voter"):
+            call(first, "submit", type="pay", input=str(bank), key="handler-3", session="user/42")
+        with pytest.raises(ZenmeshError, match="voter"):
+            call(first, "send", task=waiting, name="note", value=1)
         assert fail_over() is not first
 
         upgrade(last)
@@ -100,8 +105,11 @@ def test_an_old_fleet_is_upgraded_with_failovers(
         assert second not in [fail_over() for _ in range(3)]
         assert use_handler("handler-2")["state"] == "DONE"
 
+        assert use_handler("handler-3", session="user/42")["state"] == "DONE"
+        call(first, "send", task=waiting, name="note", value=1)
+
         upgrade(second)
         question = call(first, "show", task=waiting)["question"]["id"]
         call(first, "answer", task=waiting, id=question, value="yes")
         assert call(first, "wait", task=waiting, wait_s=60)["state"] == "DONE"
-    assert bank.read_text().split() == ["waiting", "handler-1", "handler-2"]
+    assert bank.read_text().split() == ["waiting", "handler-1", "handler-2", "handler-3"]

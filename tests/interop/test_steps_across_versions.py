@@ -94,6 +94,10 @@ def test_steps_work_in_both_directions_with_an_old_node(
         monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
         with zenmesh.connect(new.directory) as node:
             anyio.run(check_tools_work_with_an_old_backup, node)
+            with pytest.raises(zenmesh.UsageError, match="upgrade the borrower's backup"):
+                node.submit("double", 1, session="user/42")
+            with pytest.raises(zenmesh.UsageError, match="upgrade the borrower's backup"):
+                node.submit("new", "new", subtask_depth=1).send("note", 1)
         assert "offence" not in old.log_path.read_text() + new.log_path.read_text()
 
 
