@@ -193,14 +193,19 @@ class Steps(Service):
             self._store.save_stream(task)
         if request.name == SESSION_STATE:
             return self.on_session_state(task, request, self._tally(task).repeatable, now, out)
-        action = request.subtask and request.subtask.action
-        if action == "wait" and self.hold_for_question(task, request):
+        call = request.subtask  # a subtask's `wait` has arguments, and may reuse the name of an abandoned question
+        if (
+            call is not None
+            and call.action == "wait"
+            and not call.arguments
+            and self.hold_for_question(task, request)
+        ):
             return None
-        if action not in (None, "wait") and request.name.startswith(TIMER):
+        if call is not None and call.action != "wait" and request.name.startswith(TIMER):
             self.on_question(task, request.name, None, now, out)
             return StepAnswer(request.run, request.number, count=self._tally(task).repeatable)
-        if request.subtask is not None:
-            answer = self.on_subtask(task, request, request.subtask, now, out)
+        if call is not None:
+            answer = self.on_subtask(task, request, call, now, out)
             return None if answer is None else replace(answer, count=self._tally(task).repeatable)
         if not request.once and request.result is None:
             stored = (self.get if request.name.startswith(HISTORY) else self.outcome)(task, request.name)

@@ -198,10 +198,11 @@ def test_a_wait_is_answered_when_its_question_closes(world, name) -> None:
     says(sim, "beta", MessageType.STEP, StepRequest(run, 2, name, question=StepQuestion("?", timeout_ms=1000)))
     for _ in range(2):  # the lender resends it
         says(sim, "beta", MessageType.STEP, StepRequest(run, 3, name, subtask=SubtaskRequest("wait")))
+    says(sim, "beta", MessageType.STEP, StepRequest(run, 4, name, subtask=SubtaskRequest("wait", "of a call")))
     sim.world.run(SECOND // 2)
-    assert answers() == [(1, False), (2, False)]
+    assert answers() == [(1, False), (2, False), (4, False)]
     sim.world.run(SECOND)
-    assert answers()[2:] == [(3, True)]
+    assert answers()[3:] == [(3, True)]
 
 
 def test_an_agent_that_suspends_without_a_question_does_not_loop_forever(world) -> None:
