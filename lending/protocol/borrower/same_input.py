@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from decimal import Decimal
+
 import msgspec
 
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.task import Task
 from wire.ids import sha256
 
-_DECODER = msgspec.json.Decoder(float_hook=msgspec.Raw)  # a float would make different numbers equal
+
+def _read_number(text: str) -> float | msgspec.Raw:
+    """Keep the text of a number that a float would round, so that different numbers never become equal."""
+    with suppress(ArithmeticError):
+        if Decimal(text) == Decimal(repr(number := float(text))):
+            return number
+    return msgspec.Raw(text)
+
+
+_DECODER = msgspec.json.Decoder(float_hook=_read_number)
 _ENCODER = msgspec.json.Encoder(order="sorted")
 
 

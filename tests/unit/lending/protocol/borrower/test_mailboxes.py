@@ -100,8 +100,8 @@ def test_a_key_stores_one_message_even_after_a_restart_and_the_end_of_the_task()
 
 def test_numbers_in_a_repeated_message_are_compared_exactly() -> None:
     worker = start()
-    for key, number in (("a", b"0.1"), ("b", b"1e-99999999999999999999")):
-        for _ in range(2):
+    for key, spellings in (("a", [b"0.1", b"0.10", b"1e-01"]), ("b", [b"1e-99999999999999999999"] * 2)):
+        for number in spellings:
             ask(worker.sim, "alpha", message(worker.task, number, key))
         other = message(worker.task, b"0.10000000000000000001", key)
         assert refused(worker.sim, "alpha", other).message.code == Code.KEY_REUSED
