@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, get_type_hints
 
 from zenmesh.agent.errors import InvalidInput
 from zenmesh.agent.introspection import find_definition, read_signature
-from zenmesh.agent.values import InvalidValue, from_json, json_schema, to_json
+from zenmesh.agent.values import InvalidValue, from_json, json_schema, reads_undeclared, to_json
 from zenmesh.agent.waiting import resolve_awaitable
 
 if TYPE_CHECKING:
@@ -81,7 +81,8 @@ class _Types:
     @cached_property
     def schema(self) -> dict[str, object]:
         schemas = {name: json_schema(hint) for name, hint in self._hints.items()}
-        return {"description": inspect.cleandoc(find_definition(self._function).__doc__ or ""), **schemas}
+        flags = {"reads_undeclared": True} if reads_undeclared(self._hints["input"]) else {}
+        return {"description": inspect.cleandoc(find_definition(self._function).__doc__ or ""), **schemas, **flags}
 
     def load_input(self, data: object) -> object:
         self.schema  # noqa: B018  an unsupported result type must fail before the function runs

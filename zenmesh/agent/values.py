@@ -18,6 +18,7 @@ from zenmesh.agent.timestamps import find_timestamp, has_digit_string, needs_str
 __all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "read_answer", "to_json"]
 
 _MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
+_OBJECTS = ("model", "model-fields", "dataclass", "dataclass-args", "typed-dict", "definition-ref")  # core schemas
 
 
 class InvalidValue(ValueError):
@@ -83,6 +84,22 @@ def json_schema(annotation: Any, *, mark_decimals: bool = False) -> dict[str, An
         TypeError: `annotation` is not supported.
     """
     return {} if _is_any(annotation) else _converter(annotation).schema(mark_decimals)
+
+
+def reads_undeclared(annotation: Any) -> bool:
+    """Return True if `from_json` may read a field that `json_schema` does not show, such as a second alias."""
+    converter = None if _is_any(annotation) else _converter(annotation)
+    return isinstance(converter, _Pydantic) and _reads_undeclared(converter.core_schema)
+
+
+def _reads_undeclared(part: object) -> bool:
+    match part:
+        case {"validation_alias": list()} | {"populate_by_name": True} | {"validate_by_name": True}:
+            return True
+        case {"type": "function-before" | "function-wrap", "schema": {"type": str(kind)}} if kind in _OBJECTS:
+            return True
+    inner = part.values() if isinstance(part, dict) else part if isinstance(part, (list, tuple)) else ()
+    return any(map(_reads_undeclared, inner))
 
 
 def check_annotation(annotation: Any) -> None:
@@ -165,6 +182,7 @@ class _Pydantic:
         # By default, pydantic silently turns NaN into null in an untyped value.
         self._adapter = TypeAdapter(annotation, config={"ser_json_inf_nan": "constants"} if self._is_any else None)
         self._adapter.json_schema()  # fails now if the type refers to an undefined name or has no JSON form
+        self.core_schema = self._adapter.core_schema
 
     def load(self, text: str, strict: bool | None = None) -> Any:
         with self._naming_fields():

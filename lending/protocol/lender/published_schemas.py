@@ -8,14 +8,17 @@ another pool, provided that its input fits there. Any task's input is checked fo
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import islice
 
 from msgspec import Struct
 
 from lending.protocol.agent_io import Pool
 from lending.protocol.messages import TaskOrder
-from lending.protocol.schemas import MAX_EARLIER, hash_schema
+from lending.protocol.schemas import MAX_EARLIER, hash_schema, parse_schema
 from lending.protocol.schemas.compatibility import is_compatible
-from lending.protocol.schemas.inputs import field_names, ignored_fields, input_problems
+from lending.protocol.schemas.inputs import MAX_PROBLEM, input_problems
+from lending.protocol.schemas.removed_fields import RemovedFields
+from lending.protocol.task_events import escaped
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor
@@ -37,7 +40,7 @@ class PublishedSchemas:
         self._current: dict[str, bytes] = {}  # empty if the agent is untyped; missing while it is unknown
         self._honored: dict[str, tuple[bytes, ...]] = {}  # hashes, the current one first
         self._history: dict[str, list[bytes]] = {}  # the newest first
-        self._former_fields: dict[str, set[str]] = {}  # of the earlier schemas that the current one does not honor
+        self._removed: dict[str, RemovedFields] = {}  # if the current schema does not honor all earlier ones
 
     def restore(self, body: bytes) -> None:
         record = cbor.decode_as(body, SchemaRecord)
@@ -69,8 +72,10 @@ class PublishedSchemas:
             out.persist(RecordKind.SCHEMA, cbor.encode_struct(SchemaRecord(type_, text)))
         self._current[type_] = text
         self._honored[type_] = honored = honored_by(text, self.history(type_))
-        replaced = (one for one in self.history(type_) if hash_schema(one) not in honored)
-        self._former_fields[type_] = {name for one in replaced for name in field_names(one)}
+        self._removed.pop(type_, None)
+        if text and (replaced := [one for one in self.history(type_) if hash_schema(one) not in honored]):
+            current, *earlier = (parse_schema(one).input or {} for one in (text, *replaced))
+            self._removed[type_] = RemovedFields(current, earlier)
         return True
 
     def current(self, type_: str) -> bytes | None:
@@ -100,13 +105,19 @@ class PublishedSchemas:
         problems = input_problems(text, None if order.input_files else order.input, raw=order.raw)
         return f"its agents of type {type_} have a different schema: {problems[0]}" if problems else ""
 
-    def why_outdated(self, type_: str, order: TaskOrder) -> str:
-        """Return which fields of an order's input an earlier release declared and the current one ignores, or ""."""
-        names, text = self._former_fields.get(type_), self.current(type_)
-        if not (names and text) or order.raw or not (paths := ignored_fields(text, order.input, names)):
+    def why_outdated(self, type_: str, order: TaskOrder, began: bytes | None) -> str:
+        """Return which fields of an order's input an earlier release declared and the current one lacks, or ""."""
+        removed, is_protected = self._removed.get(type_), order.schema or began in self.honored(type_)
+        if removed is None or is_protected or order.raw or not self.current(type_):
             return ""
+        paths = [escaped(path[:MAX_PROBLEM]) for path in islice(removed.find(order.input), NAMED_FIELDS + 1)]
         fields = ", ".join(paths[:NAMED_FIELDS]) + (", …" if paths[NAMED_FIELDS:] else "")
-        return f"the input has fields that the agent no longer reads: {fields}"
+        return fields and f"the input has fields that the agent no longer declares: {fields}"
+
+    def ignores_undeclared(self, type_: str) -> bool:
+        """Return True if a pool's agent is certain to ignore the input fields that its schema lacks."""
+        text = self.current(type_)
+        return not parse_schema(text).reads_undeclared if text else False
 
 
 def honored_by(text: bytes, history: Iterable[bytes]) -> tuple[bytes, ...]:

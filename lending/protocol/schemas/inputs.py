@@ -5,7 +5,7 @@ The agent's own validation has the last word. A schema does not show custom vali
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
@@ -43,30 +43,9 @@ def input_problems(schema: bytes, data: bytes | None, *, raw: bool) -> list[str]
         validator = _LaxValidator(root)
         problems = [validator.problem(value, root)]
         problems += (f"{path} would be ignored" for path in validator.undeclared(value, root, "")[:MAX_PROBLEMS])
-    except (TooComplex, RecursionError, msgspec.MsgspecError):
+    except (TooComplex, RecursionError, ValueError, msgspec.MsgspecError):
         return [UNCHECKED]
     return [" ".join(escaped(problem[:MAX_PROBLEM]).split()) for problem in problems if problem]
-
-
-def ignored_fields(schema: bytes, data: bytes, names: Container[str]) -> list[str]:
-    """Return the paths of the fields in a JSON input that have one of these names, but that a schema lacks."""
-    root = _input_schema(schema)
-    try:
-        paths = _LaxValidator(root).undeclared(msgspec.json.decode(data), root, "")
-    except (TooComplex, RecursionError, msgspec.MsgspecError):
-        return []
-    return [escaped(path[:MAX_PROBLEM]) for path in paths if path in names or path.rpartition(".")[2] in names]
-
-
-def field_names(schema: bytes) -> set[str]:
-    """Return the names of the fields that a schema's input has at any depth."""
-    names: set[str] = set()
-    pending: list[object] = [_input_schema(schema)]
-    for part in pending:
-        if isinstance(part, dict):
-            names.update(member(part, "properties", dict))
-        pending += part.values() if isinstance(part, dict) else part if isinstance(part, list) else ()
-    return names
 
 
 @lru_cache(maxsize=8)

@@ -36,7 +36,7 @@ def refund(task, request: Request) -> str:
 """
 
 AMOUNT = """
-from pydantic import BaseModel
+from pydantic import AliasChoices, BaseModel, Field
 
 class Request(BaseModel):
     {field}: int = 100
@@ -128,9 +128,16 @@ def test_a_renamed_optional_field_is_never_ignored_silently(tmp_path, monkeypatc
             assert results == [7, 7]
 
         task = shop.submit("ordinary", {"usd": 7})
-        assert (task.result(60), "no longer reads: usd" in task.info["warnings"][0]) == (100, True)
+        assert (task.result(60), "no longer declares: usd" in task.info["warnings"][0]) == (100, True)
         for name, options in (("hosted", {}), ("ordinary", {"session": "user/42"})):
-            with pytest.raises(zenmesh.TaskFailed, match="no longer reads: usd") as failed:
+            with pytest.raises(zenmesh.TaskFailed, match="no longer declares: usd") as failed:
                 shop.submit(name, {"usd": 7}, retries=3, **options).result(60)
             assert (failed.value.error_code, failed.value.error_type) == ("invalid_input", "InvalidInput")
         assert shop.submit("ordinary", {"dollars": 8}, session="user/42").result(60) == 8
+
+        aliased = AMOUNT.format(field="dollars").replace(
+            "100", 'Field(validation_alias=AliasChoices("dollars", "usd"))'
+        )
+        (tmp_path / "amounts.py").write_text(aliased)
+        billing.lend("hosted", "amounts:refund", hosted=True)
+        assert shop.submit("hosted", {"usd": 9}).result(60) == 9

@@ -188,6 +188,17 @@ def test_a_task_without_a_schema_is_warned_of_a_removed_field(rollout, schema, i
     assert (task["state"], [one.rpartition(": ")[2] for one in task["warnings"]]) == ("DONE", ignored)
 
 
+@pytest.mark.parametrize("pin", [None, PIN])
+def test_a_rollback_does_not_affect_a_task_that_began_on_that_release(rollout, pin):
+    world = rollout(beta=OLD)
+    world.agents.fails = lambda run: "timed out" if len(world.agents.runs) == 1 else ""
+    task = start_at(world.sim, "beta", input=b'{"user": "u1", "note": "x"}', schema=pin, retries=1)
+    for schema in (EXTENDED, OLD):
+        tell(world.sim, "beta", SchemaDeployed(type="indexer", schema=schema))
+    task = ended(world.sim, task)
+    assert (task["state"], task["attempt"], task["warnings"]) == ("DONE", 2, [])
+
+
 def test_a_deploy_replaces_the_schema_while_the_agent_is_busy(rollout):
     sim = rollout(beta=OLD).sim
     submit(sim, input=INPUT)
