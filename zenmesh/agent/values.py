@@ -93,13 +93,13 @@ def reads_undeclared(annotation: Any) -> bool:
 
 
 def _reads_undeclared(part: object) -> bool:
-    match part:
-        case {"validation_alias": list()} | {"populate_by_name": True} | {"validate_by_name": True}:
-            return True
-        case {"type": "function-before" | "function-wrap", "schema": {"type": str(kind)}} if kind in _OBJECTS:
-            return True
-    inner = part.values() if isinstance(part, dict) else part if isinstance(part, (list, tuple)) else ()
-    return any(map(_reads_undeclared, inner))
+    if not isinstance(part, dict):
+        return isinstance(part, (list, tuple)) and any(map(_reads_undeclared, part))
+    by_name = part.get("populate_by_name") is True or part.get("validate_by_name") is True
+    inner = part.get("schema") if part.get("type") in ("function-before", "function-wrap") else None
+    has_validator = isinstance(inner, dict) and inner.get("type") in _OBJECTS
+    has_choices = isinstance(part.get("validation_alias"), list)
+    return by_name or has_validator or has_choices or any(map(_reads_undeclared, part.values()))
 
 
 def check_annotation(annotation: Any) -> None:
