@@ -55,6 +55,14 @@ def test_files_that_were_not_sent_or_are_left_out_are_named(loan, land, place):
 
 
 @pytest.mark.long
+def test_a_branch_names_a_new_file_that_the_user_has_rejected(loan):
+    loan.turn("echo new > helper.py; echo more >> app.py")
+    apply(loan, tree_of(loan))
+    (loan.directory / "helper.py").unlink()
+    assert branch(loan, tree_of(loan))[-1] == OTHER_FILES.format("the branch", "with helper.py")
+
+
+@pytest.mark.long
 def test_a_branch_says_that_the_user_has_committed_since(loan):
     turn_with_git(loan, "echo more >> app.py")
     head = sh(loan.directory, "git commit -qm later --allow-empty; git rev-parse HEAD")

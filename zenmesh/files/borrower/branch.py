@@ -307,7 +307,7 @@ class _Builder:
         rest = {path: blob for path, blob in rest.items() if path not in theirs}
         self.removed = self._removed({path: rest[path] for path in rest.keys() - merged.keys()}, patch.applied)
         made = self._unless_empty(first, self._commit_rest(tip, rest, subject))
-        return made, files.kept() | rest, files.changed_submodules()
+        return made, self.rejected | files.kept() | rest, files.changed_submodules()
 
     def build_other(self, data: GitData, work: Work, last: str, report: Report) -> str | None:
         """Recreate the agent's commits up to `last`, and return the new tip. Uncommitted changes are not included."""
