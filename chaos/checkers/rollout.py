@@ -24,6 +24,7 @@ from mesh.protocol.lifecycle import Lifecycle
 from wire.ids import SwarmId
 
 _RECONNECT = 20 * SECOND  # two nodes may need this long to reconnect after an outage
+_HORIZON_MS = 600_000
 
 
 class SafeRollout(Checker):
@@ -109,7 +110,10 @@ def unfinished_rollout(world: RolloutWorld) -> Iterator[str]:
     )
     if len(longest.validators()) != world.scenario.expect:
         yield f"expected {world.scenario.expect} voters (--expect), got {len(longest.validators())}"
-    if len({chain.head_hash for chain in chains}) > 1 or longest.standing.open:
+    # A proposer whose clock was hours ahead has set a deadline that lies beyond the end of the run.
+    now_ms = max(node.context.chain_ms(world.hosts[name].clocks.monotonic(world.now)) for name, node in nodes.items())
+    is_open = any(one.proposal.body.deadline_ms < now_ms + _HORIZON_MS for one in longest.standing.open.values())
+    if len({chain.head_hash for chain in chains}) > 1 or is_open:
         yield "the members have different chains, or a proposal is still open"
     stored = [key for key, host, request in world.writes if isinstance(host.replies.get(request), Success)]
     for name, node in nodes.items():

@@ -78,7 +78,8 @@ class RolloutWorld(FleetWorld):
     def _record_outages(self) -> None:
         for one, other in permutations(self.in_service(), 2):
             is_open = self.links.conditions(one, other).open and self.links.conditions(other, one).open
-            if not (is_open and _responds(one) and _responds(other)):
+            # A machine whose admission has not reached it cannot act as a member until it has asked again.
+            if not (is_open and _responds(one) and _responds(other) and member_node(other) is not None):
                 self.outages[one.home.swarm, other.home.swarm] += _POLL
                 self.last_outage[one.home.swarm, other.home.swarm] = self.now
 
