@@ -40,7 +40,7 @@ from mesh.protocol.peers.links import Link
 from mesh.protocol.replication.own_log_check import FORGOTTEN, FORGOTTEN_FILE, OwnLogCheck, save_doubt
 from mesh.protocol.trace import TraceKind
 from wire import cbor
-from wire.errors import Overloaded, ProtocolViolation, RemoteError, Stale
+from wire.errors import BadSignature, Overloaded, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, SwarmId, sha256
 from wire.time import Instant
 from wire.types import Channel, MessageType
@@ -223,6 +223,11 @@ class ReplicaDriver(Service):
         except Overloaded:
             self._context.counters["transactions_refused"] += 1
         except ProtocolViolation:
+            self._context.counters["transactions_refused"] += 1
+            return False
+        except BadSignature:
+            if not ahead(self._context, now):  # otherwise, a block that this node lacks may have admitted the signer
+                raise
             self._context.counters["transactions_refused"] += 1
             return False
         return True
