@@ -522,6 +522,8 @@ def _advance(database: sqlite3.Connection, federation: bytes, position: int, *, 
 def _verify_targets(database: sqlite3.Connection, write: WriteArchive) -> None:
     """Verify the lookups that a write will make. A damaged index could direct it to the rows of another task."""
     verified_reads.verify_roots(database)
+    if write.tasks:
+        verified_reads.verify_last_row(database)
     for search in (*(Search(prefix=task.id) for task in write.tasks), *write.remove):
         verified_reads.find_tasks(database, search)
     for effect in write.effects:

@@ -147,6 +147,12 @@ def verify_roots(database: sqlite3.Connection) -> None:
         raise Mismatch("two of its tables or indexes overlap")
 
 
+def verify_last_row(database: sqlite3.Connection) -> None:
+    """Verify the row ID after which a new task is stored. If it were too low, another task's body would be lost."""
+    query = "SELECT max(row) FROM {} NOT INDEXED"
+    _agreed(database, query.format("tasks"), query.format("bodies"), ())
+
+
 def verify_tables(tables: Mapping[str, Sequence[str]]) -> None:
     """Verify the names of tables and columns. SQLite ignores their case, but the receiver of a copy does not."""
     for name, table in _TABLES.items():

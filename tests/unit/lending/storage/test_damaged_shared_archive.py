@@ -177,6 +177,14 @@ def test_a_lost_record_is_not_mistaken_for_the_one_that_reuses_its_row(path: Pat
             archive.effect(f"order-{TASKS}", "pay")
 
 
+def test_a_new_task_does_not_take_the_row_of_an_earlier_one() -> None:
+    image = bytearray(filled(MemorySharedArchive()).image())
+    image[image.index(b"head %d" % TASKS) // 1024 * 1024 + 4] ^= 0x40  # the last page appears to have more cells
+    assert_never_wrong(archive := MemorySharedArchive(bytes(image)))  # SQLite rejects such a page only once
+    assert "damaged" in add(archive, TASKS + 1).written.error
+    assert_never_wrong(archive)
+
+
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
     filled(archive := SharedArchive.open(tmp_path / "shared.db"))
