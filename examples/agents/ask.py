@@ -22,7 +22,7 @@ MAX_TOKENS = 500  # per answer
 chat = pipeline("text-generation", model=MODEL)
 
 
-@agent(version=MODEL, strict=True)
+@agent(version=MODEL)
 def ask(task: Task) -> str:
     """Answer one question."""
     if not isinstance(task.input, str) or not task.input.strip():

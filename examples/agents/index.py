@@ -34,7 +34,7 @@ COMMON = {
 Places = dict[str, list[int]]  # each word's offsets in one file
 
 
-@agent(version="2", strict=True)
+@agent(version="2")
 def indexer(task: Task) -> dict[str, object]:
     """Index the task's directory into its `out`, and return a summary."""
     corpus, out = task.dir, task.out
