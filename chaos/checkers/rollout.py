@@ -15,8 +15,8 @@ from chaos.simulator.rollout_world import RolloutWorld
 from chaos.simulator.world import SECOND, World
 from consensus.blocks import BallotTx, decode_tx
 from consensus.governance.actions import read_details
-from consensus.governance.autopilot import ExpireWorkers, ReplaceVoter
-from consensus.governance.proposals import Choice, peek_ballot
+from consensus.governance.autopilot import EXPIRE_WORKERS, REPLACE_VOTER, ExpireWorkers, ReplaceVoter
+from consensus.governance.proposals import Choice, Proposal, peek_ballot
 from consensus.membership import Membership
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Persist, RecordKind
@@ -24,7 +24,7 @@ from mesh.protocol.lifecycle import Lifecycle
 from wire.ids import SwarmId
 
 _RECONNECT = 20 * SECOND  # two nodes may need this long to reconnect after an outage
-_HORIZON_MS = 600_000
+_POSTDATED_MS = 600_000  # autopilot's deadlines are 30 s ahead
 
 
 class SafeRollout(Checker):
@@ -89,6 +89,12 @@ def _bad_change(before: Membership, after: Membership, world: World) -> Iterator
         yield f"the quorum rule changed to {after.rule().name}"
 
 
+def _is_postdated(proposal: Proposal, now_ms: int) -> bool:
+    """Return True if autopilot made a proposal while its clock was far ahead. It cannot expire within the run."""
+    body = proposal.body
+    return body.action in (EXPIRE_WORKERS, REPLACE_VOTER) and body.deadline_ms > now_ms + _POSTDATED_MS
+
+
 def unfinished_rollout(world: RolloutWorld) -> Iterator[str]:
     """Yield a message for each reason why the fleet has not reached its final state."""
     hosts = world.in_service()
@@ -110,9 +116,8 @@ def unfinished_rollout(world: RolloutWorld) -> Iterator[str]:
     )
     if len(longest.validators()) != world.scenario.expect:
         yield f"expected {world.scenario.expect} voters (--expect), got {len(longest.validators())}"
-    # A proposer whose clock was hours ahead has set a deadline that lies beyond the end of the run.
     now_ms = max(node.context.chain_ms(world.hosts[name].clocks.monotonic(world.now)) for name, node in nodes.items())
-    is_open = any(one.proposal.body.deadline_ms < now_ms + _HORIZON_MS for one in longest.standing.open.values())
+    is_open = not all(_is_postdated(one.proposal, now_ms) for one in longest.standing.open.values())
     if len({chain.head_hash for chain in chains}) > 1 or is_open:
         yield "the members have different chains, or a proposal is still open"
     stored = [key for key, host, request in world.writes if isinstance(host.replies.get(request), Success)]
