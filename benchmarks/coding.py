@@ -19,7 +19,7 @@ import psutil
 
 from benchmarks.report import Figure, lacks, left_out, milliseconds, percentile
 from lending.gateway import bridge
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.launch import launch_of
 from tests.support import npm
 from tests.support.coding import KEY, TURN_S, lend, repository, submit, wait_idle

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from benchmarks.report import Figure
 from chaos.simulator.process import STATE
-from lending.protocol.transfers import Transfers
+from lending.protocol.transfers.service import Transfers
 from mesh.protocol.node.compaction import encode_chain
 from tests.support.daily_use import DAY, LENDER, MEMBERS, NOT_MEMORY, OWNER, Team
 from tests.support.sizes import memory_of

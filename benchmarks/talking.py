@@ -23,7 +23,7 @@ import zenmesh
 from benchmarks.coding import lacks_agents
 from benchmarks.report import Figure, left_out, milliseconds, over
 from benchmarks.repositories import make_repository
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.launch import launch_of
 from tests.support import npm
 from tests.support.coding import KEY, lend

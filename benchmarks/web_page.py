@@ -27,7 +27,7 @@ from playwright.sync_api import Page
 import lending.protocol.application  # noqa: F401  registers the operations of lending
 from benchmarks.report import Figure, lacks, left_out, milliseconds
 from consensus.tickets import parse_ticket
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from mesh.api.metrics import Metrics
 from mesh.api.routes import parse
 from mesh.protocol.commands import Operation, Outcome, Success

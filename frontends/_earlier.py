@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Protocol, cast
 import trio
 
 from frontends.cli.work.task_options import annotation
-from lending.protocol.borrower.lease import BorrowedLease
-from lending.protocol.borrower.offers import Requirements
-from lending.protocol.messages import LeaseRefusal
+from lending.protocol.borrower.leases.lease import BorrowedLease
+from lending.protocol.borrower.leases.offers import Requirements
+from lending.protocol.messages.task_messages import LeaseRefusal
 from mesh.protocol.commands import MAX_BLOCK_DIGITS, Operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.versions import old_rules

@@ -64,6 +64,36 @@ _CHAOS = {
     "workloads": "coding workers",
     "fuzzing": "campaign minimize",
 }
+# By package and folder: the modules that moved from the package into that folder.
+_GROUPED = {
+    "chaos.checkers": {
+        "coding": "conversations reviews steering",
+        "consensus": (
+            "certified convicted decided membership minority monotonic_views one_vote patience progress statements "
+            "tallied view_change vote_first"
+        ),
+        "federation": "bounds fenced no_false_blame succession",
+        "replication": (
+            "agreement authenticity clock_isolation convergence durability durable_acks durable_reads monotone once"
+        ),
+        "tasks": "demands lending moves parties",
+    },
+    "lending.protocol": {
+        "borrower.records": "comparison",
+        "commands": "plan_commands review_commands",
+        "common": "transitions",
+        "costs": "usage",
+        "effects": "check_io review_io",
+        "messages": "permits senders",
+        "transfers": "files",
+    },
+    "lending.protocol.borrower": {
+        "api": "operations submission waiters",
+        "leases": "borrowing lease offers reservations",
+        "records": "live store task",
+        "scheduling": "checkpoints queue reports tasks",
+    },
+}
 
 MODULES = {
     **{f"chaos.{name}": f"chaos.{folder}.{name}" for folder, names in _CHAOS.items() for name in names.split()},
@@ -143,14 +173,14 @@ MODULES = {
     "bootstrap.trace_file": "bootstrap.daemon.trace_file",
     "bootstrap.verifying": "bootstrap.client.verify",
     "chaos.affairs": "chaos.workloads.governance",
-    "chaos.checkers.alone": "chaos.checkers.minority",
-    "chaos.checkers.bound": "chaos.checkers.view_change",
-    "chaos.checkers.footing": "chaos.checkers.durable_reads",
-    "chaos.checkers.holding": "chaos.checkers.durable_acks",
-    "chaos.checkers.honour": "chaos.checkers.no_false_blame",
-    "chaos.checkers.onward": "chaos.checkers.monotonic_views",
-    "chaos.checkers.prompt": "chaos.checkers.progress",
-    "chaos.checkers.punctual": "chaos.checkers.clock_isolation",
+    "chaos.checkers.alone": "chaos.checkers.consensus.minority",
+    "chaos.checkers.bound": "chaos.checkers.consensus.view_change",
+    "chaos.checkers.footing": "chaos.checkers.replication.durable_reads",
+    "chaos.checkers.holding": "chaos.checkers.replication.durable_acks",
+    "chaos.checkers.honour": "chaos.checkers.federation.no_false_blame",
+    "chaos.checkers.onward": "chaos.checkers.consensus.monotonic_views",
+    "chaos.checkers.prompt": "chaos.checkers.consensus.progress",
+    "chaos.checkers.punctual": "chaos.checkers.replication.clock_isolation",
     "chaos.colony": "chaos.simulator.federation",
     "chaos.deceits": "chaos.faults.byzantine",
     "chaos.intrigues": "chaos.scenarios.fault_schedule",
@@ -182,9 +212,23 @@ MODULES = {
     "mesh.runtime.chunk_worker": "lending.storage.chunk_worker",
     **{f"mesh.storage.{name}": f"lending.storage.{name}" for name in ("chunks", "task_archive")},
     **{
-        f"mesh.protocol.{name}": f"lending.protocol.{name}"
-        for name in ("agent_io", "archive_io", "call_io", "chunk_io", "schedule", "spending", "task_events")
+        f"mesh.protocol.{name}": f"lending.protocol.effects.{name}"
+        for name in ("agent_io", "archive_io", "call_io", "chunk_io")
     },
+    "mesh.protocol.schedule": "lending.protocol.common.schedule",
+    "mesh.protocol.spending": "lending.protocol.costs.spending",
+    "mesh.protocol.task_events": "lending.protocol.common.task_events",
+    **{
+        f"{package}.{name}": f"{package}.{folder}.{name}"
+        for package, folders in _GROUPED.items()
+        for folder, names in folders.items()
+        for name in names.split()
+    },
+    "lending.protocol.borrower.answers": "lending.protocol.borrower.api.replies",
+    "lending.protocol.borrower.requests": "lending.protocol.borrower.leases.lease_requests",
+    "lending.protocol.commands": "lending.protocol.commands.task_commands",
+    "lending.protocol.messages": "lending.protocol.messages.task_messages",
+    "lending.protocol.transfers": "lending.protocol.transfers.service",
     **{
         f"mesh.protocol.node.{name}": f"lending.protocol.reports.{name}"
         for name in ("federation_status", "report_cache", "reporting")
@@ -192,9 +236,9 @@ MODULES = {
     "consensus.state_hash": "consensus.membership",
     "lending.agents.place": "lending.agents.context",
     "mesh.protocol.admission": "mesh.protocol.members.admission",
-    "mesh.protocol.agent_files": "lending.protocol.files",
-    "mesh.protocol.agent_messages": "lending.protocol.messages",
-    "mesh.protocol.agent_operations": "lending.protocol.commands",
+    "mesh.protocol.agent_files": "lending.protocol.transfers.files",
+    "mesh.protocol.agent_messages": "lending.protocol.messages.task_messages",
+    "mesh.protocol.agent_operations": "lending.protocol.commands.task_commands",
     "mesh.protocol.allowance": "mesh.protocol.peers.rate_limit",
     "mesh.protocol.announcing": "mesh.protocol.discovery.announcing",
     "mesh.protocol.applicant": "mesh.protocol.members.applicant",
@@ -202,7 +246,7 @@ MODULES = {
     "mesh.protocol.arrivals": "lending.protocol.migration.target",
     "mesh.protocol.askers": "mesh.protocol.governance.decision_waiters",
     "mesh.protocol.assembly": "mesh.protocol.node.assembly",
-    "mesh.protocol.borrowing": "lending.protocol.borrower.borrowing",
+    "mesh.protocol.borrowing": "lending.protocol.borrower.leases.borrowing",
     "mesh.protocol.charges": "mesh.protocol.failover.failure_evidence",
     "mesh.protocol.claims": "mesh.protocol.core.claims",
     "mesh.protocol.commits": "mesh.protocol.group_commit",
@@ -251,10 +295,10 @@ MODULES = {
     "mesh.protocol.status": "mesh.protocol.node.status",
     "mesh.protocol.syncing": "mesh.protocol.replication.anti_entropy",
     "mesh.protocol.takeover": "mesh.protocol.legacy.takeover",
-    "mesh.protocol.tasks": "lending.protocol.borrower.tasks",
+    "mesh.protocol.tasks": "lending.protocol.borrower.scheduling.tasks",
     "mesh.protocol.terms": "mesh.protocol.members.terms",
     "mesh.protocol.timers": "mesh.protocol.core.timers",
-    "mesh.protocol.transfers": "lending.protocol.transfers",
+    "mesh.protocol.transfers": "lending.protocol.transfers.service",
     "mesh.protocol.understudy": "mesh.protocol.failover.backup",
     "mesh.protocol.verifier": "mesh.protocol.core.verifier",
     "mesh.protocol.versions": "mesh.protocol.core.versions",
@@ -264,10 +308,9 @@ MODULES = {
     "lending.protocol.borrower.calls": "lending.protocol.borrower.task_socket.calls",
     "lending.protocol.borrower.deadlocks": "lending.protocol.borrower.task_socket.deadlocks",
     "lending.protocol.borrower.services": "lending.protocol.services",
-    "lending.protocol.borrower.steps": "lending.protocol.borrower",
-    "lending.protocol.borrower.steps.inputs": "lending.protocol.borrower.step_inputs",
-    "lending.protocol.borrower.steps.resolutions": "lending.protocol.borrower.resolutions",
-    "lending.protocol.borrowing": "lending.protocol.borrower.borrowing",
+    "lending.protocol.borrower.steps.inputs": "lending.protocol.borrower.api.plan_step_inputs",
+    "lending.protocol.borrower.steps.resolutions": "lending.protocol.borrower.coding.resolutions",
+    "lending.protocol.borrowing": "lending.protocol.borrower.leases.borrowing",
     "lending.protocol.draining": "lending.protocol.migration.draining",
     "lending.protocol.lender.departures": "lending.protocol.migration.departures",
     "lending.protocol.lender.history": "lending.protocol.lender.audit.history",
@@ -278,11 +321,11 @@ MODULES = {
     "lending.protocol.migration_target": "lending.protocol.migration.target",
     "lending.protocol.talk": "lending.protocol.borrower.conversations",
     "lending.protocol.talk.conversation_list": "lending.protocol.borrower.conversations.listing",
-    "lending.protocol.talk.notifications": "lending.protocol.borrower.notifications",
+    "lending.protocol.talk.notifications": "lending.protocol.borrower.monitoring.notifications",
     "lending.protocol.talk.reviews": "lending.protocol.borrower.coding.reviews",
     "lending.protocol.talk.rewinding": "lending.protocol.borrower.conversations.rewinding",
     "lending.protocol.talk.steering": "lending.protocol.borrower.coding.steering",
-    "lending.protocol.tasks": "lending.protocol.borrower.tasks",
+    "lending.protocol.tasks": "lending.protocol.borrower.scheduling.tasks",
     "mesh.protocol.writer": "mesh.protocol.replication.writer",
     **{
         f"zenmesh.files.{name}": f"zenmesh.files.{folder}.{name}"
@@ -294,7 +337,7 @@ MODULES = {
 
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
-    "lending.protocol.archive_io": {"CompactionDue": "mesh.protocol.core.notices.CompactionDue"},
+    "lending.protocol.effects.archive_io": {"CompactionDue": "mesh.protocol.core.notices.CompactionDue"},
     "mesh.protocol.config": {"NodeConfig": "lending.protocol.config.NodeConfig"},
     "mesh.protocol.node.assembly": {"assemble": "lending.protocol._earlier.assemble"},
     "frontends.chat.view": {"Warnings": "StrayOutput"},
@@ -308,7 +351,7 @@ NAMES = {
     "zenmesh.files.trees.errors": {"explained": "as_directory_error"},
     "zenmesh.files.trees.paths": {"LEADS_OUT": "ESCAPING_SYMLINK"},
     "lending.protocol.plans.checks": {"NO_SANDBOX": "frontends._earlier.NO_SANDBOX"},
-    "lending.protocol.agent_io": {"Words": "SteeringMessage", "WAITS": "frontends._earlier.WAITS"},
+    "lending.protocol.effects.agent_io": {"Words": "SteeringMessage", "WAITS": "frontends._earlier.WAITS"},
     "mesh.protocol.core.claims": {"are_many": "includes_honest_member"},
     "chaos.simulator.trace": {"Record": "TraceRecord", "type_name": "wire.frame.type_name"},
     "lending.coding.acp.prompts": {"TITLE": "SESSION_TITLE"},
@@ -326,7 +369,7 @@ NAMES = {
         "FILES": "frontends.chat.user.FILES",
         "MAX_PATCH": "frontends.chat.user.MAX_PATCH",
     },
-    "lending.protocol.borrower.reports": {"MAX_NESTING": "zenmesh.common.nesting.MAX_NESTING"},
+    "lending.protocol.borrower.scheduling.reports": {"MAX_NESTING": "zenmesh.common.nesting.MAX_NESTING"},
     "frontends.cli.failures": {
         "Complaint": "FailureReport",
         "complaint_of": "frontends.text.complaints.failure_report",
@@ -423,19 +466,19 @@ NAMES = {
         "Oblivious": "NewViewIgnoresPrepared",
         "Hasty": "VoteBeforeFsync",
     },
-    "chaos.checkers.clock_isolation": {"Punctual": "ClockIsolation"},
-    "chaos.checkers.durable_acks": {"Holding": "DurableAcks"},
-    "chaos.checkers.durable_reads": {"Footing": "DurableReads"},
-    "chaos.checkers.minority": {"Alone": "MinorityRefuses"},
-    "chaos.checkers.monotonic_views": {"Onward": "MonotonicViews"},
-    "chaos.checkers.no_false_blame": {"Honour": "NoFalseBlame"},
-    "chaos.checkers.progress": {"Prompt": "Progress"},
-    "chaos.checkers.statements": {
+    "chaos.checkers.replication.clock_isolation": {"Punctual": "ClockIsolation"},
+    "chaos.checkers.replication.durable_acks": {"Holding": "DurableAcks"},
+    "chaos.checkers.replication.durable_reads": {"Footing": "DurableReads"},
+    "chaos.checkers.consensus.minority": {"Alone": "MinorityRefuses"},
+    "chaos.checkers.consensus.monotonic_views": {"Onward": "MonotonicViews"},
+    "chaos.checkers.federation.no_false_blame": {"Honour": "NoFalseBlame"},
+    "chaos.checkers.consensus.progress": {"Prompt": "Progress"},
+    "chaos.checkers.consensus.statements": {
         "said_in": "sent_statement",
         "kept_in": "persisted_statement",
         "wrong_with": "certificate_error",
     },
-    "chaos.checkers.view_change": {"Bound": "ViewChangeSafety"},
+    "chaos.checkers.consensus.view_change": {"Bound": "ViewChangeSafety"},
     "chaos.simulator.chunk_store": {"Shelf": "SimulatedChunks"},
     "chaos.simulator.event_queue": {"Agenda": "EventQueue"},
     "chaos.workloads.governance": {"AFFAIRS": "GOVERNANCE_ACTIONS"},
@@ -510,7 +553,7 @@ NAMES = {
         "Catch": "chaos.fuzzing.bug_search.Catch",
         "MOST_SEEDS": "chaos.fuzzing.bug_search.MOST_SEEDS",
     },
-    "chaos.checkers.lending": {"may_have_agents": "frontends._earlier.may_have_agents"},
+    "chaos.checkers.tasks.lending": {"may_have_agents": "frontends._earlier.may_have_agents"},
     "chaos.simulator.federation": {"Colony": "SimulatedFederation"},
     "chaos.twins.explored_states": {"Mind": "ProcessState", "Minds": "ExploredStates"},
     "consensus.bft.normal_case": {"Ordering": "NormalCase"},
@@ -567,11 +610,14 @@ NAMES = {
         "MAX_TEXT": "mesh.protocol.parsing.MAX_TEXT",
         **{name: f"mesh.protocol.commands.{name}" for name in ("GRACE_S", "MAX_EXPIRY_S", "MAX_DEADLINE_S")},
     },
-    "lending.protocol.borrower.queue": {"want_of": "requirements_of"},
+    "lending.protocol.borrower.scheduling.queue": {"want_of": "requirements_of"},
     "lending.protocol.lender.conversations": {"Absent": "Unavailable"},
     "lending.protocol.lender.runs": {"TROUBLE_PAUSE_S": "UPSTREAM_PAUSE_S"},
     "lending.protocol.lender.state": {"Parts": "LenderState"},
-    "lending.protocol.messages": {"ONLY_WORDS": "TEXT_ONLY", "MAX_TOKENS": "lending.protocol.spending.MAX_TOKENS"},
+    "lending.protocol.messages.task_messages": {
+        "ONLY_WORDS": "TEXT_ONLY",
+        "MAX_TOKENS": "lending.protocol.costs.spending.MAX_TOKENS",
+    },
     "mesh.protocol.core.reachability": {
         "among_few": "is_randomly_selected",
         "MEND": "REMEDY",
@@ -617,50 +663,53 @@ NAMES = {
     "mesh.protocol.replication.quorum_contact": {"Fence": "QuorumContact"},
     "mesh.protocol.replication.slow_peers": {"Paces": "SlowPeers"},
     "mesh.protocol.replication.sync_scheduler": {"Doubts": "SyncScheduler"},
-    "lending.protocol.borrower.borrowing": {
+    "lending.protocol.borrower.leases.borrowing": {
         "Want": "Requirements",
         "Loan": "BorrowedLease",
         "LoanState": "BorrowedState",
-        "LOANS": "lending.protocol.borrower.lease.LEASES",
+        "LOANS": "lending.protocol.borrower.leases.lease.LEASES",
         "User": "frontends._earlier.User",
-        "milli": "lending.protocol.borrower.offers.milli",
+        "milli": "lending.protocol.borrower.leases.offers.milli",
         **{
-            name: f"lending.protocol.borrower.requests.{name}"
+            name: f"lending.protocol.borrower.leases.lease_requests.{name}"
             for name in ("SILENT", "REQUEST_ENDS", "MAX_REQUESTS", "TOLD_AT_MOST")
         },
     },
-    "lending.protocol.borrower.offers": {"Want": "Requirements", "Offers": "ReceivedOffers"},
+    "lending.protocol.borrower.leases.offers": {"Want": "Requirements", "Offers": "ReceivedOffers"},
     "lending.protocol.lender.offers": {"Offers": "OwnOffers"},
     "lending.protocol.lender.roster": {"LOANS": "LEASES", "Loan": "LentLease", "LoanState": "LentState"},
     "lending.protocol.migration.messages": {
-        name: f"lending.protocol.messages.{name}" for name in ("MoveOffer", "MoveOffers")
+        name: f"lending.protocol.messages.task_messages.{name}" for name in ("MoveOffer", "MoveOffers")
     },
     "lending.protocol.lender.lending": {
         "DRAINS": "DRAINING_REASON",
         "HEAD_START": "lending.protocol.lender.offers.HEAD_START",
         "OFFERS_PAUSE": "lending.protocol.lender.offers.OFFERS_PAUSE",
     },
-    "lending.protocol.borrower.submission": {
-        "MAX_SENT_BACK": "lending.protocol.borrower.derivation.MAX_SENT_BACK",
+    "lending.protocol.borrower.api.submission": {
+        "MAX_SENT_BACK": "lending.protocol.borrower.api.derivation.MAX_SENT_BACK",
     },
-    "lending.protocol.borrower.answers": {"Row": "builtins.dict"},
-    "lending.protocol.borrower.task": {
-        "LAST": "lending.protocol.borrower.attempt.LAST",
-        "MAX_PROMPT": "lending.protocol.borrower.views.conversation.MAX_PROMPT",
-        "judged_turn": "lending.protocol.borrower.views.review.judged_turn",
-        "no_history": "lending.protocol.borrower.views.conversation.no_history",
-        "task_of": "lending.protocol.borrower.attempt.task_of",
+    "lending.protocol.borrower.api.replies": {"Row": "builtins.dict"},
+    "lending.protocol.borrower.records.task": {
+        "LAST": "lending.protocol.borrower.records.attempt.LAST",
+        "MAX_PROMPT": "lending.protocol.borrower.records.views.conversation.MAX_PROMPT",
+        "judged_turn": "lending.protocol.borrower.records.views.review.judged_turn",
+        "no_history": "lending.protocol.borrower.records.views.conversation.no_history",
+        "task_of": "lending.protocol.borrower.records.attempt.task_of",
     },
-    "lending.protocol.borrower.tasks": {
+    "lending.protocol.borrower.scheduling.tasks": {
         "KEEPER_GONE": "LENDER_GONE",
-        **{name: f"lending.protocol.borrower.attempt.{name}" for name in ("AGENT_LOST", "MAX_LOST")},
-        **{name: f"lending.protocol.borrower.outcomes.{name}" for name in ("FIRST_BACKOFF", "LONGEST_BACKOFF")},
-        "LEAVE_LENDER_AFTER": "lending.protocol.borrower.obstacles.LEAVE_LENDER_AFTER",
-        "LEAVE_LENDER_FAILURES": "lending.protocol.borrower.obstacles.LEAVE_LENDER_FAILURES",
-        "KEEP_FILES_MS": "lending.protocol.borrower.store.KEEP_FILES_MS",
-        "MAX_QUEUE": "lending.protocol.borrower.submission.MAX_QUEUE",
-        "SAVE_WITHIN": "lending.protocol.borrower.store.SAVE_WITHIN",
-        "YEAR_S": "lending.protocol.borrower.task.YEAR_S",
+        **{name: f"lending.protocol.borrower.records.attempt.{name}" for name in ("AGENT_LOST", "MAX_LOST")},
+        **{
+            name: f"lending.protocol.borrower.scheduling.outcomes.{name}"
+            for name in ("FIRST_BACKOFF", "LONGEST_BACKOFF")
+        },
+        "LEAVE_LENDER_AFTER": "lending.protocol.borrower.scheduling.obstacles.LEAVE_LENDER_AFTER",
+        "LEAVE_LENDER_FAILURES": "lending.protocol.borrower.scheduling.obstacles.LEAVE_LENDER_FAILURES",
+        "KEEP_FILES_MS": "lending.protocol.borrower.records.store.KEEP_FILES_MS",
+        "MAX_QUEUE": "lending.protocol.borrower.api.submission.MAX_QUEUE",
+        "SAVE_WITHIN": "lending.protocol.borrower.records.store.SAVE_WITHIN",
+        "YEAR_S": "lending.protocol.borrower.records.task.YEAR_S",
     },
     "lending.protocol.lender.availability": {"DRAINS": "DRAINING_REASON"},
     "lending.protocol.plans.plans": {"LEAST_MICRO_USD": "lending.protocol.plans.budgets.LEAST_MICRO_USD"},
@@ -697,7 +746,7 @@ NAMES = {
     "chaos.faults.dispatch": {"DEEDS": "ACTION_HANDLERS"},
     "frontends.cli.chaos.twins": {"Ways": "Granularity"},
     "mesh.protocol.failover.collectors": {"first_told": "first_recipients"},
-    "lending.protocol.borrower.requests": {"TOLD_AT_MOST": "MAX_WAITLISTS"},
+    "lending.protocol.borrower.leases.lease_requests": {"TOLD_AT_MOST": "MAX_WAITLISTS"},
     "lending.protocol.migration.draining": {"CONVERSATIONS_AT_ONCE": "MAX_CONCURRENT_CONVERSATIONS"},
     "mesh.runtime.dial_queue": {"AT_ONCE": "MAX_CONCURRENT_DIALS"},
     "mesh.runtime.mdns.pace": {"MAX_STRANGERS": "MAX_SILENT_HOSTS", "Strangers": "SilentHosts"},
@@ -837,13 +886,13 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "Links.stands": attrgetter("is_established"),
     },
     "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
-    "lending.protocol.borrower.borrowing": {
+    "lending.protocol.borrower.leases.borrowing": {
         "Borrowing.loan": attrgetter("find"),
         "Borrowing.loans_of": attrgetter("leases_of"),
         **{f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")},
     },
-    "lending.protocol.borrower.store": {"TaskStore.crowded": attrgetter("archive_full_message")},
-    "lending.protocol.borrower.task": {
+    "lending.protocol.borrower.records.store": {"TaskStore.crowded": attrgetter("archive_full_message")},
+    "lending.protocol.borrower.records.task": {
         "Task.stay_of": attrgetter("attempt_of"),
         **{f"Task.{name}": attrgetter(f"budget.{name}") for name in ("micro_usd_left", "tokens_left", "used_up")},
         **{
@@ -862,9 +911,9 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     },
     "lending.protocol.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
     "lending.protocol.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
-    "lending.protocol.borrower.tasks": {
+    "lending.protocol.borrower.scheduling.tasks": {
         "Tasks.finish": lambda tasks: (
-            _load("lending.protocol.borrower.outcomes.Outcomes")(
+            _load("lending.protocol.borrower.scheduling.outcomes.Outcomes")(
                 tasks._context, tasks._direct, tasks._store, tasks
             ).finish
         )
@@ -881,7 +930,7 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     },
     "lending.protocol.migration.departures": {"Departures.immobile": attrgetter("why_immobile")},
     "lending.protocol.plans.plans": {"Plans.on_release": attrgetter("_budgets.assign")},
-    "lending.protocol.usage": {
+    "lending.protocol.costs.usage": {
         "Ledger.spent_today": lambda ledger: lambda *given, **named: ledger.usage_today(*given, **named).total
     },
     "zenmesh.coding.presets.preset": {
@@ -902,7 +951,7 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "mesh.protocol.core.reachability": {"Reach.mend": attrgetter("fix")},
     "mesh.protocol.members.applicant": {"Target.told": attrgetter("chain")},
     "mesh.protocol.replication.writer": {"Write.told": attrgetter("on_written")},
-    "lending.protocol.borrower.offers": {"Requirements.keeper": attrgetter("pinned_lender")},
+    "lending.protocol.borrower.leases.offers": {"Requirements.keeper": attrgetter("pinned_lender")},
     "mesh.runtime.mdns.table": {"PeerTable.told": attrgetter("take_events")},
     "zenmesh.files.borrower.branch_files": {"BranchFiles.hers": attrgetter("user_changes")},
 }
@@ -930,14 +979,14 @@ PARAMETERS = {
         "RelayedLinks.open": ("asker", "requester"),
     },
     "mesh.protocol.replication.writer": {"Write.__init__": ("told", "on_written")},
-    "lending.protocol.borrower.borrowing": {
+    "lending.protocol.borrower.leases.borrowing": {
         "Borrowing.fits": ("loan", "borrowed"),
         "Borrowing.linger": ("loan", "borrowed"),
         "Borrowing.release": ("loan", "borrowed"),
         "Borrowing.start": ("loan", "borrowed"),
     },
-    "lending.protocol.borrower.offers": {"Requirements.__new__": ("keeper", "pinned_lender")},
-    "lending.protocol.borrower.tasks": {
+    "lending.protocol.borrower.leases.offers": {"Requirements.__new__": ("keeper", "pinned_lender")},
+    "lending.protocol.borrower.scheduling.tasks": {
         "Tasks.granted": ("loan", "borrowed"),
         "Tasks.lost": ("loan", "borrowed"),
         "Tasks.relocate": ("keeper", "lender"),

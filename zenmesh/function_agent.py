@@ -15,8 +15,8 @@ from functools import reduce
 from importlib import import_module
 
 from zenmesh.agent import Agent, agent
-from zenmesh.agent.connection import claim_standard_streams
 from zenmesh.agent.current import shared_slots
+from zenmesh.agent.process.connection import claim_standard_streams
 from zenmesh.common.launch import IMPORTING
 from zenmesh.common.release_imports import RELEASE_VARIABLE, import_from_release, split_search_path
 
@@ -47,7 +47,7 @@ def main(reference: str, *directories: str) -> None:
     _use_release()
     claim_standard_streams()  # before the user's module can use or replace them
     if shared_slots():
-        from zenmesh.agent import patches
+        from zenmesh.agent.process import patches
 
         patches.install()  # before the user's module can import the functions that this patches
     try:

@@ -56,10 +56,10 @@ from bootstrap.identity.switching import (
     save_pending_follow,
 )
 from bootstrap.run_options import RunOptions
-from lending.protocol.agent_io import FINISH_ACTIONS_S, PrepareStop, ReadyToStop
 from lending.protocol.application import lending_application
-from lending.protocol.commands import GetAgents
+from lending.protocol.commands.task_commands import GetAgents
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import FINISH_ACTIONS_S, PrepareStop, ReadyToStop
 from lending.storage.chunk_worker import ChunkWorker
 from lending.storage.chunks import ChunkStore
 from lending.storage.file_routes import StoreRoutes

@@ -1,4 +1,4 @@
-"""Runs the owner's notify commands, one at a time (`lending.protocol.notify_io`)."""
+"""Runs the owner's notify commands, one at a time (`lending.protocol.effects.notify_io`)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from lending.protocol.notify_io import Notify
+from lending.protocol.effects.notify_io import Notify
 from mesh.runtime.hook import HookConfig, HookFailed, consult
 from mesh.runtime.reporting import LOGGER
 from wire.types import MIB

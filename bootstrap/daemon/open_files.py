@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from bootstrap.home.config import Config
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 
 _OWN = 768  # descriptors for the node itself: control and metrics clients, files, libraries
 _OF_AN_AGENT = 8

@@ -30,9 +30,9 @@ from lending.agents.context import Report
 from lending.agents.pool import Agents
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.refused import allow_command
-from lending.protocol.agent_io import AgentReady, Engine, Pool, SchemaDeployed
-from lending.protocol.check_io import CHECKER, CheckerStarted, StartChecker
-from lending.protocol.notify_io import NotifyConfigured
+from lending.protocol.effects.agent_io import AgentReady, Engine, Pool, SchemaDeployed
+from lending.protocol.effects.check_io import CHECKER, CheckerStarted, StartChecker
+from lending.protocol.effects.notify_io import NotifyConfigured
 from lending.ray.agent import RayAgent
 from lending.ray.cluster import ray_secrets
 from lending.sandbox.images.pulling import INSTALL, missing_programs

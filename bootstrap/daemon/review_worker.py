@@ -1,4 +1,4 @@
-"""Performs the I/O that the node requests for reviews (`lending.protocol.review_io`), and notifies the owner.
+"""Performs the I/O that the node requests for reviews (`lending.protocol.effects.review_io`), and notifies the owner.
 
 The git code is imported on first use, because it uses extra memory and most nodes have no reviews.
 """
@@ -20,9 +20,9 @@ from msgspec.structs import astuple
 
 from bootstrap.daemon.notifier import Notifier
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import Pool
-from lending.protocol.notify_io import Notify, notification
-from lending.protocol.review_io import (
+from lending.protocol.effects.agent_io import Pool
+from lending.protocol.effects.notify_io import Notify, notification
+from lending.protocol.effects.review_io import (
     NO_ANSWER,
     Based,
     BasesCompared,

@@ -16,10 +16,10 @@ import msgspec
 import trio
 
 import lending.protocol.application  # noqa: F401  registers the operations of lending
-from lending.protocol.archive_io import WriteArchive
-from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
-from lending.protocol.check_io import MeasureResult, ResultMeasured, Size
-from lending.protocol.chunk_io import CombineResults, FindUnresolved, ResultsCombined, UnresolvedFound
+from lending.protocol.effects.archive_io import WriteArchive
+from lending.protocol.effects.call_io import CallExecuted, ExecuteCall, ForTask
+from lending.protocol.effects.check_io import MeasureResult, ResultMeasured, Size
+from lending.protocol.effects.chunk_io import CombineResults, FindUnresolved, ResultsCombined, UnresolvedFound
 from lending.protocol.shared.archive_io import CheckSharedArchive, UpdateSharedArchive
 from lending.storage.shared_archive import SharedArchive
 from lending.storage.task_archive import SqliteArchive

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from lending.agents.pool import Agents
-from lending.protocol.borrower.metrics import BUCKETS_S, Backlog, TypeMetrics
-from lending.protocol.borrower.queue import Queue
-from lending.protocol.borrower.task import ENDED
-from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.borrower.monitoring.metrics import BUCKETS_S, Backlog, TypeMetrics
+from lending.protocol.borrower.records.task import ENDED
+from lending.protocol.borrower.scheduling.queue import Queue
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.shared.host import FleetHost
 from mesh.api.metrics import Family, Labels
 from mesh.protocol.node.node import Node

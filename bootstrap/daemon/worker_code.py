@@ -11,7 +11,7 @@ from itertools import islice
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.processes import script_of
 
 FUNCTION_AGENT = ("-P", "-m", "zenmesh.function_agent")  # follows the interpreter in a command

@@ -28,7 +28,8 @@ from lending.gateway.apis import APIS
 from lending.gateway.named_prices import named_price
 from lending.gateway.own_settings import INDEXES
 from lending.gateway.private.tokens import IndexToken
-from lending.protocol.agent_io import (
+from lending.protocol.common.schedule import parse_schedule
+from lending.protocol.effects.agent_io import (
     HOSTED_DEPTH,
     IMAGES_MIB,
     KEEP_MIB,
@@ -43,7 +44,6 @@ from lending.protocol.agent_io import (
     abilities_of,
     efforts_of,
 )
-from lending.protocol.schedule import parse_schedule
 from lending.sandbox.packages import index_host
 from mesh.protocol.config import DEFAULT_AGENTS, ProfileName, VotingPolicy
 from mesh.protocol.core.fleet_borrower import FLEET_NAME

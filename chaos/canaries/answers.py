@@ -7,7 +7,7 @@ from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
 from lending.protocol.borrower.questions.index import AskedQuestion
 from lending.protocol.borrower.questions.service import DurableQuestions
-from lending.protocol.borrower.task import Answerer
+from lending.protocol.borrower.records.task import Answerer
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from lending.protocol.borrower.answers import Refused
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import TaskAnswer
+from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import TaskAnswer
 from lending.protocol.hosted.caller import HostedCalls
 from lending.protocol.hosted.channel import Call
 from lending.protocol.hosted.choices import Choice, save_choice

@@ -7,15 +7,15 @@ from typing import Any
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from lending.protocol.borrower.attempt import Attempt
-from lending.protocol.borrower.borrowing import Borrowing
-from lending.protocol.borrower.outcomes import Outcomes
-from lending.protocol.borrower.reports import Reports
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Effect, Task
-from lending.protocol.commands import TaskState
+from lending.protocol.borrower.leases.borrowing import Borrowing
+from lending.protocol.borrower.records.attempt import Attempt
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Effect, Task
+from lending.protocol.borrower.scheduling.outcomes import Outcomes
+from lending.protocol.borrower.scheduling.reports import Reports
+from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.lender.lending import Lending
-from lending.protocol.messages import TaskResult
+from lending.protocol.messages.task_messages import TaskResult
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 

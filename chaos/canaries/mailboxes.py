@@ -7,7 +7,7 @@ from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
 from lending.protocol.borrower.mailbox.records import Message
 from lending.protocol.borrower.mailbox.service import Mailboxes
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.records.task import Task
 
 
 class MessageKeyForgotten(Rules):

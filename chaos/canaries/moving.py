@@ -13,7 +13,7 @@ from chaos.canaries.voting import VoteBeforeFsync
 from chaos.simulator.chunk_store import SimulatedChunks
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from lending.protocol.chunk_io import StoreDelta
+from lending.protocol.effects.chunk_io import StoreDelta
 from lending.protocol.migration.target import Arrivals
 from lending.storage.chunks import MissingChunk
 from mesh.protocol.effects import RecordKind

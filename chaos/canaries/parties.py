@@ -6,10 +6,10 @@ from typing import Any
 
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from lending.protocol.borrower.attempt import task_of
-from lending.protocol.borrower.reports import Reports
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.borrower.records.attempt import task_of
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.reports import Reports
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.lender.runs import Runs
 from lending.protocol.migration.target import Arrivals
 from wire.types import MessageType

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.records.task import Task
 from lending.protocol.directory.coding.asking import Asking
 from lending.protocol.directory.coding.project_calls import ResolvedProjectCall
 from lending.protocol.directory.coding.repeats import Repeats

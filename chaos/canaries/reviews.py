@@ -11,12 +11,12 @@ from chaos.simulator.rules import Rules
 from lending.protocol.borrower.coding.request_reports import RequestReports
 from lending.protocol.borrower.coding.reviews import AskedReviews
 from lending.protocol.borrower.coding.sent_requests import SentRequests
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.costs.spending import NO_USAGE
 from lending.protocol.lender.project.review import Review
 from lending.protocol.lender.project.reviews import Reviews
-from lending.protocol.messages import ReviewDecision, ReviewState
+from lending.protocol.messages.task_messages import ReviewDecision, ReviewState
 from lending.protocol.plans.dependencies import Dependencies
-from lending.protocol.spending import NO_USAGE
 from mesh.protocol.outbox import Outbox
 
 if TYPE_CHECKING:

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.turns import SessionTurns
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState
+from lending.protocol.commands.task_commands import TaskState
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 

@@ -31,53 +31,53 @@ simulator's reference chain (`chaos.simulator.reference_chain`).
 
 from __future__ import annotations
 
-from chaos.checkers.agreement import Agreement
-from chaos.checkers.answers import AnswersFinal
-from chaos.checkers.authenticity import Authentic
 from chaos.checkers.base import Checker, Violation
-from chaos.checkers.bookings import Booked
-from chaos.checkers.bounds import Bounds
-from chaos.checkers.certified import Certified
-from chaos.checkers.clock_isolation import ClockIsolation
-from chaos.checkers.convergence import Convergence, converged
-from chaos.checkers.conversations import Continued
-from chaos.checkers.convicted import Convicted
-from chaos.checkers.decided import Decided
-from chaos.checkers.demands import Demands
-from chaos.checkers.departures import NothingKept
-from chaos.checkers.durability import Acknowledged, DurableFirst
-from chaos.checkers.durable_acks import DurableAcks
-from chaos.checkers.durable_reads import DurableReads
-from chaos.checkers.effects import ChargedOnce
-from chaos.checkers.fenced import Fenced
-from chaos.checkers.lending import Finished, Lent
-from chaos.checkers.limits import Budgeted, Confined
-from chaos.checkers.mailboxes import ReceivedOnce
-from chaos.checkers.membership import OneChain
-from chaos.checkers.messages import Delivered
-from chaos.checkers.minority import MinorityRefuses
-from chaos.checkers.monotone import Monotone
-from chaos.checkers.monotonic_views import MonotonicViews
-from chaos.checkers.moves import Moved
-from chaos.checkers.no_false_blame import NoFalseBlame
-from chaos.checkers.offers import OffersKnown
-from chaos.checkers.once import Once
-from chaos.checkers.one_vote import OneVote
+from chaos.checkers.coding.conversations import Continued
+from chaos.checkers.coding.questions import PaidOnce
+from chaos.checkers.coding.requests import RequestsAgree
+from chaos.checkers.coding.reviews import Reviewed
+from chaos.checkers.coding.steering import Heard
+from chaos.checkers.consensus.certified import Certified
+from chaos.checkers.consensus.convicted import Convicted
+from chaos.checkers.consensus.decided import Decided
+from chaos.checkers.consensus.membership import OneChain
+from chaos.checkers.consensus.minority import MinorityRefuses
+from chaos.checkers.consensus.monotonic_views import MonotonicViews
+from chaos.checkers.consensus.one_vote import OneVote
+from chaos.checkers.consensus.progress import Progress
+from chaos.checkers.consensus.tallied import Tallied
+from chaos.checkers.consensus.view_change import ViewChangeSafety
+from chaos.checkers.consensus.vote_first import VoteFirst
+from chaos.checkers.federation.bounds import Bounds
+from chaos.checkers.federation.fenced import Fenced
+from chaos.checkers.federation.no_false_blame import NoFalseBlame
+from chaos.checkers.federation.relay_places import RelayPlaces
+from chaos.checkers.federation.succession import Succession
 from chaos.checkers.panel import OWN_INVARIANTS, Broken, Panel
-from chaos.checkers.parties import Authorized
-from chaos.checkers.progress import Progress
-from chaos.checkers.questions import PaidOnce
-from chaos.checkers.relay_places import RelayPlaces
-from chaos.checkers.requests import RequestsAgree
-from chaos.checkers.reviews import Reviewed
-from chaos.checkers.sessions import SessionsOrdered
-from chaos.checkers.steering import Heard
-from chaos.checkers.steps import StepsKept
-from chaos.checkers.succession import Succession
-from chaos.checkers.takeovers import Inherited
-from chaos.checkers.tallied import Tallied
-from chaos.checkers.view_change import ViewChangeSafety
-from chaos.checkers.vote_first import VoteFirst
+from chaos.checkers.replication.agreement import Agreement
+from chaos.checkers.replication.authenticity import Authentic
+from chaos.checkers.replication.clock_isolation import ClockIsolation
+from chaos.checkers.replication.convergence import Convergence, converged
+from chaos.checkers.replication.durability import Acknowledged, DurableFirst
+from chaos.checkers.replication.durable_acks import DurableAcks
+from chaos.checkers.replication.durable_reads import DurableReads
+from chaos.checkers.replication.messages import Delivered
+from chaos.checkers.replication.monotone import Monotone
+from chaos.checkers.replication.once import Once
+from chaos.checkers.tasks.bookings import Booked
+from chaos.checkers.tasks.demands import Demands
+from chaos.checkers.tasks.departures import NothingKept
+from chaos.checkers.tasks.lending import Finished, Lent
+from chaos.checkers.tasks.limits import Budgeted, Confined
+from chaos.checkers.tasks.moves import Moved
+from chaos.checkers.tasks.offers import OffersKnown
+from chaos.checkers.tasks.parties import Authorized
+from chaos.checkers.tasks.takeovers import Inherited
+from chaos.checkers.workers.answers import AnswersFinal
+from chaos.checkers.workers.effects import ChargedOnce
+from chaos.checkers.workers.mailboxes import ReceivedOnce
+from chaos.checkers.workers.sessions import SessionsOrdered
+from chaos.checkers.workers.steps import StepsKept
 
 ALL: tuple[type[Checker], ...] = (
     DurableReads,

@@ -59,9 +59,9 @@ from chaos.workloads.refund_users import REFUNDING
 from chaos.workloads.reviews import REVIEWING
 from chaos.workloads.workers import POOL
 from lending.protocol.borrower.mailbox.operations import TaskSend
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import MoveAgent, TaskAnswer, TaskItem, TaskSubmit, TaskSubmitMany
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import MoveAgent, TaskAnswer, TaskItem, TaskSubmit, TaskSubmitMany
 from lending.protocol.migration.source import Moves
 from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive

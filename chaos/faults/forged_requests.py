@@ -19,10 +19,10 @@ from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from chaos.workloads.refund_users import answer_of
 from chaos.workloads.refunds import FRAUD, REFUND
-from lending.protocol import messages as work
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.hosted.messages import HostedAnswer, HostedReport, HostedRequest, Status, StreamPosition
+from lending.protocol.messages import task_messages as work
 from lending.protocol.migration.messages import MoveRequest
 from wire import cbor
 from wire.frame import pack_message

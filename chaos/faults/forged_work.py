@@ -23,11 +23,11 @@ from chaos.simulator.world import World
 from chaos.workloads.coding import CODER
 from chaos.workloads.dialogue import question_of
 from chaos.workloads.workers import ONCE, POOL
-from lending.protocol import messages as work
-from lending.protocol.agent_io import Reply
+from lending.protocol.costs.spending import Usage
+from lending.protocol.effects.agent_io import Reply
+from lending.protocol.messages import task_messages as work
+from lending.protocol.messages.request_messages import ReportedReview, RequestCancel, RequestReport
 from lending.protocol.migration.messages import MoveAbort, MoveRequest
-from lending.protocol.request_messages import ReportedReview, RequestCancel, RequestReport
-from lending.protocol.spending import Usage
 from wire import cbor
 from wire.frame import pack_message, unpack_message
 from wire.ids import PeerId

@@ -18,7 +18,7 @@ from chaos.live.cluster import STARTUP_POLL_S, LiveCluster, Stuck, has_its_agent
 from chaos.live.networks import DirectNetwork, LoopbackNetwork
 from chaos.live.settings import MAX_SWARMS, RESERVED, merged
 from chaos.live.swarm import Launch
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from wire.errors import Busy, UsageError
 
 MARKER = ".local-federation"  # lists the swarms. It is locked while they are running

@@ -21,7 +21,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
 from chaos.live.settings import merged
 from chaos.live.worker import DONE
-from lending.protocol.agent_io import FINISH_ACTIONS_S
+from lending.protocol.effects.agent_io import FINISH_ACTIONS_S
 from mesh.storage.files import replace_file
 from wire.errors import Unavailable, ZenmeshError
 from zenmesh import Client

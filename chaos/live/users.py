@@ -28,7 +28,7 @@ from chaos.scenarios.scenario import Scenario
 from chaos.scenarios.submissions import arguments_of, request_of
 from chaos.scenarios.summary import NO_AGENT, Summary
 from chaos.workloads.governance import proposal_of, routine_proposal
-from lending.protocol.commands import TaskItem
+from lending.protocol.commands.task_commands import TaskItem
 from wire.errors import ZenmeshError
 from zenmesh.client.client import Client
 from zenmesh.client.task import ENDED

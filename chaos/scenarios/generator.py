@@ -55,8 +55,8 @@ from chaos.workloads.coding import STEP_TOKENS
 from chaos.workloads.reviews import steps
 from consensus.governance.actions import Priority
 from consensus.quorum import SMALL_FEDERATION
-from lending.protocol.borrower.reports import FETCHES
-from lending.protocol.transfers import PATIENCE
+from lending.protocol.borrower.scheduling.reports import FETCHES
+from lending.protocol.transfers.service import PATIENCE
 from mesh.protocol.config import ProfileName
 from wire.rng import Rng
 from wire.time import SECOND

@@ -1,7 +1,7 @@
 """The chunk store of a simulated host. It is the real store, on the same disk as the node's records.
 
-The node's orders (`lending.protocol.chunk_io`) are executed immediately. Simulated agents store several small files
-of one chunk each, so that checkers can detect a bug that mixes files from different checkpoints.
+The node's orders (`lending.protocol.effects.chunk_io`) are executed immediately. Simulated agents store several small
+files of one chunk each, so that checkers can detect a bug that mixes files from different checkpoints.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from chaos.simulator.disk import SimulatedDisk
-from lending.protocol.chunk_io import (
+from lending.protocol.effects.chunk_io import (
     ChunkRead,
     ChunksDeleted,
     ChunkStored,

@@ -2,7 +2,7 @@
 
 A customer knows only what a client behind a load balancer knows. It sends each request to a random machine, repeats
 its submission even after it was acknowledged, and keeps asking until the task has ended. It answers some questions.
-When the faults are over, every customer asks once more. `chaos.checkers.shared_tasks` judges the replies.
+When the faults are over, every customer asks once more. `chaos.checkers.workers.shared_tasks` judges the replies.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from chaos.scenarios.actions import Ask, Pay, Task, Workflow
 from chaos.simulator.host import Host
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.workers import POOL
-from lending.protocol.commands import TaskAnswer, TaskShow, TaskSubmit
+from lending.protocol.commands.task_commands import TaskAnswer, TaskShow, TaskSubmit
 from mesh.protocol.commands import Success
 from mesh.protocol.node.node import Node
 from mesh.protocol.parsing import Shared

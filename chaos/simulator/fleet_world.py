@@ -27,9 +27,9 @@ from consensus.governance.state import AUTOPILOT, NON_VOTERS
 from consensus.secret import Secret
 from consensus.tickets import Anchor
 from crdt.owner_log import Limits
-from lending.protocol.agent_io import Pool
 from lending.protocol.application import lending_application
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.config import PROFILES, VotingPolicy
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Effect, Joined

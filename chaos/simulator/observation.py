@@ -31,8 +31,8 @@ from chaos.scenarios.actions import (
 from chaos.scenarios.roles import SINGLE, agreed_leader
 from chaos.scenarios.summary import NO_AGENT, NO_LINK
 from chaos.simulator.world import World
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import Failure, Success
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node

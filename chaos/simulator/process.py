@@ -32,11 +32,11 @@ from chaos.workloads.workers import POOL, Charge, Seeded, Site, Workers
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
-from lending.protocol.agent_io import Pool
 from lending.protocol.application import lending_application
-from lending.protocol.archive_io import ArchiveWritten, WriteArchive
-from lending.protocol.call_io import ExecuteCall
 from lending.protocol.config import NodeConfig, config_of
+from lending.protocol.effects.agent_io import Pool
+from lending.protocol.effects.archive_io import ArchiveWritten, WriteArchive
+from lending.protocol.effects.call_io import ExecuteCall
 from lending.protocol.shared.archive_io import CheckSharedArchive, SharedArchiveUpdated, UpdateSharedArchive
 from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.config import PROFILES, VotingPolicy

@@ -20,21 +20,21 @@ from pathlib import PurePath
 
 from chaos.canaries import CANARIES
 from chaos.checkers import ALL, Broken, Checker, Panel, Violation
-from chaos.checkers.convergence import converged, forked
-from chaos.checkers.departures import undeleted
-from chaos.checkers.hosted import HOSTED_CHECKERS, open_requests
-from chaos.checkers.lending import unfinished
-from chaos.checkers.moves import moving
-from chaos.checkers.offers import OffersKnown, outdated_offers
-from chaos.checkers.one_federation import FleetPanel, OneFederation, unfinished_founding
-from chaos.checkers.progress import calm
-from chaos.checkers.requests import disagreements
-from chaos.checkers.reviews import undecided
-from chaos.checkers.rollout import SafeRollout, unfinished_rollout
-from chaos.checkers.shared_tasks import SHARED_CHECKERS, unrepaired
-from chaos.checkers.statements import promised
-from chaos.checkers.succession import awaited
-from chaos.checkers.takeovers import unsettled
+from chaos.checkers.coding.requests import disagreements
+from chaos.checkers.coding.reviews import undecided
+from chaos.checkers.consensus.progress import calm
+from chaos.checkers.consensus.statements import promised
+from chaos.checkers.federation.one_federation import FleetPanel, OneFederation, unfinished_founding
+from chaos.checkers.federation.rollout import SafeRollout, unfinished_rollout
+from chaos.checkers.federation.succession import awaited
+from chaos.checkers.replication.convergence import converged, forked
+from chaos.checkers.tasks.departures import undeleted
+from chaos.checkers.tasks.hosted import HOSTED_CHECKERS, open_requests
+from chaos.checkers.tasks.lending import unfinished
+from chaos.checkers.tasks.moves import moving
+from chaos.checkers.tasks.offers import OffersKnown, outdated_offers
+from chaos.checkers.tasks.takeovers import unsettled
+from chaos.checkers.workers.shared_tasks import SHARED_CHECKERS, unrepaired
 from chaos.faults.dispatch import heal, perform
 from chaos.scenarios.actions import AnyAction, Task, Write
 from chaos.scenarios.scenario import LIVE_ONLY, Scenario, given

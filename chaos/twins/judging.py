@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from chaos.checkers.statements import core_in, read
+from chaos.checkers.consensus.statements import core_in, read
 from chaos.simulator.reference_chain import quorum
 from chaos.twins.queens import TwinQueens
 from consensus.bft.effects import Blame, Convict, Effect

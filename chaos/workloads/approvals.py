@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import msgspec
 
 from chaos.scenarios.actions import Ask
-from lending.protocol.agent_io import AnswerStep, RunTask, StepAsked, StepQuestion
+from lending.protocol.effects.agent_io import AnswerStep, RunTask, StepAsked, StepQuestion
 
 NAME = "amount"  # of the question
 LOOKUPS = 3  # the worker suspends its task after this many lookups without an answer

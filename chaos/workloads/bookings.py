@@ -8,8 +8,8 @@ from typing import Any
 from chaos.scenarios.actions import Action, AnyAction, Book, Task, Unbook
 from chaos.simulator.world import World
 from chaos.workloads.workers import POOL
-from lending.protocol.borrower.negotiation.bookings import HeldBookings
-from lending.protocol.commands import BookAgents, ReleaseBooking
+from lending.protocol.borrower.leases.negotiation.bookings import HeldBookings
+from lending.protocol.commands.task_commands import BookAgents, ReleaseBooking
 from wire.rng import Rng
 
 MOST_RUSHES = 3  # times at which several users want agents

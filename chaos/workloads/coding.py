@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from chaos.simulator.chunk_store import SimulatedChunks
-from lending.protocol.agent_io import Change, Mode, Pool, RunEnded, RunTask
-from lending.protocol.review_io import BranchMade, MakeBranch
+from lending.protocol.effects.agent_io import Change, Mode, Pool, RunEnded, RunTask
+from lending.protocol.effects.review_io import BranchMade, MakeBranch
 from wire.errors import ZenmeshError
 
 CODER = Pool(type="acp", command=("simulated",), count=2, mode=Mode.ACP)

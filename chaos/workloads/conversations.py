@@ -14,10 +14,10 @@ from chaos.scenarios.actions import Action, Cancel, MoveConversations, Say, Turn
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
 from chaos.workloads.coding import CODER
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import MoveAgent, TaskAnswer, TaskSay, TaskStop, TaskSubmit
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import MoveAgent, TaskAnswer, TaskSay, TaskStop, TaskSubmit
+from lending.protocol.effects.archive_io import Search
 
 _LOOK_MS, _PATIENCE_MS = 200, 10_000  # the poll interval and timeout of waiting for the last turn to end
 _TURNS = 1_000  # the most turns searched on one host

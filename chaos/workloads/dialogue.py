@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 import msgspec
 
 from chaos.workloads.coding import Lines, Work
-from lending.protocol.agent_io import RunOutput, RunTask, SteeringMessage, TellRun
-from lending.protocol.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
+from lending.protocol.common.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
+from lending.protocol.effects.agent_io import RunOutput, RunTask, SteeringMessage, TellRun
 
 HEARD = "heard"  # the prefix of a steering message's line in a history; its ID and text follow
 

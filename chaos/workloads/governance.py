@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import UNSET
 
 from chaos.checkers import Broken, Violation
-from chaos.checkers.progress import Progress
+from chaos.checkers.consensus.progress import Progress
 from chaos.scenarios.actions import Action, Decide, Leave, Propose, Vote
 from chaos.simulator.world import SECOND, World
 from consensus.governance.actions import from_full_name

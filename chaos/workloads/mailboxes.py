@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import msgspec
 
 from chaos.scenarios.actions import Send
-from lending.protocol.agent_io import AnswerStep, RunTask, StepAsked, StepQuestion, StepResult
+from lending.protocol.effects.agent_io import AnswerStep, RunTask, StepAsked, StepQuestion, StepResult
 from zenmesh.agent_contract import TIMER, message_step, receipt_step
 
 NAME = "event"  # of the messages

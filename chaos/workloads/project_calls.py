@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 import msgspec
 
-from lending.protocol.agent_io import AnswerCall, RunCall, RunTask
-from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from lending.protocol.effects.agent_io import AnswerCall, RunCall, RunTask
+from lending.protocol.effects.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Outcome
 from wire.time import SECOND
 from zenmesh.codes import plain

@@ -17,12 +17,12 @@ from chaos.simulator.customers import row_in
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
 from chaos.workloads.refunds import FLEET, FRAUD, REFUND, Ticket
-from lending.protocol.agent_io import PoolsChanged
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import Drain, TaskAnswer, TaskStop, TaskSubmit
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import Drain, TaskAnswer, TaskStop, TaskSubmit
 from lending.protocol.config import config_of
+from lending.protocol.effects.agent_io import PoolsChanged
 from mesh.protocol.commands import Operation, Success
 from mesh.protocol.events import Notice
 from mesh.protocol.node.node import Node

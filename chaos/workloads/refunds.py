@@ -18,7 +18,8 @@ import msgspec
 from chaos.scenarios.actions import Failing, Refund
 from chaos.scenarios.scenario import Scenario
 from chaos.workloads.workers import Behaviour, Site, Workers
-from lending.protocol.agent_io import (
+from lending.protocol.common.streams import Written
+from lending.protocol.effects.agent_io import (
     AnswerEffect,
     AnswerStep,
     Awaited,
@@ -38,7 +39,6 @@ from lending.protocol.agent_io import (
     StopRun,
     SubtaskRequest,
 )
-from lending.protocol.streams import Written
 from wire.time import MILLISECOND, SECOND
 
 REFUND = Pool(type="refund", command=("simulated",), count=3, mode=Mode.LINES)

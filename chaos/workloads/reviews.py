@@ -14,13 +14,13 @@ from chaos.simulator.host import Host
 from chaos.simulator.world import World
 from chaos.workloads.coding import MAINTAINER
 from chaos.workloads.workers import POOL
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import TaskSay, TaskStop, TaskSubmit
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.review_commands import AcceptReview, RejectReview, SendReviewBack
+from lending.protocol.commands.task_commands import TaskSay, TaskStop, TaskSubmit
 from lending.protocol.lender.project.review import Review
 from lending.protocol.lender.project.reviews import Reviews
-from lending.protocol.messages import ReviewState
-from lending.protocol.review_commands import AcceptReview, RejectReview, SendReviewBack
+from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.commands import Operation
 from wire.rng import Rng
 

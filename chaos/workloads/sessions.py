@@ -9,8 +9,8 @@ from dataclasses import dataclass
 import msgspec
 
 from chaos.scenarios.actions import Chat
-from lending.protocol.agent_io import AnswerEffect, AnswerStep, RunTask, StepAsked, StepResult
-from lending.protocol.step_messages import state_digest
+from lending.protocol.effects.agent_io import AnswerEffect, AnswerStep, RunTask, StepAsked, StepResult
+from lending.protocol.messages.step_messages import state_digest
 from wire.time import MILLISECOND
 from zenmesh.agent_contract import SESSION_STATE
 

@@ -12,7 +12,15 @@ from functools import partial
 import msgspec
 
 from chaos.scenarios.actions import Workflow
-from lending.protocol.agent_io import AnswerEffect, AnswerStep, Before, EffectAsked, RunTask, StepAsked, StepResult
+from lending.protocol.effects.agent_io import (
+    AnswerEffect,
+    AnswerStep,
+    Before,
+    EffectAsked,
+    RunTask,
+    StepAsked,
+    StepResult,
+)
 from wire.time import MILLISECOND, SECOND
 
 _WORKFLOW = b'{"do":"workflow"'

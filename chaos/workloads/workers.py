@@ -1,7 +1,7 @@
 """Simulated agents. They use virtual time instead of CPU, and stop when their node stops.
 
-`Workers` executes the orders of `lending.protocol.agent_io`. A `Behaviour` determines a run's duration and result.
-Scenarios derive the duration and result from the seed, while tests set both explicitly.
+`Workers` executes the orders of `lending.protocol.effects.agent_io`. A `Behaviour` determines a run's duration and
+result. Scenarios derive the duration and result from the seed, while tests set both explicitly.
 
 When a run moves, two files move with it: its progress, and a checksum of that progress. If the two files come from
 different checkpoints, the run returns a wrong result.
@@ -31,7 +31,7 @@ from chaos.workloads.mailboxes import Receiver
 from chaos.workloads.project_calls import PATIENCE, Caller
 from chaos.workloads.sessions import Chatter, chat_in
 from chaos.workloads.steps import Stepper, workflow_in
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
     AllowWarm,
@@ -67,8 +67,8 @@ from lending.protocol.agent_io import (
     TellRun,
     ThawRun,
 )
+from lending.protocol.effects.review_io import BasesCompared, CompareBases, MakeBranch
 from lending.protocol.lender.roster import task_in
-from lending.protocol.review_io import BasesCompared, CompareBases, MakeBranch
 from wire.errors import ZenmeshError
 from wire.ids import sha256
 from wire.rng import Rng

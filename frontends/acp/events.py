@@ -15,7 +15,7 @@ from frontends.acp.editor import Content, Editor, text_content
 from frontends.acp.paths import local_path
 from frontends.acp.questions import consent_parts
 from frontends.text.task_events import asked_title
-from lending.protocol.task_events import Action, escaped
+from lending.protocol.common.task_events import Action, escaped
 from zenmesh.codes import OF_FILES
 from zenmesh.common.consent import CONSENT
 from zenmesh.common.old_sentences import note_in

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from lending.protocol.task_events import escaped
+from lending.protocol.common.task_events import escaped
 
 _FENCE = re.compile(r"(\s*)(?:(`{3,})([^`]*)|(~{3,})(.*))")
 _LANGUAGE = re.compile(r"(?!mermaid)[a-z0-9+#-]{1,20}", re.IGNORECASE)  # a diagram can have links and images

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from lending.protocol.task_events import escaped
+from lending.protocol.common.task_events import escaped
 from zenmesh.files.trees.paths import in_git
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from frontends.acp import questions
 from frontends.acp.editor import Editor
 from frontends.acp.events import TurnView
-from lending.protocol.spending import dollars, micro_usd
+from lending.protocol.costs.spending import dollars, micro_usd
 from zenmesh import Task, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.session import session_of

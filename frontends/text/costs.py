@@ -7,7 +7,7 @@ from typing import Any
 
 
 def usd_text(usd: float | None) -> str | None:
-    from lending.protocol.spending import dollars, micro_usd
+    from lending.protocol.costs.spending import dollars, micro_usd
 
     return None if usd is None else dollars(micro_usd(usd))
 

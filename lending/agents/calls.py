@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from lending.protocol.agent_io import AnswerCall, RunCall
+from lending.protocol.effects.agent_io import AnswerCall, RunCall
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from zenmesh.codes import Coded
 

@@ -35,7 +35,7 @@ from lending.common.log import AgentLog
 from lending.common.threads import in_thread
 from lending.gateway.control import Gateway, uses_gateway
 from lending.gateway.private.tokens import trust_variables
-from lending.protocol.agent_io import Lack, Mode, Pool, Project, RunEnded
+from lending.protocol.effects.agent_io import Lack, Mode, Pool, Project, RunEnded
 from lending.sandbox import consent
 from lending.sandbox.images import store
 from lending.sandbox.launch import GATEWAY_DIR

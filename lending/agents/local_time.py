@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from bisect import bisect_left
 
-from lending.protocol.agent_io import LocalTime
-from lending.protocol.schedule import DAY_S, WEEK_S
+from lending.protocol.common.schedule import DAY_S, WEEK_S
+from lending.protocol.effects.agent_io import LocalTime
 
 AHEAD_S = 400 * DAY_S  # a zone with daylight saving time is reread twice within this period
 

@@ -48,7 +48,7 @@ from lending.agents.shared.suspects import Suspects
 from lending.common.log import delete_lines
 from lending.common.threads import in_thread
 from lending.gateway.control import UpstreamError
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
     AllowWarm,

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import trio
 
-from lending.protocol.agent_io import StreamsWritten
-from lending.protocol.streams import Written
+from lending.protocol.common.streams import Written
+from lending.protocol.effects.agent_io import StreamsWritten
 
 BATCH_S = 0.015  # shorter than a worker's own interval, whose batches therefore do not wait again
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from lending.gateway.addresses import lacks_betas
 from lending.gateway.apis import APIS, PLACEHOLDER_KEY
 from lending.gateway.timeouts import AGENT_SILENCE_S
-from lending.protocol.agent_io import Pool, efforts_of
+from lending.protocol.effects.agent_io import Pool, efforts_of
 from zenmesh.coding.presets.preset import Environment, PoolSettings, Preset
 
 

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from lending.protocol.task_events import escaped as escaped
+from lending.protocol.common.task_events import escaped as escaped
 from zenmesh.common.old_sentences import NOTE_TAG
 
 FILE_BYTES = 1024 * 1024  # at this size the log is rotated to `NAME.log.1`

@@ -49,8 +49,8 @@ from lending.gateway.omissions import Omission, Omissions
 from lending.gateway.own_settings import has_proxy
 from lending.gateway.private.tokens import BUNDLE, JAVA_BUNDLE, JAVA_PASSWORD
 from lending.gateway.requests import OnOmitted
-from lending.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Usage
-from lending.protocol.task_events import Wait
+from lending.protocol.common.task_events import Wait
+from lending.protocol.costs.spending import NO_LIMITS, NO_USAGE, Limits, Usage
 from zenmesh.codes import plain
 
 if TYPE_CHECKING:

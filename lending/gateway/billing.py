@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from lending.gateway.meter import TOKENS_PER_SECOND, Meter
 from lending.gateway.prices import Prices, priced
 from lending.gateway.requests import Upstream
-from lending.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
+from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
 
 
 @dataclass(slots=True)

@@ -20,7 +20,7 @@ from contextlib import AbstractContextManager, nullcontext
 
 import trio
 
-from lending.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
+from lending.protocol.costs.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
 
 ALLOWANCE_WAIT_S = 60  # coding agents give up on a request after some minutes
 

@@ -42,9 +42,9 @@ from lending.gateway.omissions import Omissions
 from lending.gateway.private.paths import with_tokens
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.refused import RefusedHosts
-from lending.protocol.agent_io import Mode, Pool, RunUsage
-from lending.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
-from lending.protocol.task_events import Wait
+from lending.protocol.common.task_events import Wait
+from lending.protocol.costs.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
+from lending.protocol.effects.agent_io import Mode, Pool, RunUsage
 from zenmesh.common import launch
 from zenmesh.common.own_files import FilesChanged
 

@@ -29,8 +29,8 @@ from lending.gateway.prices import MAX_NAME, Prices
 from lending.gateway.progress import PendingRequest, Progress
 from lending.gateway.requests import OnOmitted, Upstream, check_request
 from lending.gateway.waits import Waits
-from lending.protocol.spending import NO_USAGE, Usage
-from lending.protocol.task_events import Wait
+from lending.protocol.common.task_events import Wait
+from lending.protocol.costs.spending import NO_USAGE, Usage
 
 MAX_REQUESTS = 8  # the maximum concurrent requests for each task that a process can run; further requests wait
 MAX_ANSWER = 128 * 1024 * 1024

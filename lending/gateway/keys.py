@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from lending.gateway.apis import APIS
 from lending.gateway.messages import Access
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from wire.text import saved_text
 
 MAX_KEY_BYTES = 16 * 1024

@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from lending.gateway.omissions import Omission
-from lending.protocol.agent_io import RunUsage
-from lending.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
-from lending.protocol.task_events import Wait
+from lending.protocol.common.task_events import Wait
+from lending.protocol.costs.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
+from lending.protocol.effects.agent_io import RunUsage
 
 SOCKET = "socket"  # the socket's file name in a run's directory
 TASK_HEADER = b"zenmesh-task"  # identifies a request's task if the agent's process runs several

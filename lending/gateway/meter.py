@@ -23,7 +23,7 @@ import msgspec
 
 from lending.gateway.endings import Ending
 from lending.gateway.tiers import tier_in
-from lending.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
+from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
 
 BYTES_PER_TOKEN = 3  # code and English average 3 to 4 bytes per token, so estimates err on the high side
 TOKENS_PER_SECOND = 100  # the assumed top speed for output that the gateway cannot see, such as hidden reasoning

@@ -57,7 +57,7 @@ def rates_in(directory: str, models: Sequence[tuple[str, str]]) -> list[Rates]:
 
 def _print_rates() -> None:
     from lending.gateway.prices import Prices, priced
-    from lending.protocol.spending import Usage
+    from lending.protocol.costs.spending import Usage
 
     few = 10_000  # tokens; a long prompt has other rates
     samples = Usage(few), Usage(0, few), Usage(few, cache_read_tokens=few), Usage(few, cache_write_tokens=few)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from lending.gateway.addresses import is_bedrock
 from lending.gateway.named_prices import ANY_MODEL, named_price
-from lending.protocol.spending import MAX_TOKENS, USD, Usage
+from lending.protocol.costs.spending import MAX_TOKENS, USD, Usage
 
 MAX_NAME = 200  # characters of a model's name
 

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Sequence
 
 from lending.gateway.addresses import MAX_REFUSED
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from zenmesh.coding.presets import PRESETS
 
 LOGGER = logging.getLogger("zenmesh.agents")

@@ -19,7 +19,7 @@ from lending.gateway.client import client_for
 from lending.gateway.control import json_lines
 from lending.gateway.messages import Close, Limit, Open, Opened, Order
 from lending.gateway.model_server import KeyHeader
-from lending.protocol.spending import Quota
+from lending.protocol.costs.spending import Quota
 from wire.errors import ZenmeshError
 
 LOGGER = logging.getLogger("zenmesh.gateway")

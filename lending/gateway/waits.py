@@ -10,7 +10,7 @@ from dataclasses import replace
 import trio
 
 from lending.gateway.messages import UpstreamError
-from lending.protocol.task_events import Wait
+from lending.protocol.common.task_events import Wait
 
 NOTICE_S = 60  # the borrower is notified if the model sends nothing for this long
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from lending.protocol.agent_io import Service
+from lending.protocol.effects.agent_io import Service
 from zenmesh.coding.project.shell import strict
 
 FAILED = 125  # the exit status if a service does not become ready; the command is not run in that case

@@ -3,7 +3,7 @@
 from typing import Any
 
 from lending.protocol.application import lending_application
-from lending.protocol.archive_io import TaskArchive
+from lending.protocol.effects.archive_io import TaskArchive
 from mesh.protocol.node.assembly import assemble_node
 from mesh.protocol.node.node import Node
 

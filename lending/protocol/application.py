@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from lending.protocol.archive_io import TaskArchive
 from lending.protocol.directory.known_pools import KnownPools
 from lending.protocol.directory.own_agents import OwnAgents
+from lending.protocol.effects.archive_io import TaskArchive
 from lending.protocol.lender.lending import Lending
 from lending.protocol.reports.directory import Directory
 from lending.protocol.reports.federation_status import FederationStatus

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.config import MeshConfig
 from mesh.protocol.core.context import Context
 from mesh.protocol.messages import Capabilities

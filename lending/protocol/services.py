@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TypeVar
 
-from lending.protocol.archive_io import TaskArchive
 from lending.protocol.backups.borrowed import BorrowedWork
 from lending.protocol.backups.copier import Copier, MayBeReplaced
 from lending.protocol.backups.copy import Copy
@@ -14,9 +13,10 @@ from lending.protocol.backups.handover import TaskTransfer
 from lending.protocol.backups.holding import ToLenders
 from lending.protocol.backups.receiver import Receiver
 from lending.protocol.backups.takeovers import Takeovers
-from lending.protocol.borrower.answers import Answers
-from lending.protocol.borrower.borrowing import Borrowing
-from lending.protocol.borrower.cleanups import Cleanups
+from lending.protocol.borrower.api.operations import TaskOperations
+from lending.protocol.borrower.api.replies import Answers
+from lending.protocol.borrower.api.reruns import Reruns
+from lending.protocol.borrower.api.submission import Submission
 from lending.protocol.borrower.coding.consents import Consents
 from lending.protocol.borrower.coding.request_reports import RequestReports
 from lending.protocol.borrower.coding.reviews import AskedReviews
@@ -25,33 +25,33 @@ from lending.protocol.borrower.coding.standby import StandbyRequests
 from lending.protocol.borrower.coding.steering import Steering
 from lending.protocol.borrower.conversations.listing import ConversationList
 from lending.protocol.borrower.conversations.rewinding import Rewinding
-from lending.protocol.borrower.durable_steps import Steps
-from lending.protocol.borrower.mailbox.service import Mailboxes
-from lending.protocol.borrower.negotiation.orders import BookingOrders
-from lending.protocol.borrower.negotiation.waiting import WaitingTasks
-from lending.protocol.borrower.notifications import Notifications
-from lending.protocol.borrower.offers import ReceivedOffers
-from lending.protocol.borrower.operations import TaskOperations
-from lending.protocol.borrower.questions.service import DurableQuestions
-from lending.protocol.borrower.reports import Reports
-from lending.protocol.borrower.requests import (
+from lending.protocol.borrower.leases.borrowing import Borrowing
+from lending.protocol.borrower.leases.lease_requests import (
     LeaseRequests,
 )
-from lending.protocol.borrower.reruns import Reruns
-from lending.protocol.borrower.reservations import Reservations
+from lending.protocol.borrower.leases.negotiation.orders import BookingOrders
+from lending.protocol.borrower.leases.negotiation.waiting import WaitingTasks
+from lending.protocol.borrower.leases.offers import ReceivedOffers
+from lending.protocol.borrower.leases.reservations import Reservations
+from lending.protocol.borrower.mailbox.service import Mailboxes
+from lending.protocol.borrower.monitoring.notifications import Notifications
+from lending.protocol.borrower.questions.service import DurableQuestions
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.cleanups import Cleanups
+from lending.protocol.borrower.scheduling.reports import Reports
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.service import Sessions
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.stream_groups import StreamGroups
-from lending.protocol.borrower.stream_reading import StreamPages
-from lending.protocol.borrower.submission import Submission
-from lending.protocol.borrower.subtask_steps import SubtaskSteps
+from lending.protocol.borrower.steps.durable_steps import Steps
+from lending.protocol.borrower.steps.subtask_steps import SubtaskSteps
+from lending.protocol.borrower.streams.groups import StreamGroups
+from lending.protocol.borrower.streams.reading import StreamPages
 from lending.protocol.borrower.task_socket.calls import Calls, OnCall
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
-from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.copies.deletions import Deletions
 from lending.protocol.copies.quota import DiskQuota
 from lending.protocol.copies.removals import Removals
 from lending.protocol.copies.requests import DeletionRequests
+from lending.protocol.costs.usage import Ledger
 from lending.protocol.directory.coding.asking import Asking, AskProject, CancelQuestion, ListAskable, WaitForAnswer
 from lending.protocol.directory.coding.requesting import RequestChange, Requesting
 from lending.protocol.directory.known_pools import KnownPools
@@ -59,7 +59,7 @@ from lending.protocol.directory.own_agents import OwnAgents
 from lending.protocol.directory.projects import Projects
 from lending.protocol.directory.schemas import GetSchema, Schemas
 from lending.protocol.directory.unfinished_inputs import UnfinishedInputs
-from lending.protocol.files import Files
+from lending.protocol.effects.archive_io import TaskArchive
 from lending.protocol.hosted.admission import Admission
 from lending.protocol.hosted.caller import HostedCalls
 from lending.protocol.hosted.mirror import Mirror
@@ -81,8 +81,8 @@ from lending.protocol.plans.checks import Checks
 from lending.protocol.plans.dependencies import Dependencies
 from lending.protocol.plans.plans import Plans
 from lending.protocol.status import WorkStatus
-from lending.protocol.transfers import Transfers
-from lending.protocol.usage import Ledger
+from lending.protocol.transfers.files import Files
+from lending.protocol.transfers.service import Transfers
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.fleet_borrower import FLEET_PEER

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from lending.protocol.borrower.offers import ReceivedOffers
-from lending.protocol.borrower.reservations import Reservations
-from lending.protocol.commands import GetAgents, GetLeases
+from lending.protocol.borrower.leases.offers import ReceivedOffers
+from lending.protocol.borrower.leases.reservations import Reservations
+from lending.protocol.commands.task_commands import GetAgents, GetLeases
+from lending.protocol.common.task_events import escaped
 from lending.protocol.directory.projects import Projects
 from lending.protocol.lender.lending import Lending
-from lending.protocol.task_events import escaped
 from mesh.protocol.commands import Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service, reply_immediately

@@ -20,7 +20,7 @@ from lending.agents.run.lines import PROVED_S, RUN_ENDED, Move
 from lending.common.log import escaped
 from lending.common.threads import in_thread
 from lending.gateway.messages import Close
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
     AnswerEffect,

@@ -13,7 +13,8 @@ from typing import Any, Literal
 import msgspec
 
 from lending.gateway.messages import Close, Failed
-from lending.protocol import agent_io, agent_options
+from lending.protocol.common import agent_options
+from lending.protocol.effects import agent_io
 from wire.errors import ZenmeshError
 from zenmesh.codes import plain
 

@@ -14,7 +14,7 @@ from lending.gateway.authorities import bundle
 from lending.gateway.control import Gateway
 from lending.gateway.messages import SOCKET, Close, Failed, UpstreamError
 from lending.gateway.private.tokens import BUNDLE
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.ray.channel import Channel
 from lending.ray.messages import GetKnows, OpenGateway, RemoteError
 from lending.ray.tunnel import Forwarder, listen

@@ -11,7 +11,7 @@ from lending.agents.context import AgentContext
 from lending.agents.run.run import Run
 from lending.gateway.messages import SOCKET, Close, Failed, UpstreamError
 from lending.gateway.private.tokens import BUNDLE
-from lending.protocol.agent_io import RunTask, StopRun, TellRun
+from lending.protocol.effects.agent_io import RunTask, StopRun, TellRun
 from lending.ray.channel import Channel
 from lending.ray.messages import Connect, GetKnows, OpenGateway, Read, RemoteError, Write
 from lending.ray.tunnel import Connections

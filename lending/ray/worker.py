@@ -22,7 +22,7 @@ from lending.agents.context import LOGGER, SPARE_DISK
 from lending.agents.pool import Agents
 from lending.common.threads import in_thread, joining_threads
 from lending.gateway.messages import Failed
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     DeleteKept,
     Engine,
     ExpectRun,

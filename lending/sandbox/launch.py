@@ -17,7 +17,7 @@ from lending.gateway.addresses import is_loopback
 from lending.gateway.apis import APIS
 from lending.gateway.control import uses_gateway
 from lending.gateway.messages import SOCKET
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.images import lender
 from zenmesh.coding.presets import PRESETS
 

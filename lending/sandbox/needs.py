@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from lending.gateway.addresses import names_for
 from lending.gateway.mirrors.names import mirrors_in, public_hosts, replaced_by
 from lending.gateway.own_settings import own_indexes
-from lending.protocol.agent_io import Lack, Pool, Project
+from lending.protocol.effects.agent_io import Lack, Pool, Project
 from lending.sandbox.packages import index_host
 from lending.sandbox.program import Setup
 from zenmesh.coding.project.needs import effect_of, lend_options

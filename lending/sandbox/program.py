@@ -31,7 +31,7 @@ import zenmesh
 from lending.gateway.authorities import SYSTEM_BUNDLES
 from lending.gateway.control import uses_gateway
 from lending.gateway.private.tokens import BUNDLE
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.accounts import account_files
 from lending.sandbox.images import installed, lender
 from lending.sandbox.images.root import PATH, Root

@@ -16,7 +16,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.remedies import sandbox_remedy
 from lending.sandbox.system import SYSTEM, closed_path, shown_and_hidden
 

@@ -24,7 +24,7 @@ from lending.gateway.addresses import allows_url, names_for
 from lending.gateway.mirrors.names import is_public, mirrors_in
 from lending.gateway.own_settings import extra_indexes, scoped_indexes
 from lending.gateway.private.paths import hidden
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from zenmesh.files.trees.disk import READ, opened, parent_of
 
 DIRECTORY = "settings"  # beside the sockets, where the agent cannot write

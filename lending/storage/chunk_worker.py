@@ -1,4 +1,4 @@
-"""Executes a node's orders to its chunk store (`lending.protocol.chunk_io`) in threads, since disks may be slow.
+"""Executes a node's orders to its chunk store (`effects.chunk_io`) in threads, since disks may be slow.
 
 worker = ChunkWorker(store, lambda body: loop.post(Notice(body=body)))
 loop = NodeLoop(…, workers=worker.workers)
@@ -15,7 +15,7 @@ from functools import partial
 import msgspec
 import trio
 
-from lending.protocol.chunk_io import (
+from lending.protocol.effects.chunk_io import (
     ChunkRead,
     ChunksDeleted,
     ChunkStored,
@@ -27,7 +27,7 @@ from lending.protocol.chunk_io import (
     StoreChunk,
     StoreDelta,
 )
-from lending.protocol.messages import CONVERSATION_S
+from lending.protocol.messages.task_messages import CONVERSATION_S
 from lending.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, chunks_of_all, missing
 from lending.storage.deltas import pack_delta, unpack_delta
 from mesh.runtime.loop import Worker

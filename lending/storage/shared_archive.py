@@ -24,7 +24,7 @@ from typing import Any
 from msgspec import DecodeError
 from msgspec.structs import replace
 
-from lending.protocol.archive_io import STEP_PREFIX, ArchiveWritten, Search, Totals, WriteArchive
+from lending.protocol.effects.archive_io import STEP_PREFIX, ArchiveWritten, Search, Totals, WriteArchive
 from lending.protocol.shared.archive_io import (
     CopiedPage,
     SharedArchiveChecked,

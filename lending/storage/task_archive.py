@@ -1,4 +1,4 @@
-"""The SQLite archive of finished tasks. Its interface is `lending.protocol.archive_io`.
+"""The SQLite archive of finished tasks. Its interface is `lending.protocol.effects.archive_io`.
 
 One connection reads for the node, and another writes from a thread. With a write-ahead log, neither blocks the other.
 Triggers maintain the totals, so rows never need to be counted. SQLite does not detect a flipped bit in a value, so
@@ -17,7 +17,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from lending.protocol.archive_io import (
+from lending.protocol.effects.archive_io import (
     SESSION_HEAD,
     SESSION_PREFIX,
     STEP_PREFIX,

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 from typing import Any, NamedTuple
 
-from lending.protocol.archive_io import Search
+from lending.protocol.effects.archive_io import Search
 from lending.storage.task_archive import SESSION_KEYS, is_intact, where_clause
 
 Row = tuple[Any, ...]

@@ -30,7 +30,7 @@ from typing import ClassVar, NamedTuple, TypeVar
 import trio
 
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import HISTORY_SHARE, Pool
+from lending.protocol.effects.agent_io import HISTORY_SHARE, Pool
 from lending.workspaces.trash import Trash
 from wire.errors import ZenmeshError
 from zenmesh import files

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.storage.chunks import ChunkStore
 from lending.workspaces.knows import copy_files
 from zenmesh import files

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from lending.protocol.agent_io import RunTask
+from lending.protocol.effects.agent_io import RunTask
 from lending.workspaces.cache import Cache, Entry
 from lending.workspaces.trash import Trash
 from zenmesh.files.trees.disk import opened

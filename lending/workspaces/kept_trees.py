@@ -30,7 +30,7 @@ import msgspec
 import trio
 
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import ExpectRun, Pool
+from lending.protocol.effects.agent_io import ExpectRun, Pool
 from lending.storage.chunks import ChunkStore
 from lending.workspaces.arriving import ArrivingChunks
 from lending.workspaces.cache import Cache, Entry, Limit

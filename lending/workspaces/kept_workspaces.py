@@ -25,7 +25,7 @@ import msgspec
 import trio
 
 from lending.common.threads import in_thread
-from lending.protocol.messages import CONVERSATION_S
+from lending.protocol.messages.task_messages import CONVERSATION_S
 from lending.workspaces.cache import Cache, Entry, Limit, size_of
 from lending.workspaces.trash import Trash
 from wire.errors import ZenmeshError

@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import Pool, ProjectSeen
+from lending.protocol.effects.agent_io import Pool, ProjectSeen
 from wire.errors import ZenmeshError
 from zenmesh.files.git import git
 from zenmesh.files.project.own_repository import OwnRepository

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from lending.protocol.agent_io import RunEnded, RunTask
+from lending.protocol.effects.agent_io import RunEnded, RunTask
 from lending.workspaces.kept_workspaces import EntryInfo, Key
 from zenmesh.codes import plain
 from zenmesh.common.structs import prepare

@@ -13,7 +13,8 @@ import trio
 from msgspec.structs import astuple, replace
 
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import (
+from lending.protocol.commands.task_commands import ServiceSetting
+from lending.protocol.effects.agent_io import (
     MAX_DIFF,
     MAX_TESTS,
     Accepted,
@@ -25,7 +26,6 @@ from lending.protocol.agent_io import (
     RunTask,
     Start,
 )
-from lending.protocol.commands import ServiceSetting
 from lending.storage.chunks import ChunkStore
 from lending.workspaces.added_tests import only_adds_tests
 from wire.errors import UsageError, ZenmeshError

@@ -23,7 +23,7 @@ def patches_in(source: Source) -> list[str]:
 
 def test_every_patch_is_listed() -> None:
     found = {source.path: patches_in(source) for source in modules(*PACKAGES) if not source.within("chaos")}
-    assert "os.chdir" in found["zenmesh/agent/patches/attribution.py"]
+    assert "os.chdir" in found["zenmesh/agent/process/patches/attribution.py"]
     assert {path: names for path, names in found.items() if names and not path.startswith(tuple(LISTED))} == {}
 
 

@@ -58,8 +58,8 @@ def test_a_release_copies_the_users_lending_package(tmp_path: Path, setup: str) 
 
 
 def test_old_names_work_next_to_a_users_lending_package(tmp_path: Path, setup: str) -> None:
-    found = run(tmp_path, setup, "import mesh.protocol.work.agent_io as module; print(module.__name__)")
-    assert found == "lending.protocol.agent_io"
+    found = run(tmp_path, setup, "import mesh.protocol.work.check_io as module; print(module.__name__)")
+    assert found == "lending.protocol.effects.check_io"
 
 
 def test_the_launcher_ignores_installed_packages_with_its_names(tmp_path: Path) -> None:

@@ -24,8 +24,9 @@ EXACT = (
 # The structs of these modules are passed only in memory, and never encoded.
 _OF_THE_CORE = "events effects peers.relay_io members.fleet.notices members.pairing.orders core.notices"
 _OF_LENDING = (
-    "agent_io chunk_io archive_io call_io check_io commands notify_io review_io plan_commands review_commands"
-    " borrower.notices borrower.stream_groups lender.notices shared.archive_io"
+    "effects.agent_io effects.chunk_io effects.archive_io effects.call_io effects.check_io effects.notify_io"
+    " effects.review_io commands.task_commands commands.plan_commands commands.review_commands"
+    " borrower.notices borrower.streams.groups lender.notices shared.archive_io"
 )
 SEAM = (
     *(f"mesh.protocol.{name}" for name in _OF_THE_CORE.split()),
@@ -34,7 +35,8 @@ SEAM = (
 
 # The structs of these modules are mutable, and are written only to the node's own disk.
 KEPT = tuple(
-    f"lending.protocol.{name}" for name in ("borrower.attempt", "borrower.task", "comparison", "plans.records")
+    f"lending.protocol.{name}"
+    for name in ("borrower.records.attempt", "borrower.records.task", "borrower.records.comparison", "plans.records")
 )
 
 

@@ -13,7 +13,7 @@ import pytest
 from bootstrap.home.config import POOL_FIELDS, check_config
 from chaos.scenarios.scenario import load
 from chaos.simulator.runner import run
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from tests.support.agents import working
 from tests.support.documents import documents
 

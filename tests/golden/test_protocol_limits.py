@@ -10,10 +10,10 @@ from consensus.history import SPACING
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync
 from crdt.sync import server, session
-from lending.protocol.borrower.borrowing import LEASE_LOST
+from lending.protocol.borrower.leases.borrowing import LEASE_LOST
 from lending.protocol.config import NodeConfig
 from lending.protocol.lender.lending import OWNER_GRACE
-from lending.protocol.messages import LEASE_TTL
+from lending.protocol.messages.task_messages import LEASE_TTL
 from mesh.protocol.core.context import FUTURE_MS
 from mesh.protocol.discovery.announcing import FUTURE_TOLERANCE_MS
 from tests.support.protocol_doc import CHAPTERS

@@ -25,17 +25,17 @@ from consensus.bft import messages as bft
 from consensus.bft import replica
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync
-from lending.protocol import messages as work_messages
-from lending.protocol import request_messages
 from lending.protocol.backups.messages import WorkCopied, WorkCopy
 from lending.protocol.hosted.messages import HostedReport, HostedRequest
-from lending.protocol.messages import MoveOffers
+from lending.protocol.messages import request_messages
+from lending.protocol.messages import task_messages as work_messages
+from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest
+from lending.protocol.messages.stream_batches import StreamAcks, StreamParts
+from lending.protocol.messages.task_messages import MoveOffers
 from lending.protocol.migration import messages as migration_messages
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
-from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest
-from lending.protocol.stream_batches import StreamAcks, StreamParts
 from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse

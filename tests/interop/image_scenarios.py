@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from frontends.cli.project.proposal import propose
-from lending.protocol.agent_io import Mode, Pool, Project, RunOutput, RunProgress
+from lending.protocol.effects.agent_io import Mode, Pool, Project, RunOutput, RunProgress
 from tests.interop.test_coding_agents import MODELS
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, working

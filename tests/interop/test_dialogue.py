@@ -7,8 +7,8 @@ import threading
 import pytest
 
 from frontends.cli.lending.lend_program import find_preset
-from lending.protocol.agent_io import Mode, Pool, SteeringMessage, ThawRun
-from lending.protocol.task_events import Plan, Question, Said
+from lending.protocol.common.task_events import Plan, Question, Said
+from lending.protocol.effects.agent_io import Mode, Pool, SteeringMessage, ThawRun
 from tests.support import agents, npm
 from tests.support.agent_scripts import SCRIPTS, chosen
 from tests.support.agents import bubblewrap, eventually, working

@@ -91,7 +91,7 @@ def is_alive(process: psutil.Process) -> bool:
 DEFAULT_POOL = """
 import asyncio, threading, uvloop
 from concurrent.futures import ThreadPoolExecutor
-from zenmesh.agent.thread_pool import enlarge_default_pool
+from zenmesh.agent.process.thread_pool import enlarge_default_pool
 
 async def keeps(pool):
     if pool:

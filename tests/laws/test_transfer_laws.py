@@ -8,8 +8,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from lending.protocol import transfers
-from lending.protocol.transfers import PATIENCE
+from lending.protocol.transfers import service as transfers
+from lending.protocol.transfers.service import PATIENCE
 from lending.storage.chunk_worker import ChunkWorker
 from tests.support.transfer_pair import Nodes
 from wire.errors import StoreError
@@ -154,7 +154,7 @@ def test_received_directory_is_not_sent_again_for_a_week() -> None:
 
 
 def test_fast_sender_cannot_outpace_garbage_collection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lending.protocol.transfers.SWEEP_BYTES", 100)
+    monkeypatch.setattr("lending.protocol.transfers.service.SWEEP_BYTES", 100)
     nodes = Nodes(1)
     sender, receiver = nodes["sender"], nodes["receiver"]
     for _ in range(4):

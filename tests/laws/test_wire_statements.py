@@ -54,8 +54,8 @@ from consensus.succession import fail_over
 from consensus.validators import Validator, ValidatorSet
 from consensus.view import View
 from crdt import batch
-from lending.protocol.messages import TaskOrder
-from lending.protocol.permits import permit_for, read_permit
+from lending.protocol.messages.permits import permit_for, read_permit
+from lending.protocol.messages.task_messages import TaskOrder
 from mesh.protocol.messages import Capabilities, Discovery, Heartbeat
 from tests.support.protocol_examples import CREATED_MS, JOINER_NODE, JOINER_QUEEN, JOINER_ROOT, QUEEN, ROOT, YEAR_MS
 from tests.support.replicas import flipped, rebuilt

@@ -20,7 +20,7 @@ import pytest
 from bootstrap.daemon.pools import pools_of
 from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
-from lending.protocol.agent_io import AgentReady, RunProgress
+from lending.protocol.effects.agent_io import AgentReady, RunProgress
 from lending.sandbox.sandbox import Sandbox
 from tests.support.agents import AgentDriver, working
 from zenmesh.files import pack, unpack

@@ -13,7 +13,7 @@ import pytest
 
 from bootstrap.home import archive, ownership
 from lending.agents.context import MAX_VALUE, is_json
-from lending.protocol.agent_io import Mode, RunOutput
+from lending.protocol.effects.agent_io import Mode, RunOutput
 from tests.support.agents import AgentDriver, bubblewrap, eventually, shell, speaker, working
 from zenmesh import files
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from lending.agents.context import SPARE_DISK
-from lending.protocol.agent_io import Mode
+from lending.protocol.effects.agent_io import Mode
 from tests.support.agents import bubblewrap, shell, working
 from zenmesh import files
 

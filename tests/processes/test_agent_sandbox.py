@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from frontends.cli.lending.lend_program import find_command
-from lending.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, RunOutput, TellRun
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, Mode, Pool, RunOutput, TellRun
 from lending.sandbox.sandbox import Sandbox, find_sandbox
 from tests.support.agents import bubblewrap, eventually, shell, working
 from zenmesh.files import unpack

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 import trio
 
-from lending.protocol.agent_io import AgentGone, AgentReady, Mode, RunOutput
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, Mode, RunOutput
 from lending.sandbox import supervisor
 from tests.support.agents import PATIENCE_S, SPEAKER, shell, speaker, working
 from tests.support.processes import Federation

@@ -2,14 +2,14 @@
 
 import pytest
 
-from chaos.checkers.lending import unfinished
+from chaos.checkers.tasks.lending import unfinished
 from chaos.faults.dispatch import perform
 from chaos.scenarios.actions import Batch, Crash, Left, Start, Task
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.workers import POOL
-from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.lender.backlog import Backlogs
 
 

@@ -9,9 +9,9 @@ from chaos.scenarios.actions import Cancel, Cheat, Crash, MoveConversations, Say
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
 from chaos.workloads.coding import Workspaces
-from lending.protocol.borrower import submission
+from lending.protocol.borrower.api import submission
 from lending.protocol.borrower.coding.steering import Steering
-from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.lender import runs
 from wire.time import SECOND
 

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from chaos.checkers.one_federation import unfinished_founding
+from chaos.checkers.federation.one_federation import unfinished_founding
 from chaos.faults.dispatch import perform
 from chaos.scenarios.actions import Cut, Disk, DiskFault
 from chaos.scenarios.named import named

@@ -8,7 +8,7 @@ from msgspec import structs
 from chaos.simulator.fleet_world import member_node
 from chaos.workloads import workers
 from lending.protocol.backups.takeovers import Takeovers
-from lending.protocol.commands import GetAgents, TaskShow, TaskSubmit, TaskWait
+from lending.protocol.commands.task_commands import GetAgents, TaskShow, TaskSubmit, TaskWait
 from lending.protocol.lender.runs import Runs
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox

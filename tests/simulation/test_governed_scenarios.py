@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.checkers.statements import VOTES, sent_statement
+from chaos.checkers.consensus.statements import VOTES, sent_statement
 from chaos.scenarios.actions import (
     AnyAction,
     Crash,

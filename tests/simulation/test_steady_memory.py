@@ -13,7 +13,7 @@ from operator import and_
 import pytest
 
 from crdt.owner_log import Limits
-from lending.protocol.commands import GetAgents
+from lending.protocol.commands.task_commands import GetAgents
 from lending.protocol.config import NodeConfig
 from mesh.protocol.core.timers import Timers
 from tests.support.daily_use import BORROWER, LENDER, MEMBERS, NOT_MEMORY, OWNER, Team

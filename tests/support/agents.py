@@ -19,7 +19,7 @@ import trio
 from bootstrap.daemon.pools import CALL_SERVER
 from lending.agents.pool import Agents
 from lending.common.threads import joining_threads
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentReady,
     FreezeRun,
     Mode,

@@ -1,6 +1,6 @@
 """Steps for tests of a small world in which the borrower alpha has a backup."""
 
-from lending.protocol.commands import (
+from lending.protocol.commands.task_commands import (
     TaskList,
 )
 from lending.protocol.lender.conversations import Conversations

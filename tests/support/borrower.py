@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 
 from chaos.workloads.workers import Run
-from lending.protocol.agent_io import Pool
-from lending.protocol.commands import TaskItem, TaskShow, TaskSubmit, TaskSubmitMany, TaskWait
+from lending.protocol.commands.task_commands import TaskItem, TaskShow, TaskSubmit, TaskSubmitMany, TaskWait
+from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.commands import Failure, GetStatus
 from mesh.protocol.outbox import pack
 from tests.support import images

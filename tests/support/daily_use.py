@@ -16,8 +16,8 @@ from chaos.scenarios.actions import AnyAction, Verdict
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.workers import POOL
-from lending.protocol.commands import TaskOptions
-from lending.protocol.plan_commands import PlanStep, RunPlan
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan
+from lending.protocol.commands.task_commands import TaskOptions
 from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.config import ProfileName
 from mesh.protocol.core.verifier import MemoVerifier

@@ -15,7 +15,7 @@ import acp
 from acp import schema
 from rich.markdown import Markdown
 
-from lending.protocol.task_events import escaped
+from lending.protocol.common.task_events import escaped
 
 PATIENCE_S = 120
 Json = dict[str, Any]

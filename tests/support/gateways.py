@@ -14,7 +14,7 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 from lending.gateway.control import Gateway
 from lending.gateway.messages import SOCKET, UpstreamError
-from lending.protocol.agent_io import Pool, RunUsage
+from lending.protocol.effects.agent_io import Pool, RunUsage
 
 
 class Run:

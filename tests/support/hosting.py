@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import count
 
 from chaos.workloads.workers import Run
-from lending.protocol.agent_io import Awaited, Mode, Pool, RunUsage, StepAsked, StepQuestion, SubtaskRequest
-from lending.protocol.commands import TaskList, TaskShow
+from lending.protocol.commands.task_commands import TaskList, TaskShow
+from lending.protocol.effects.agent_io import Awaited, Mode, Pool, RunUsage, StepAsked, StepQuestion, SubtaskRequest
 from tests.support.borrower import pool, sim_of, submit
 from tests.support.lenders import Row, ask, tell
 from wire.time import SECOND

@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from lending.protocol.agent_io import Mode, Pool
-from lending.protocol.commands import Drain, GetAgents, TaskShow, TaskSubmit, TaskWait
-from lending.protocol.transfers import Transfers
+from lending.protocol.commands.task_commands import Drain, GetAgents, TaskShow, TaskSubmit, TaskWait
+from lending.protocol.effects.agent_io import Mode, Pool
+from lending.protocol.transfers.service import Transfers
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Send
 from mesh.protocol.events import Notice

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from chaos.checkers.statements import persisted_statement
+from chaos.checkers.consensus.statements import persisted_statement
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.storage.journal import scan
 from tests.support.processes import Home, patiently

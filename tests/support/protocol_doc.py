@@ -40,20 +40,15 @@ from consensus.fields import Sealed
 from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
-from lending.protocol import (
-    agent_io,
-    permits,
-    request_messages,
-    schemas,
-    spending,
-    step_messages,
-    stream_batches,
-    streams,
-)
-from lending.protocol import messages as work_messages
+from lending.protocol import schemas
 from lending.protocol.backups import messages as backup_messages
+from lending.protocol.common import streams
+from lending.protocol.costs import spending
 from lending.protocol.directory import catalog
+from lending.protocol.effects import agent_io
 from lending.protocol.hosted import messages as hosted_messages
+from lending.protocol.messages import permits, request_messages, step_messages, stream_batches
+from lending.protocol.messages import task_messages as work_messages
 from lending.protocol.migration import messages as migration_messages
 from lending.protocol.shared import messages as fleet_borrower_messages
 from lending.protocol.shared.calls import messages as call_messages

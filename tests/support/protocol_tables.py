@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from lending.protocol.senders import SENDERS
+from lending.protocol.messages.senders import SENDERS
 from mesh.protocol import config as node_config
 from mesh.protocol.peers import relaying, scores
 from mesh.runtime import lanes, relay

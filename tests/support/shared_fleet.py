@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from consensus.secret import Secret
-from lending.protocol.agent_io import Pool, PoolsChanged
-from lending.protocol.commands import TaskList, TaskShow, TaskSubmit, TaskWait
+from lending.protocol.commands.task_commands import TaskList, TaskShow, TaskSubmit, TaskWait
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import Pool, PoolsChanged
 from lending.protocol.shared.host import FleetHost
 from mesh.protocol.commands import Failure
 from mesh.protocol.parsing import Shared

@@ -19,8 +19,8 @@ from chaos.simulator.chunk_store import SimulatedChunks
 from chaos.simulator.disk import SimulatedDisk
 from chaos.workloads.coding import Workspaces
 from chaos.workloads.workers import Charge, Payment, Run, Site, Workers
-from lending.protocol.agent_io import Pool, RunEnded, RunTask
-from lending.protocol.chunk_io import MissingFound
+from lending.protocol.effects.agent_io import Pool, RunEnded, RunTask
+from lending.protocol.effects.chunk_io import MissingFound
 from mesh.protocol.events import Notice
 from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host

@@ -17,9 +17,9 @@ from consensus.genesis import VERSION, Params, make_genesis
 from consensus.membership import Member, MemberState
 from consensus.tickets import Anchor, parse_ticket
 from crdt.owner_log import Limits
-from lending.protocol.agent_io import Pool
 from lending.protocol.application import lending_application
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.commands import Invite, Renew, Success
 from mesh.protocol.core.context import Identity, WallReading
 from mesh.protocol.machine import Machine

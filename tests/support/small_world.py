@@ -20,7 +20,7 @@ from chaos.scenarios.scenario import Scenario
 from chaos.simulator.clocks import WALL_START_MS, Clocks
 from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.process import STATE
-from lending.protocol.archive_io import WriteArchive
+from lending.protocol.effects.archive_io import WriteArchive
 from lending.protocol.shared.archive_io import CheckSharedArchive, UpdateSharedArchive
 from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive

@@ -6,8 +6,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from lending.protocol.agent_io import Reply, RunEnded, RunOutput, SteeringMessage, TellRun
-from lending.protocol.task_events import Event, decode
+from lending.protocol.common.task_events import Event, decode
+from lending.protocol.effects.agent_io import Reply, RunEnded, RunOutput, SteeringMessage, TellRun
 from tests.support.agents import AgentDriver, eventually
 from zenmesh import files
 

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 import trio
 
-from lending.protocol.transfers import Transfers
+from lending.protocol.transfers.service import Transfers
 from lending.storage.chunk_worker import ChunkWorker
 from lending.storage.chunks import ChunkStore
 from mesh.protocol.core.timers import Timers

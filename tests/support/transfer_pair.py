@@ -18,8 +18,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from chaos.simulator.disk import SimulatedDisk
-from lending.protocol.chunk_io import StoreChunk
-from lending.protocol.transfers import Transfers
+from lending.protocol.effects.chunk_io import StoreChunk
+from lending.protocol.transfers.service import Transfers
 from lending.storage.chunk_worker import ChunkWorker
 from lending.storage.chunks import ChunkStore, missing
 from mesh.protocol.core.timers import Timers

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from chaos.checkers.statements import persisted_statement
+from chaos.checkers.consensus.statements import persisted_statement
 from mesh.protocol.effects import Persist, RecordKind
 from wire.types import MessageType
 

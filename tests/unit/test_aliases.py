@@ -10,8 +10,8 @@ import pytest
 
 from consensus.epoch_ends import EpochEnds
 from crdt.clock_corrections import made_at
-from lending.protocol.borrower.offers import Requirements
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.leases.offers import Requirements
+from lending.protocol.borrower.records.task import Task
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.outbox import Outbox
 from tests.support import public_names

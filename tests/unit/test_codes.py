@@ -19,9 +19,9 @@ from frontends.cli.failures import tell
 from frontends.cli.lending import lend_change
 from frontends.cli.work.task_branches import make_branch
 from frontends.text.complaints import failure_report
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import LeaseRefusal
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.messages.task_messages import LeaseRefusal
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.sendable import for_earlier_versions, sendable

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from zenmesh.agent import Task, waiting
-from zenmesh.agent.hooks import Hooks
+from zenmesh.agent import Task
+from zenmesh.agent.attempt.hooks import Hooks
+from zenmesh.agent.common import waiting
 from zenmesh.testing import attempts, run_worker
 
 

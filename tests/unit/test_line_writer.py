@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 
 from tests.support.processes import patiently
-from zenmesh.agent import line_writer
+from zenmesh.agent.process import line_writer
 
 
 def test_held_lines_precede_the_next_message_or_are_written_by_themselves(monkeypatch):

@@ -9,7 +9,7 @@ from dataclasses import fields
 import pytest
 
 import zenmesh
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from tests.support.commands import command
 from zenmesh.client.helper import error_from
 from zenmesh.common.option_names import OF_NODES, for_python

@@ -17,8 +17,9 @@ import pytest
 
 from tests.support.processes import patiently
 from zenmesh import StreamRestart, TaskCancelled, TaskFailed
-from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation, history_store
-from zenmesh.agent.suspension import ENCLOSING_STEPS
+from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation
+from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
+from zenmesh.agent.replay import history_store
 from zenmesh.testing import CrashTestFailed, ReplayWarning, attempts, run_with_crashes, run_worker
 
 LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from zenmesh.agent import span_export
+from zenmesh.agent.process import span_export
 
 
 @pytest.mark.parametrize("is_async", [False, True])

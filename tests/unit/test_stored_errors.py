@@ -22,7 +22,7 @@ import pytest
 
 from zenmesh import TaskFailed
 from zenmesh.agent import Failed, Task
-from zenmesh.agent.stored_errors import describe_error, find_missing_class, rebuild_error
+from zenmesh.agent.replay.stored_errors import describe_error, find_missing_class, rebuild_error
 from zenmesh.codes import Code, Coded
 from zenmesh.testing import run_worker
 

@@ -13,11 +13,11 @@ from frontends.cli.work.task_batches import map_
 from frontends.cli.work.tasks import submit
 from frontends.hive import requests
 from frontends.mcp.tools import Tools
-from lending.protocol.agent_io import Project
-from lending.protocol.borrower.derivation import derive, get_setting, set_setting
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import TaskSubmit
-from lending.protocol.spending import Usage
+from lending.protocol.borrower.api.derivation import derive, get_setting, set_setting
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import TaskSubmit
+from lending.protocol.costs.spending import Usage
+from lending.protocol.effects.agent_io import Project
 from tests.support.agent_options import EXAMPLES
 from zenmesh import TaskOptions
 from zenmesh.common.settings import SETTINGS, Derived, Gets, offered_by

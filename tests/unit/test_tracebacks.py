@@ -9,8 +9,8 @@ from functools import partial
 
 import pytest
 
-from zenmesh.agent.tracebacks import format_traceback
-from zenmesh.agent.waiting import Changes
+from zenmesh.agent.common.waiting import Changes
+from zenmesh.agent.process.tracebacks import format_traceback
 
 
 def traceback_of(function) -> str:

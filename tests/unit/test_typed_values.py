@@ -14,7 +14,7 @@ import jsonschema
 import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field, RootModel, SecretStr, create_model
 
-from zenmesh.agent.values import InvalidValue, from_json, json_schema, to_json
+from zenmesh.agent.conversion.typed_json import InvalidValue, from_json, json_schema, to_json
 
 
 class Color(Enum):
@@ -93,7 +93,9 @@ def test_unsupported_type_is_named():
 
 
 def test_plain_data_needs_only_the_standard_library():
-    code = "from zenmesh.agent.values import *; print(from_json(to_json({'a': (1,)}))); json_schema(int)"
+    code = (
+        "from zenmesh.agent.conversion.typed_json import *; print(from_json(to_json({'a': (1,)}))); json_schema(int)"
+    )
     root = Path(__file__).parents[2]
     done = subprocess.run([sys.executable, "-S", "-c", code], cwd=root, capture_output=True, text=True)
     assert done.stdout == "{'a': [1]}\n"

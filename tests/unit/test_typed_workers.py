@@ -11,8 +11,8 @@ import pytest
 from pydantic import BaseModel
 
 from zenmesh.agent import InvalidInput, agent
-from zenmesh.agent.signatures import describe_function
-from zenmesh.agent.values import InvalidValue
+from zenmesh.agent.conversion.typed_json import InvalidValue
+from zenmesh.agent.typed_function import describe_function
 from zenmesh.testing import run_with_crashes, run_worker
 
 if TYPE_CHECKING:

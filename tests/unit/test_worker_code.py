@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.daemon.worker_code import code_version
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 
 
 @pytest.mark.parametrize(

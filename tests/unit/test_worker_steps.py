@@ -22,7 +22,7 @@ import pytest
 
 from zenmesh import StreamRestart, TaskFailed, UsageError
 from zenmesh.agent import Failed, Task, UnknownOutcome, agent
-from zenmesh.agent.step_signatures import hash_arguments
+from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.testing import Crash, run_with_crashes, run_worker
 
 

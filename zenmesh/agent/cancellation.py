@@ -10,13 +10,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from zenmesh.agent import history
-from zenmesh.agent.context import TaskContext
+from zenmesh.agent.common.variables import setting
+from zenmesh.agent.common.waiting import Runner
 from zenmesh.agent.errors import Failed, UnknownOutcome
-from zenmesh.agent.replay import IN_HANDLER, requires_history
-from zenmesh.agent.steps import Step, run_step
-from zenmesh.agent.variables import setting
-from zenmesh.agent.waiting import Runner
+from zenmesh.agent.replay import history
+from zenmesh.agent.replay.replay import IN_HANDLER, requires_history
+from zenmesh.agent.steps.context import TaskContext
+from zenmesh.agent.steps.steps import Step, run_step
 from zenmesh.agent_contract import HAS_HANDLERS
 
 _POLL_S = 0.05

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
-from zenmesh.agent.variables import setting
+from zenmesh.agent.common.variables import setting
 
 if TYPE_CHECKING:
     from zenmesh.agent.task import Task

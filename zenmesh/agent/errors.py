@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TypeVar
 
-from zenmesh.agent.wrapped_errors import unwrap_cause
+from zenmesh.agent.common.wrapped_errors import unwrap_cause
 
 _UNSTORED = "_zenmesh_unstored"
 

@@ -10,15 +10,15 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, Literal
 
-from zenmesh.agent.attempt_span import AttemptSpan
-from zenmesh.agent.conclusion import call_function, report_result
-from zenmesh.agent.connection import Connection
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
 from zenmesh.agent.errors import Failed
-from zenmesh.agent.event_loop import run_asyncio, run_cancellable, run_until_complete
-from zenmesh.agent.failures import on_sigint, reporting_errors
-from zenmesh.agent.signatures import adapt_function, describe_function
+from zenmesh.agent.process.attempt_span import AttemptSpan
+from zenmesh.agent.process.conclusion import call_function, report_result
+from zenmesh.agent.process.connection import Connection
+from zenmesh.agent.process.event_loop import run_asyncio, run_cancellable, run_until_complete
+from zenmesh.agent.process.failures import on_sigint, reporting_errors
 from zenmesh.agent.task import Task
+from zenmesh.agent.typed_function import adapt_function, describe_function
 
 MAX_CONCURRENCY = 1000
 
@@ -51,7 +51,7 @@ class Agent:
             with suppress(ValueError):  # this is not the main thread
                 signal.signal(signal.SIGINT, on_sigint)
         if self._is_shared:
-            from zenmesh.agent import shared_runner
+            from zenmesh.agent.process import shared_runner
 
             shared_runner.run(self.work, self._ready, self._loop)
             return
@@ -92,7 +92,7 @@ class Agent:
         Use this to open connections before the first task, and to close them after the last.
         """
         if self._is_shared:
-            from zenmesh.agent import shared_runner
+            from zenmesh.agent.process import shared_runner
 
             await shared_runner.serve(self.work, self._ready)
         else:

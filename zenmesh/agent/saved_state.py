@@ -12,8 +12,8 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from zenmesh.agent.messages import Counts
-from zenmesh.agent.step_signatures import hash_arguments
+from zenmesh.agent.steps.messages import Counts
+from zenmesh.agent.steps.step_inspection import hash_arguments
 
 SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
 _COUNTS_FILE = "zenmesh-received.json"

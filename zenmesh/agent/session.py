@@ -9,11 +9,11 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from zenmesh.agent.context import TaskContext
+from zenmesh.agent.attempt.step_requests import MAX_SMALL, size_of
+from zenmesh.agent.common.waiting import Runner
+from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.errors import Failed, Interrupted
-from zenmesh.agent.step_requests import MAX_SMALL, size_of
-from zenmesh.agent.values import to_json
-from zenmesh.agent.waiting import Runner
+from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent_contract import SESSION_STATE, SESSION_STATE_TOO_LARGE
 
 _NO_SESSION = "this task has no session: submit it with --session (in Python: session=)"

@@ -10,24 +10,24 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar, cast, overload
 
-from zenmesh.agent.attempt import Attempt, TaskConnection
-from zenmesh.agent.blocking import off_loop
-from zenmesh.agent.calls import Call, run_call
+from zenmesh.agent.attempt.hooks import Hooks
+from zenmesh.agent.attempt.lifetime import Attempt, TaskConnection
 from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
-from zenmesh.agent.context import TaskContext
+from zenmesh.agent.common.waiting import Runner, resolve_awaitable, run_blocking
+from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.errors import Failed
-from zenmesh.agent.hooks import Hooks
-from zenmesh.agent.messages import Inbox, Sender
-from zenmesh.agent.once import refuse_generator
-from zenmesh.agent.questions import ask
 from zenmesh.agent.saved_state import SavedState
 from zenmesh.agent.session import TaskSession
-from zenmesh.agent.starts import run_start
-from zenmesh.agent.step_signatures import INFER
-from zenmesh.agent.steps import Step, run_step
-from zenmesh.agent.timers import MAX_SLEEP_S, sleep_durably
-from zenmesh.agent.values import to_json
-from zenmesh.agent.waiting import Runner, resolve_awaitable, run_blocking
+from zenmesh.agent.steps.blocking import off_loop
+from zenmesh.agent.steps.calls import Call, run_call
+from zenmesh.agent.steps.context import TaskContext
+from zenmesh.agent.steps.messages import Inbox, Sender
+from zenmesh.agent.steps.once import refuse_generator
+from zenmesh.agent.steps.questions import ask
+from zenmesh.agent.steps.starts import run_start
+from zenmesh.agent.steps.step_inspection import INFER
+from zenmesh.agent.steps.steps import Step, run_step
+from zenmesh.agent.steps.timers import MAX_SLEEP_S, sleep_durably
 from zenmesh.agent_contract import is_reserved
 from zenmesh.tracing.spans import span
 

@@ -12,7 +12,7 @@ import sys
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from zenmesh.agent.waiting import _wait_for_event, running_trio, thread_safe
+from zenmesh.agent.common.waiting import _wait_for_event, running_trio, thread_safe
 from zenmesh.client.stream_group import Member
 from zenmesh.common.waiting import Signal
 

@@ -30,7 +30,7 @@ def open_questions(
 
 def json_answer(value: object, what: str = "answer") -> object:
     """Convert a typed answer or message to JSON data. Raises UsageError."""
-    from zenmesh.agent.values import to_json
+    from zenmesh.agent.conversion.typed_json import to_json
 
     try:
         return to_json(value, allow_masks=False)

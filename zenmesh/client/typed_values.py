@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zenmesh.agent.values import InvalidValue, check_annotation, from_json, to_json
+from zenmesh.agent.conversion.typed_json import InvalidValue, check_annotation, from_json, to_json
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import TaskFailed, UsageError
 

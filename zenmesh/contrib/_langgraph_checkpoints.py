@@ -28,9 +28,9 @@ from langgraph.pregel import Pregel
 from langgraph.pregel._checkpoint import put_writes_accepts_task_path
 
 from zenmesh.agent import Task
+from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
+from zenmesh.agent.common.waiting import resolve_awaitable, run_blocking
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.suspension import ENCLOSING_STEPS
-from zenmesh.agent.waiting import resolve_awaitable, run_blocking
 from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable, read_contents
 from zenmesh.contrib._snapshots import Snapshot

@@ -19,9 +19,9 @@ from langgraph.store.base import BaseStore
 from langgraph.store.base.batch import AsyncBatchedBaseStore
 from langgraph.store.memory import InMemoryStore
 
+from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
+from zenmesh.agent.common.waiting import run_blocking
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.suspension import ENCLOSING_STEPS
-from zenmesh.agent.waiting import run_blocking
 from zenmesh.contrib._results import decode_result, encode_result
 from zenmesh.contrib._steps import attempt_local, refuse, run_numbered
 

@@ -17,8 +17,8 @@ from langgraph.errors import GraphBubbleUp
 from langgraph.func import _TaskFunction
 from langgraph.runtime import get_runtime
 
+from zenmesh.agent.common.waiting import run_blocking
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.waiting import run_blocking
 from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._langgraph_checkpoints import digest_data
 from zenmesh.contrib._langgraph_stores import read_memory

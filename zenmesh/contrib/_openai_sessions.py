@@ -20,10 +20,10 @@ from agents.memory import OpenAIConversationsSession, SessionABC, SQLiteSession
 from agents.memory.session import _current_history_window
 
 from zenmesh.agent import Task
+from zenmesh.agent.common.waiting import resolve_awaitable
+from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.step_signatures import hash_arguments
-from zenmesh.agent.values import to_json
-from zenmesh.agent.waiting import resolve_awaitable
+from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.contrib._objects import is_own_module
 from zenmesh.contrib._steps import attempt_local, run_step
 

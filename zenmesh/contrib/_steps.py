@@ -22,15 +22,15 @@ from dataclasses import dataclass, field
 from typing import Any, NoReturn, TypeVar
 
 from zenmesh.agent import Failed, Task
+from zenmesh.agent.attempt.step_requests import Answer, Reply
+from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
+from zenmesh.agent.common.waiting import run_blocking
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.errors import unstored
-from zenmesh.agent.history import STARTED, Entry
-from zenmesh.agent.step_requests import Answer, Reply
-from zenmesh.agent.step_results import split_value
-from zenmesh.agent.step_signatures import hash_arguments
-from zenmesh.agent.suspension import ENCLOSING_STEPS
+from zenmesh.agent.replay.history import STARTED, Entry
+from zenmesh.agent.steps.step_inspection import hash_arguments
+from zenmesh.agent.steps.step_results import split_value
 from zenmesh.agent.task import ASYNC_RUNNER
-from zenmesh.agent.waiting import run_blocking
 from zenmesh.agent_contract import page_name
 from zenmesh.contrib._objects import VALUES, is_open
 from zenmesh.contrib._snapshots import Snapshot

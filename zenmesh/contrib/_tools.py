@@ -12,9 +12,9 @@ from types import CellType
 from typing import Any, Protocol
 
 from zenmesh.agent import Task
+from zenmesh.agent.common.waiting import resolve_awaitable
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.step_signatures import fingerprint_arguments
-from zenmesh.agent.waiting import resolve_awaitable
+from zenmesh.agent.steps.step_inspection import fingerprint_arguments
 from zenmesh.contrib._closures import collect_variables, read_closure
 from zenmesh.contrib._objects import Unstorable, register_package
 from zenmesh.contrib._shared_state import SharedState

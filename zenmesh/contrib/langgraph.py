@@ -39,8 +39,8 @@ from langgraph.prebuilt.tool_node import ToolCallRequest
 from langgraph.runtime import get_runtime
 from langgraph.types import Command
 
+from zenmesh.agent.conversion.typed_json import from_json, to_json
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.values import from_json, to_json
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
 from zenmesh.contrib import _langgraph_checkpoints, _langgraph_nodes, _langgraph_stores, _langgraph_tasks

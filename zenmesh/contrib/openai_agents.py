@@ -43,9 +43,9 @@ from agents.usage import _requests_for_response_without_usage, _response_usage_t
 from openai.types.responses import ResponseOutputItem, ResponseStreamEvent
 
 from zenmesh.agent import AnswerTimeout, Failed
+from zenmesh.agent.common.wrapped_errors import unwrap_cause
+from zenmesh.agent.conversion.typed_json import from_json, to_json
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.values import from_json, to_json
-from zenmesh.agent.wrapped_errors import unwrap_cause
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
 from zenmesh.contrib import _openai_sessions

@@ -32,8 +32,8 @@ from pydantic_ai.durable_exec import (
 )
 from pydantic_ai.messages import ModelMessage, SystemPromptPart, ToolCallPart, UserPromptPart
 
+from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.agent.values import to_json
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
 from zenmesh.contrib._closures import collect_variables

@@ -20,20 +20,20 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, cast
 
 from zenmesh.agent import Agent, Failed, Interrupted, Task
-from zenmesh.agent.attempt import Attempt
-from zenmesh.agent.conclusion import call_function
-from zenmesh.agent.connection import Connection, encode_message
+from zenmesh.agent.attempt.hooks import Hooks
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.attempt.step_requests import MAX_SMALL, size_of
+from zenmesh.agent.common.variables import setting
+from zenmesh.agent.common.waiting import Changes, Runner, running_trio
+from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.current import CURRENT_TASK, FAKE_SCHEMAS
 from zenmesh.agent.errors import InvalidInput, exit_as_failure, unwrap_group
-from zenmesh.agent.event_loop import run_cancellable, run_until_complete
-from zenmesh.agent.failures import advice_for, ends_process
-from zenmesh.agent.hooks import Hooks
+from zenmesh.agent.process.conclusion import call_function
+from zenmesh.agent.process.connection import Connection, encode_message
+from zenmesh.agent.process.event_loop import run_cancellable, run_until_complete
+from zenmesh.agent.process.failures import advice_for, ends_process
 from zenmesh.agent.saved_state import SAVED_FILE
-from zenmesh.agent.step_requests import MAX_SMALL, size_of
-from zenmesh.agent.step_results import split_value
-from zenmesh.agent.values import to_json
-from zenmesh.agent.variables import setting
-from zenmesh.agent.waiting import Changes, Runner, running_trio
+from zenmesh.agent.steps.step_results import split_value
 from zenmesh.agent_contract import (
     CALL_RESULT_TOO_LARGE,
     HAS_HANDLERS,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import hashlib
 
-from zenmesh.agent.suspension import ENCLOSING_STEPS
-from zenmesh.agent.waiting import Changes, Runner, settle
+from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
+from zenmesh.agent.common.waiting import Changes, Runner, settle
 
 _LONGEST_WAIT_S = 0.25  # the other step may be waiting for this one
 

@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from zenmesh.agent.questions import INVALID_NOTE
-from zenmesh.agent.values import to_json
+from zenmesh.agent.conversion.typed_json import to_json
+from zenmesh.agent.steps.questions import INVALID_NOTE
 from zenmesh.agent_contract import MAX_WAITS, MESSAGE, TIMER, TOO_MANY_WAITS
 from zenmesh.common.waiting import resolve
 from zenmesh.errors import TaskCancelled

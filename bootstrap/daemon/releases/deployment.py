@@ -18,7 +18,7 @@ from bootstrap.daemon.worker_code import code_version, function_of
 from bootstrap.home.config import concurrency_conflict
 from lending.agents.pool import without_terms
 from lending.agents.shared.process import UNSUPPORTED
-from lending.protocol.agent_io import Engine, Mode, Pool
+from lending.protocol.effects.agent_io import Engine, Mode, Pool
 from lending.sandbox.sandbox import Sandbox
 from mesh.runtime.reporting import LOGGER
 from wire.errors import UsageError, ZenmeshError

@@ -18,7 +18,7 @@ from bootstrap.daemon.releases import startup
 from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import MAX_AGENTS, concurrency_conflict
 from lending.agents.pool import Agents
-from lending.protocol.agent_io import AgentReady, Pool
+from lending.protocol.effects.agent_io import AgentReady, Pool
 from lending.sandbox.sandbox import Sandbox
 
 

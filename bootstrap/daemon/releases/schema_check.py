@@ -7,8 +7,8 @@ from typing import cast
 
 import trio
 
-from lending.protocol.agent_io import Pool
 from lending.protocol.directory.unfinished_inputs import GetUnfinished, Unfinished
+from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.commands import Failure, Outcome
 from wire.errors import UsageError
 from wire.text import counted

@@ -21,7 +21,7 @@ import trio
 from bootstrap.home.config import MAX_AGENTS
 from lending.agents.context import AgentContext, Host, PoolContext, first_error
 from lending.agents.run.lines import RELEASE_LOAD_S
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.protocol.schemas import parse_schema
 from lending.sandbox.processes import Process
 from lending.sandbox.sandbox import Sandbox

@@ -27,7 +27,7 @@ from bootstrap.daemon.releases.contents import Contents, find_imports, is_secret
 from bootstrap.daemon.worker_code import fingerprint, function_of
 from bootstrap.home.config import concurrency_conflict
 from bootstrap.home.home import Home
-from lending.protocol.agent_io import Engine, Pool
+from lending.protocol.effects.agent_io import Engine, Pool
 from lending.sandbox.program import INHERITED, PYTHON
 from lending.sandbox.sandbox import is_below
 from mesh.storage.files import POSIX, disk_errors, replace_file

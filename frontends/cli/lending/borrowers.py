@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from bootstrap.home.config import ANY_SWARM
 from bootstrap.home.home import Home
 from frontends.cli.asking import ask
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.core.fleet_borrower import FLEET_NAME
 from mesh.protocol.core.names import near_miss
 from wire.errors import NotRunning, UsageError

@@ -20,7 +20,7 @@ from zenmesh.coding.presets import PRESETS, listed
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
     from frontends.cli.lending.lend_change import Lent
-    from lending.protocol.agent_io import Pool
+    from lending.protocol.effects.agent_io import Pool
 
 Text = str | None
 Texts = list[str] | None
@@ -234,7 +234,7 @@ def lend(
     If the code of TYPE has changed, its workers restart after their current task. Other types are not redeployed.
     """
     from frontends.cli.lending.lend_change import change_pool, remove_pool
-    from lending.protocol.agent_io import Lack
+    from lending.protocol.effects.agent_io import Lack
 
     fields = {
         "preset": preset or None,

@@ -34,8 +34,8 @@ from lending.gateway.apis import APIS
 from lending.gateway.control import key_problem
 from lending.gateway.mirrors.names import mirror_problem
 from lending.gateway.private.tokens import token_problem
-from lending.protocol.agent_io import Engine, Lack, Pool
-from lending.protocol.check_io import CHECKER
+from lending.protocol.effects.agent_io import Engine, Lack, Pool
+from lending.protocol.effects.check_io import CHECKER
 from lending.sandbox.images.pulling import INSTALL, missing_programs
 from lending.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from lending.sandbox.sandbox import Sandbox, wants_closed

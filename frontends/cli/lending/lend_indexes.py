@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from lending.gateway.addresses import allows_url
 from lending.gateway.mirrors.names import INDEX_HOSTS
 from lending.gateway.own_settings import own_indexes
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.packages import index_host
 from wire.errors import UsageError
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from frontends.cli.node.notify import notify_command
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.sandbox import Sandbox
 from lending.workspaces.knows import known_files
 from lending.workspaces.works_on import project_in

@@ -7,8 +7,8 @@ from typing import Any
 
 from lending.gateway.named_prices import named_price
 from lending.gateway.price_table import use_table
-from lending.protocol.agent_io import TOKENS_PER_DAY, USD_PER_DAY, Pool
-from lending.protocol.spending import dollars, micro_usd
+from lending.protocol.costs.spending import dollars, micro_usd
+from lending.protocol.effects.agent_io import TOKENS_PER_DAY, USD_PER_DAY, Pool
 from wire.errors import UsageError
 
 DEFAULT_QUOTA = {"usd_per_day": USD_PER_DAY, "unpriced_quota": TOKENS_PER_DAY}

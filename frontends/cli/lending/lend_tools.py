@@ -10,7 +10,7 @@ from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from frontends.cli.console import can_ask, confirm
 from frontends.cli.lending.lend_trial import MISSING, run_in_sandbox
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.sandbox import wants_closed
 from lending.sandbox.tools import is_environment, needs_of, rustup_home
 from wire.errors import UsageError

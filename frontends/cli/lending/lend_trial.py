@@ -15,7 +15,7 @@ from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config, concurrency_conflict
 from bootstrap.home.home import Home
 from lending.agents.shared.process import UNSUPPORTED
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.sandbox import wants_closed
 from wire.errors import UsageError
 

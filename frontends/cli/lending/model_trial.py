@@ -30,8 +30,8 @@ from lending.gateway.control import key_problem
 from lending.gateway.failures import LARGER_CONTEXT, is_too_long
 from lending.gateway.scripted.answers import Raw, Request, Say, encoded, shell_call, token_count
 from lending.gateway.scripted.server import serving
-from lending.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
-from lending.protocol.spending import NO_USAGE, Usage, dollars
+from lending.protocol.costs.spending import NO_USAGE, Usage, dollars
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
 from lending.sandbox.sandbox import Sandbox
 from lending.storage.chunks import ChunkStore
 from zenmesh import files

@@ -16,7 +16,7 @@ from frontends.cli.lending.lend_program import find_command
 from frontends.cli.lending.model_trial import try_agent
 from lending.gateway.named_prices import named_price
 from lending.gateway.price_table import PACKAGE, Rates, rates_in, version_in
-from lending.protocol.agent_io import Engine, Pool
+from lending.protocol.effects.agent_io import Engine, Pool
 from wire.errors import UsageError, ZenmeshError
 from zenmesh.coding.presets import PRESETS
 from zenmesh.coding.presets.preset import Preset

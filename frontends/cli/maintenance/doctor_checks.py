@@ -41,7 +41,7 @@ from frontends.cli.work.agents import has_failed
 from lending.gateway.control import key_problem
 from lending.gateway.mirrors.names import mirror_problem
 from lending.gateway.private.tokens import token_problem
-from lending.protocol.agent_io import Engine, Pool
+from lending.protocol.effects.agent_io import Engine, Pool
 from lending.ray.cluster import ray_problem
 from lending.sandbox.images.pulling import missing_programs
 from lending.sandbox.images.store import DIRECTORY as IMAGES

@@ -18,7 +18,7 @@ from bootstrap.system.service_variables import variables_of_service
 from frontends.cli.maintenance.doctor_machine import Finding
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.reach import TRY_S, Targets, Tried
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from wire.errors import ZenmeshError
 from zenmesh.common import launch
 

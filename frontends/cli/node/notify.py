@@ -53,7 +53,7 @@ def notify(
 
 def notify_command(name: str, typed: str) -> list[str]:
     """Split a notify command and resolve its program. `name` is the option to cite in errors. Raises UsageError."""
-    from lending.protocol.notify_io import PLACEHOLDERS
+    from lending.protocol.effects.notify_io import PLACEHOLDERS
 
     try:
         words = shlex.split(typed)
@@ -75,7 +75,7 @@ def notify_command(name: str, typed: str) -> list[str]:
 def _try(home: Home, words: Sequence[str]) -> None:
     """Run the notify command with a test notification, as the node would, and show any errors."""
     from bootstrap.daemon.notifier import TIMEOUT_S
-    from lending.protocol.notify_io import notification
+    from lending.protocol.effects.notify_io import notification
     from zenmesh import OperationFailed
 
     if not words:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def show_negotiation(result: Result, count: int, duration_s: int) -> None:
     """Print the offers and bookings that resulted from a request to book `count` agents for `duration_s` seconds."""
-    from lending.protocol.messages import UNUSED_MS
+    from lending.protocol.messages.task_messages import UNUSED_MS
 
     rows = [[row["swarm"], *_terms(row), None if row["in_time"] else "too late"] for row in result["offers"]]
     table(["offered by", "agents", "starts", "duration", "cost per hour", "note"], rows)

@@ -20,7 +20,7 @@ from zenmesh.common.checker import CHECKER
 from zenmesh.common.test_files import commands_in
 
 if TYPE_CHECKING:
-    from lending.protocol.agent_io import Pool
+    from lending.protocol.effects.agent_io import Pool
 
 _PROGRAM = re.compile(r"[A-Za-z][\w.+-]*")
 _OF_THE_SHELL = re.compile(

@@ -5,7 +5,7 @@
     node  → {"op": "task", "id": "t1", "key": "k1", "input": {…}, "dir": "…", "out": "…", "state": "…"}
     agent → {"op": "progress", "task": "t1", "value": 0.4, "note": "…"}  value from 0 to 1
     agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  shown to the borrower immediately
-    agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} see `lending.protocol.task_events`
+    agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} see `lending.protocol.common.task_events`
     agent → {"op": "write", "task": "t1", "value": "Hel"}                any JSON value, for the task's stream
     agent → {"op": "restart_stream", "task": "t1"}                       readers discard the values so far
     agent → {"op": "effect", "key": "mail-17"}                           requests a once-only effect
@@ -50,7 +50,9 @@ from lending.agents.context import LOGGER, MAX_VALUE, QUIET_S, AgentContext, is_
 from lending.agents.run import durable_steps
 from lending.agents.run.run import Run
 from lending.common.log import FILE_BYTES
-from lending.protocol.agent_io import (
+from lending.protocol.common.error_types import valid_task_id, valid_type
+from lending.protocol.common.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
+from lending.protocol.effects.agent_io import (
     MAX_LARGE_STEP,
     AgentReady,
     AnswerEffect,
@@ -61,9 +63,7 @@ from lending.protocol.agent_io import (
     RunEnded,
     RunProgress,
 )
-from lending.protocol.error_types import valid_task_id, valid_type
 from lending.protocol.schemas import parse_schema
-from lending.protocol.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from lending.sandbox.processes import READ_BYTES, Ended, Process
 from lending.workspaces import recovery
 from wire.errors import ZenmeshError

@@ -25,7 +25,7 @@ import msgspec
 from msgspec import Meta
 
 from lending.agents.context import is_json
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     MAX_ANSWER_SCHEMA,
     MAX_CALL_OPTIONS,
     MAX_LARGE_STEP,
@@ -40,7 +40,7 @@ from lending.protocol.agent_io import (
     StepResult,
     SubtaskRequest,
 )
-from lending.protocol.step_messages import state_digest
+from lending.protocol.messages.step_messages import state_digest
 from zenmesh.agent_contract import HISTORY, SESSION_STATE
 from zenmesh.common.nesting import check_nesting
 from zenmesh.common.structs import prepare

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from lending.protocol.agent_io import After, Earlier
+from lending.protocol.effects.agent_io import After, Earlier
 from lending.sandbox.program import AFTER_FILE
 from zenmesh.codes import plain
 

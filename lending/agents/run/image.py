@@ -8,7 +8,7 @@ from collections.abc import Callable
 import trio
 
 from lending.agents.context import AgentContext
-from lending.protocol.agent_io import RunProgress, RunTask
+from lending.protocol.effects.agent_io import RunProgress, RunTask
 from lending.sandbox.images.manifests import BadImage, ImageUnavailable
 from zenmesh.coding.images.names import parse
 

@@ -31,7 +31,7 @@ from lending.agents.run.run import Run
 from lending.agents.run.standby import Standbys
 from lending.common.threads import in_thread
 from lending.project_services import script
-from lending.protocol.agent_io import AgentGone, AgentReady, AnswerEffect, ExpectRun, RunCopied, RunTask
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, AnswerEffect, ExpectRun, RunCopied, RunTask
 from lending.sandbox.processes import Process
 from lending.sandbox.program import keeps_process
 from wire.errors import ZenmeshError

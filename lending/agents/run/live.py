@@ -1,6 +1,6 @@
 """Sends one run's events to the node: terminal-safe, in order, and in batches of bounded size.
 
-`lending.protocol.task_events` defines their types. All lender code reports through `run.live`:
+`lending.protocol.common.task_events` defines their types. All lender code reports through `run.live`:
 
     with run.live.waiting("setup", "npm ci"):  # the borrower sees what the run waits for, until the block ends
         run.live.write("stdout", data)         # output, in pieces of any size
@@ -20,8 +20,8 @@ import trio
 from lending.agents.run.stream import RunStream
 from lending.agents.stream_pacer import StreamPacer
 from lending.common.log import LINE_BYTES, plain
-from lending.protocol.agent_io import RunOutput
-from lending.protocol.task_events import Awaited, Event, Talk, Wait, encode
+from lending.protocol.common.task_events import Awaited, Event, Talk, Wait, encode
+from lending.protocol.effects.agent_io import RunOutput
 
 BATCH_S = 0.1  # the delay after a large report
 SMALL_BATCH_S = 0.02  # the delay after a report of a few lines, such as a model's streamed text

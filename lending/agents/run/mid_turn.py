@@ -10,7 +10,7 @@ import trio
 from lending.agents.context import LOGGER, Report
 from lending.agents.run.run_files import RunFiles
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import RunSaved
+from lending.protocol.effects.agent_io import RunSaved
 from lending.workspaces.workspace import Tell
 from wire.errors import ZenmeshError
 

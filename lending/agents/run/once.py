@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from lending.agents.context import LOGGER, MAX_VALUE, AgentContext, is_json
 from lending.agents.run.run import Run
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import AgentGone, AgentReady, RunEnded, RunProgress, RunTask
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, RunEnded, RunProgress, RunTask
 from lending.sandbox.processes import Ended, Process
 from wire.errors import ZenmeshError
 from zenmesh import files

@@ -36,7 +36,7 @@ from lending.common.log import plain
 from lending.common.threads import in_thread
 from lending.gateway.control import uses_gateway
 from lending.project_services import script
-from lending.protocol.agent_io import MAX_CHECK_OUTPUT, MAX_NAMED, Check, CheckedTree, Project, RunTask
+from lending.protocol.effects.agent_io import MAX_CHECK_OUTPUT, MAX_NAMED, Check, CheckedTree, Project, RunTask
 from lending.sandbox.images.installed import link_command
 from lending.sandbox.processes import Ended
 from lending.sandbox.sandbox import Isolation

@@ -38,7 +38,9 @@ from lending.gateway.control import UpstreamError, uses_gateway
 from lending.gateway.messages import NOT_ASKED
 from lending.gateway.refused import with_refused
 from lending.gateway.waits import SLOW
-from lending.protocol.agent_io import (
+from lending.protocol.common.task_events import Wait
+from lending.protocol.costs.spending import NO_LIMITS, NO_USAGE, Limits, Quota
+from lending.protocol.effects.agent_io import (
     Awaited,
     Check,
     Mode,
@@ -49,8 +51,6 @@ from lending.protocol.agent_io import (
     RunUsage,
     TellRun,
 )
-from lending.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota
-from lending.protocol.task_events import Wait
 from lending.sandbox.images.lender import mismatch_in
 from lending.sandbox.images.manifests import BadImage
 from lending.sandbox.processes import Ended, Process

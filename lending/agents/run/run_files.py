@@ -25,7 +25,7 @@ from lending.agents.context import SPARE_DISK, AgentContext
 from lending.agents.run.git_steps import GitSteps
 from lending.common.threads import in_thread
 from lending.gateway.private.tokens import BUNDLE
-from lending.protocol.agent_io import MAX_RECORDED, Mode, RunEnded, RunTask
+from lending.protocol.effects.agent_io import MAX_RECORDED, Mode, RunEnded, RunTask
 from lending.sandbox.packages import is_installed
 from lending.sandbox.program import keeps_process
 from lending.sandbox.sandbox import wants_closed

@@ -22,7 +22,7 @@ from lending.agents.context import LOGGER, AgentContext
 from lending.agents.run.mid_turn import SAVE_S, SAVE_SHARE
 from lending.agents.run.run_files import RunFiles
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import RunSaved
+from lending.protocol.effects.agent_io import RunSaved
 from lending.sandbox.processes import Process
 from wire.errors import ZenmeshError
 from zenmesh import files

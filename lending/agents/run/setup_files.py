@@ -16,7 +16,7 @@ from fnmatch import translate
 from hashlib import file_digest, sha256
 from pathlib import Path
 
-from lending.protocol.agent_io import Project
+from lending.protocol.effects.agent_io import Project
 from zenmesh.common.manifest import KIB
 from zenmesh.files.trees.disk import READ, opened, parent_of
 

@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 import trio
 
 from lending.agents.context import QUIET_S, AgentContext
-from lending.protocol.agent_io import Mode
+from lending.protocol.effects.agent_io import Mode
 from lending.sandbox.processes import READ_BYTES, Ended, Process
 from lending.sandbox.program import Setup
 from lending.workspaces.workspace import Workspace

@@ -1,10 +1,10 @@
-"""Collects the values that an agent writes to its task's stream (see `lending.protocol.streams`)."""
+"""Collects the values that an agent writes to its task's stream (see `lending.protocol.common.streams`)."""
 
 from __future__ import annotations
 
 import secrets
 
-from lending.protocol.streams import MAX_STREAM, Written, check_lines
+from lending.protocol.common.streams import MAX_STREAM, Written, check_lines
 from zenmesh.agent_contract import exceeded_limit
 
 

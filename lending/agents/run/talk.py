@@ -14,7 +14,7 @@ import msgspec
 
 from lending.agents.context import AgentContext
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     Ability,
     Reply,
     RunTask,

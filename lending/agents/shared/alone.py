@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from lending.agents.context import AgentContext, Notifier, PoolContext
 from lending.agents.run.lines import LinesAgent
-from lending.protocol.agent_io import AgentGone, AgentReady, RunEnded
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, RunEnded
 
 IDLE_S = 10.0  # how long the process waits for another task before it exits
 SLACK_S = 3.0  # a lease and the time limit of a run that did not wait end within this time of each other

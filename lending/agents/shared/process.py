@@ -18,7 +18,7 @@ from lending.agents.run.run import MEASURE_SHARE, Run
 from lending.agents.shared.dialogue import SharedDialogue, TaskDialogue
 from lending.agents.shared.suspects import Suspects
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import AgentReady
+from lending.protocol.effects.agent_io import AgentReady
 from wire.errors import ZenmeshError
 
 BLOCKED_S = 30  # how long one task may block the event loop while other tasks are waiting for it

@@ -17,8 +17,8 @@ from lending.agents.shared.dialogue import TaskDialogue
 from lending.agents.shared.process import INTERRUPTED, SharedProcess
 from lending.agents.shared.suspects import Suspects
 from lending.common.log import AgentLog
-from lending.protocol.agent_io import AgentGone, RunCopied, RunTask
-from lending.protocol.commands import MAX_DEPTH
+from lending.protocol.commands.task_commands import MAX_DEPTH
+from lending.protocol.effects.agent_io import AgentGone, RunCopied, RunTask
 from lending.sandbox.program import View
 from lending.workspaces.task_workspace import TaskWorkspace
 

@@ -3,7 +3,7 @@
 It is identified in one of three ways:
 
 - The node killed the process because of it, for example because it did not stop in time.
-- The agent's activity file names it as the task that was running (see `zenmesh/agent/activity.py`).
+- The agent's activity file names it as the task that was running (see `zenmesh/agent/process/activity.py`).
 - Otherwise, by elimination. Tasks that were in two unexplained exits are split into cohorts, which take turns in the
   process. The cohort whose turn ends in another exit is split again, until a single task remains.
 
@@ -16,7 +16,7 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from lending.protocol.agent_io import RunTask
+from lending.protocol.effects.agent_io import RunTask
 
 MAX_SUSPECTS = 20_000
 MAX_EXITS = 10  # a task that was in this many exits runs alone; elimination among 1,000 tasks needs seven

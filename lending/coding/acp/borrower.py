@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from lending.protocol.agent_io import Reply
-from lending.protocol.agent_options import AgentOptions
+from lending.protocol.common.agent_options import AgentOptions
+from lending.protocol.effects.agent_io import Reply
 
 
 class Message(msgspec.Struct, frozen=True):

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from lending.protocol.task_events import escaped
+from lending.protocol.common.task_events import escaped
 from zenmesh.common.quoting import quoted
 from zenmesh.common.waiting import Abandoned, Deadline, pause, shielded
 from zenmesh.errors import ZenmeshError

@@ -7,8 +7,8 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from lending.protocol.agent_io import Reply
-from lending.protocol.task_events import MAX_FIELDS, MAX_OPTIONS, Field, Option, Question
+from lending.protocol.common.task_events import MAX_FIELDS, MAX_OPTIONS, Field, Option, Question
+from lending.protocol.effects.agent_io import Reply
 
 Json = dict[str, Any]
 

@@ -15,7 +15,7 @@ from typing import Any, cast, get_args
 from acp import schema
 
 from lending.common.log import plain
-from lending.protocol.task_events import Action, Diff, Event, ToolEnd, ToolOutput, ToolStart
+from lending.protocol.common.task_events import Action, Diff, Event, ToolEnd, ToolOutput, ToolStart
 
 MAX_TITLE = 200  # characters
 TAIL_CHARS = 3000

@@ -14,7 +14,7 @@ from acp import schema
 
 from lending.coding.acp.tool_calls import MAX_TITLE as MAX_TITLE
 from lending.coding.acp.tool_calls import ToolCall, Update
-from lending.protocol.task_events import MAX_TODOS, Event, Partial, Plan, Question, Todo, Todos, decode, encode
+from lending.protocol.common.task_events import MAX_TODOS, Event, Partial, Plan, Question, Todo, Todos, decode, encode
 from zenmesh.coding.presets.preset import PLAIN_ACP, Dialect
 
 MAX_LINE = 1000  # characters; a longer paragraph is shown in parts

@@ -27,8 +27,8 @@ from lending.coding.acp.questions import Form
 from lending.coding.acp.record import Record
 from lending.coding.acp.session import START_S, Session
 from lending.coding.acp.transcript import Transcript, bounded, choice
-from lending.protocol.agent_io import Reply
-from lending.protocol.task_events import Answered, Plan, Question, Said
+from lending.protocol.common.task_events import Answered, Plan, Question, Said
+from lending.protocol.effects.agent_io import Reply
 
 CANCEL_S = 2.5  # the time that the agent has to finish a cancelled turn
 LATE_END_S = 1.0  # how long to wait for a tool call's end after the answer; Codex can report it 0.1 s late

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import cached_property
 
 from lending.protocol.backups.messages import Record
-from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.records.store import TaskStore
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.protocol.outbox import Outbox

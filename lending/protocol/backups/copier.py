@@ -20,7 +20,7 @@ from lending.protocol.backups.holding import ToLenders
 from lending.protocol.backups.messages import WorkCopied
 from lending.protocol.backups.stream import Stream, is_older
 from lending.protocol.borrower.notices import TasksRemoved
-from lending.protocol.files import Files
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.features import Feature

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from lending.protocol.backups.messages import Record
-from lending.protocol.borrower.live import SavedOutput
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Effect, Task
-from lending.protocol.files import Files
+from lending.protocol.borrower.records.live import SavedOutput
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Effect, Task
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural

@@ -21,17 +21,17 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from lending.protocol.archive_io import Search
 from lending.protocol.backups.messages import Parcel
-from lending.protocol.borrower.budgets import COUNTED_TURNS
 from lending.protocol.borrower.notices import TasksHandedOver
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import MAX_ATTEMPTS, Effect, Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import MAX_ATTEMPTS, Effect, Task
+from lending.protocol.borrower.scheduling.budgets import COUNTED_TURNS
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.config import config_of
-from lending.protocol.spending import NO_USAGE
-from lending.protocol.usage import DAY_MS, KEEP_DAYS
+from lending.protocol.costs.spending import NO_USAGE
+from lending.protocol.costs.usage import DAY_MS, KEEP_DAYS
+from lending.protocol.effects.archive_io import Search
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox

@@ -12,13 +12,13 @@ from contextlib import suppress
 
 from msgspec import Struct
 
-from lending.protocol.archive_io import Search
 from lending.protocol.backups.messages import MAX_LISTED, Parcel, WorkCopied
 from lending.protocol.backups.stream import ENDED_PER_PARCEL, Parts
 from lending.protocol.borrower.notices import TasksRemoved
-from lending.protocol.borrower.store import TaskStore, checksum
-from lending.protocol.borrower.task import Task
-from lending.protocol.files import Files
+from lending.protocol.borrower.records.store import TaskStore, checksum
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.effects.archive_io import Search
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.features import Feature

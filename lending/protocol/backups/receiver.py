@@ -19,10 +19,10 @@ from lending.protocol.backups.handover import TaskTransfer
 from lending.protocol.backups.messages import MAX_PARCEL, Parcel, WorkCopied, WorkCopy
 from lending.protocol.backups.sessions import lacks_session
 from lending.protocol.backups.stream import directories
-from lending.protocol.borrower.store import TaskStore, checksum
-from lending.protocol.files import Files
-from lending.protocol.messages import DeleteCopies
-from lending.protocol.transfers import PATIENCE
+from lending.protocol.borrower.records.store import TaskStore, checksum
+from lending.protocol.messages.task_messages import DeleteCopies
+from lending.protocol.transfers.files import Files
+from lending.protocol.transfers.service import PATIENCE
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import Inbound, Service

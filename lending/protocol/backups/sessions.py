@@ -13,11 +13,11 @@ from contextlib import suppress
 
 from msgspec import msgpack
 
-from lending.protocol.archive_io import SESSION_HEAD, SESSION_PREFIX
 from lending.protocol.backups.messages import MAX_SESSIONS, Record
+from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.sessions.expected import expected_records, hash_key, read_expected
 from lending.protocol.borrower.sessions.records import SLOTS, Head, SessionRecords
-from lending.protocol.borrower.store import TaskStore
+from lending.protocol.effects.archive_io import SESSION_HEAD, SESSION_PREFIX
 from mesh.protocol.effects import RecordKind
 from wire import cbor
 from wire.errors import StoreError

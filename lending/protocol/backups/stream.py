@@ -12,13 +12,13 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
-from lending.protocol.archive_io import Search
 from lending.protocol.backups.messages import MAX_LISTED, PART, Parcel, Record, WorkCopied, WorkCopy
 from lending.protocol.backups.sessions import begin_copy, end_copy, list_sessions, session_records
-from lending.protocol.borrower.store import TaskStore, checksum
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.terms import NO_TERMS
-from lending.protocol.files import Files
+from lending.protocol.borrower.records.store import TaskStore, checksum
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.task_settings import NO_TERMS
+from lending.protocol.effects.archive_io import Search
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature

@@ -19,9 +19,9 @@ from msgspec import Struct
 from lending.protocol.backups.borrowed import BorrowedWork
 from lending.protocol.backups.copy import Copy
 from lending.protocol.borrower.notices import AgentsMayBeFree
-from lending.protocol.borrower.task import REPLACED
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState
+from lending.protocol.borrower.records.task import REPLACED
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskState
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.departures import departures
 from mesh.protocol.core.direct import Direct

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from lending.protocol.borrower.lease import BorrowedLease, Request
-from lending.protocol.borrower.task import Task
-from lending.protocol.messages import LeaseRefusal
+from lending.protocol.borrower.leases.lease import BorrowedLease, Request
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.messages.task_messages import LeaseRefusal
 from wire.ids import PeerId
 from zenmesh import results
 

@@ -16,13 +16,13 @@ from functools import partial
 from msgspec import Struct
 
 from consensus.membership import MemberState
-from lending.protocol.agent_io import DeleteKept, KeptDeleted
 from lending.protocol.copies.quota import DiskQuota
+from lending.protocol.effects.agent_io import DeleteKept, KeptDeleted
 from lending.protocol.lender.roster import Covers
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages import MAX_FORWARDS, CopiesDeleted, DeleteCopies
-from lending.protocol.senders import guarded
+from lending.protocol.messages.senders import guarded
+from lending.protocol.messages.task_messages import MAX_FORWARDS, CopiesDeleted, DeleteCopies
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import CompactionDue, Departed

@@ -20,16 +20,16 @@ from itertools import islice
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.archive_io import ArchiveWritten, Retention, Search
-from lending.protocol.borrower.answers import Answers, Refused, refusable
-from lending.protocol.borrower.failures import keep_resolved
+from lending.protocol.borrower.api.failures import keep_resolved
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.notices import TasksRemoved
-from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
-from lending.protocol.borrower.task import ENDED, Task
-from lending.protocol.commands import MAX_WAIT_S, Id, TaskRemove, TaskState
+from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
+from lending.protocol.borrower.records.task import ENDED, Task
+from lending.protocol.commands.task_commands import MAX_WAIT_S, Id, TaskRemove, TaskState
 from lending.protocol.copies.requests import HERE, DeletionRequests, Request
-from lending.protocol.files import Files
-from lending.protocol.messages import MAX_DELETED, DeleteCopies
+from lending.protocol.effects.archive_io import ArchiveWritten, Retention, Search
+from lending.protocol.messages.task_messages import MAX_DELETED, DeleteCopies
+from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind, Outcome, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import CompactionDue

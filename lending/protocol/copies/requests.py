@@ -13,9 +13,9 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.messages import RESULT_S, CopiesDeleted, DeleteCopies
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.usage import DAY_MS, KEEP_DAYS
+from lending.protocol.costs.usage import DAY_MS, KEEP_DAYS
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import RESULT_S, CopiesDeleted, DeleteCopies
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, Service

@@ -12,9 +12,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from lending.protocol.agent_io import Pool
-from lending.protocol.check_io import CHECKER
-from lending.protocol.messages import MAX_ABOUT, Offer, ProjectName
+from lending.protocol.effects.agent_io import Pool
+from lending.protocol.effects.check_io import CHECKER
+from lending.protocol.messages.task_messages import MAX_ABOUT, Offer, ProjectName
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import OwnEntryWanted
 from mesh.protocol.core.sendable import clipped

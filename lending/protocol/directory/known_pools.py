@@ -13,10 +13,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from consensus.membership import Member
+from lending.protocol.borrower.leases.offers import OFFERS_WITHIN, ReceivedOffers
 from lending.protocol.borrower.notices import OffersChanged
-from lending.protocol.borrower.offers import OFFERS_WITHIN, ReceivedOffers
 from lending.protocol.directory.catalog import ListedPool, ListedPools, catalog_of, listed
-from lending.protocol.messages import Offer
+from lending.protocol.messages.task_messages import Offer
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import OnNotice, Service

@@ -7,8 +7,8 @@ who holds or has booked agents ─► a report, on request, to a member that the
 
 from __future__ import annotations
 
-from lending.protocol.agent_io import Pool
 from lending.protocol.directory.catalog import ListedPool, is_public, listing, own_entry
+from lending.protocol.effects.agent_io import Pool
 from lending.protocol.lender.roster import Agent
 from lending.protocol.lender.state import LenderState
 from mesh.protocol.core.context import Context

@@ -9,12 +9,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from consensus.membership import Member
-from lending.protocol.borrower.answers import Refused
-from lending.protocol.borrower.offers import ReceivedOffers
+from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.leases.offers import ReceivedOffers
+from lending.protocol.common.task_events import escaped
 from lending.protocol.directory.catalog import ListedPool
 from lending.protocol.directory.known_pools import KnownPools
-from lending.protocol.messages import Offer
-from lending.protocol.task_events import escaped
+from lending.protocol.messages.task_messages import Offer
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from wire.ids import SwarmId

@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from lending.protocol.borrower.answers import Refused, refusable
-from lending.protocol.borrower.offers import OFFERS_WITHIN, ReceivedOffers
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import Type
-from lending.protocol.messages import Offer
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.leases.offers import OFFERS_WITHIN, ReceivedOffers
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import Type
+from lending.protocol.common.task_events import escaped
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import Offer
 from lending.protocol.schemas import Schema, SchemaAnswer, SchemaRequest, hash_schema, parse_schema
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.task_events import escaped
 from mesh.protocol.commands import Failure, FailureKind, Outcome, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.lender.published_schemas import honored_by
 from lending.protocol.lender.roster import Roster
 from lending.protocol.schemas import hash_schema

@@ -7,17 +7,17 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Pool
-from lending.protocol.archive_io import Retention, Search
-from lending.protocol.borrower.answers import Refused
-from lending.protocol.borrower.hosted_tasks import KEY_PREFIX, pin_to_pool
-from lending.protocol.borrower.reports import is_json
-from lending.protocol.borrower.store import DAY_MS, TaskStore
-from lending.protocol.borrower.submission import MAX_BYTES, MAX_QUEUE, Submission
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.terms import Request
-from lending.protocol.commands import PRIORITIES, TaskSubmit
+from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.api.submission import MAX_BYTES, MAX_QUEUE, Submission
+from lending.protocol.borrower.records.store import DAY_MS, TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.task_settings import Request
+from lending.protocol.borrower.scheduling.hosted_tasks import KEY_PREFIX, pin_to_pool
+from lending.protocol.borrower.scheduling.reports import is_json
+from lending.protocol.commands.task_commands import PRIORITIES, TaskSubmit
 from lending.protocol.config import config_of
+from lending.protocol.effects.agent_io import Pool
+from lending.protocol.effects.archive_io import Retention, Search
 from lending.protocol.hosted.messages import MAX_HOPS, HostedRequest, HostedWork, Status
 from lending.protocol.lender.lending import Lending
 from mesh.protocol.core.context import Context

@@ -13,14 +13,15 @@ from functools import partial
 
 from msgspec import Struct
 
+from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.notices import TaskEnded
-from lending.protocol.borrower.offers import ReceivedOffers, Requirements
+from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
+from lending.protocol.borrower.records.task import YEAR_S, Task
+from lending.protocol.borrower.scheduling.tasks import RESTORED, Tasks
 from lending.protocol.borrower.sessions.records import Head
-from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
-from lending.protocol.borrower.task import YEAR_S, Task
-from lending.protocol.borrower.tasks import RESTORED, Tasks
-from lending.protocol.commands import TaskState
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.costs.spending import Allowance
 from lending.protocol.hosted.channel import Call, Channel
 from lending.protocol.hosted.choices import Choice, has_once_records, load_choice, save_choice
 from lending.protocol.hosted.forwarding import OutgoingMessages
@@ -34,8 +35,7 @@ from lending.protocol.hosted.messages import (
     Status,
 )
 from lending.protocol.hosted.mirror import Mirror, error_of
-from lending.protocol.senders import guarded
-from lending.protocol.spending import Allowance
+from lending.protocol.messages.senders import guarded
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import Departed

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from lending.protocol.archive_io import STEP_PREFIX
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import HOSTED_CHOICE, Effect
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import HOSTED_CHOICE, Effect
+from lending.protocol.effects.archive_io import STEP_PREFIX
 from mesh.protocol.outbox import Outbox
 from wire.ids import SwarmId
 from wire.time import Instant

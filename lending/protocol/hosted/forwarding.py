@@ -12,10 +12,10 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 
-from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.mailbox.records import Message
 from lending.protocol.borrower.mailbox.service import Mailboxes, check_message
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.records.task import Task
 from lending.protocol.hosted.admission import Admission
 from lending.protocol.hosted.messages import HostedMessage, HostedReceipt
 from mesh.protocol.outbox import Outbox

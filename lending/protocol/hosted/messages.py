@@ -12,12 +12,12 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from lending.protocol.agent_io import StepQuestion
-from lending.protocol.error_types import MAX_ERROR_TYPE
-from lending.protocol.messages import ErrorCode, Seconds, Sentence, User, Value
+from lending.protocol.common.error_types import MAX_ERROR_TYPE
+from lending.protocol.common.streams import StreamData
+from lending.protocol.costs.spending import NO_USAGE, MicroUsd, Tokens, Usage
+from lending.protocol.effects.agent_io import StepQuestion
+from lending.protocol.messages.task_messages import ErrorCode, Seconds, Sentence, User, Value
 from lending.protocol.schemas import SchemaHash
-from lending.protocol.spending import NO_USAGE, MicroUsd, Tokens, Usage
-from lending.protocol.streams import StreamData
 from mesh.protocol.messages import Bytes16, Name, Natural
 from zenmesh.agent_contract import MAX_MESSAGE, MAX_MESSAGES, MAX_WAITS
 

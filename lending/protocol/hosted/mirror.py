@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from lending.protocol.agent_io import StepQuestion
-from lending.protocol.borrower.durable_steps import StepLimit, Steps
-from lending.protocol.borrower.reports import Reports, is_json
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState
-from lending.protocol.error_types import with_type
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.reports import Reports, is_json
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.common.error_types import with_type
+from lending.protocol.effects.agent_io import StepQuestion
 from lending.protocol.hosted.messages import HostedReport, Status, StreamPosition
 from lending.protocol.hosted.views import end_of
 from mesh.protocol.outbox import Outbox

@@ -14,16 +14,17 @@ from itertools import count
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.archive_io import Search, session_key
-from lending.protocol.borrower.answers import Refused
-from lending.protocol.borrower.hosted_tasks import owner_key
+from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.questions.service import DurableQuestions
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.stream_log import StreamLog
-from lending.protocol.borrower.task import Task, work_digest
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskAnswer, TaskState
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task, work_digest
+from lending.protocol.borrower.scheduling.hosted_tasks import owner_key
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.streams.log import StreamLog
+from lending.protocol.commands.task_commands import TaskAnswer, TaskState
+from lending.protocol.costs.spending import NO_USAGE, Usage
+from lending.protocol.effects.archive_io import Search, session_key
 from lending.protocol.hosted import views
 from lending.protocol.hosted.admission import Admission, Refusal
 from lending.protocol.hosted.forwarding import IncomingMessages
@@ -38,8 +39,7 @@ from lending.protocol.hosted.messages import (
 )
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.notices import Reconfigured
-from lending.protocol.senders import guarded
-from lending.protocol.spending import NO_USAGE, Usage
+from lending.protocol.messages.senders import guarded
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnNotice, Service

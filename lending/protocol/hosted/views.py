@@ -6,16 +6,16 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import StepQuestion
-from lending.protocol.archive_io import Search
 from lending.protocol.borrower.questions.index import OpenQuestions
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.stream_log import StreamLog
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.terms import MAX_SUBTASKS
-from lending.protocol.commands import TaskState
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.task_settings import MAX_SUBTASKS
+from lending.protocol.borrower.streams.log import StreamLog
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.costs.spending import Usage
+from lending.protocol.effects.agent_io import StepQuestion
+from lending.protocol.effects.archive_io import Search
 from lending.protocol.hosted.messages import ENDS, MAX_ERROR, HostedQuestion, HostedReport, Status, StreamPosition
-from lending.protocol.spending import Usage
 from wire.types import MIB
 from zenmesh.codes import Code
 

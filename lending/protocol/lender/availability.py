@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from lending.protocol.agent_io import Pool
-from lending.protocol.schedule import DAY_S, Zone, parse_schedule
-from lending.protocol.spending import Limits, Quota, micro_usd
-from lending.protocol.usage import DAY_MS, Ledger
+from lending.protocol.common.schedule import DAY_S, Zone, parse_schedule
+from lending.protocol.costs.spending import Limits, Quota, micro_usd
+from lending.protocol.costs.usage import DAY_MS, Ledger
+from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.sendable import clipped
 from wire.ids import PeerId

@@ -14,7 +14,7 @@ from functools import partial
 
 from lending.protocol.lender.results import Results
 from lending.protocol.lender.roster import LentLease, Roster, Run, run_name
-from lending.protocol.messages import MAX_AHEAD, TaskOrder, TaskResult
+from lending.protocol.messages.task_messages import MAX_AHEAD, TaskOrder, TaskResult
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds

@@ -17,10 +17,10 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.files import Files
 from lending.protocol.lender.notices import KeptChanged
 from lending.protocol.lender.roster import Covers, Roster, Run
-from lending.protocol.messages import CONVERSATION_S, MAX_FORWARDS, TaskMoved
+from lending.protocol.messages.task_messages import CONVERSATION_S, MAX_FORWARDS, TaskMoved
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.notices import QueenReplaced

@@ -19,12 +19,12 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.notices import Reconfigured
 from lending.protocol.lender.roster import Roster
-from lending.protocol.messages import MAX_TRUSTED, MoveOffer, MoveOffers, Offer, Trusted
-from lending.protocol.senders import guarded
+from lending.protocol.messages.senders import guarded
+from lending.protocol.messages.task_messages import MAX_TRUSTED, MoveOffer, MoveOffers, Offer, Trusted
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.fleet_borrower import FLEET_SWARM

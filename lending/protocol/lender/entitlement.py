@@ -13,13 +13,13 @@ from typing import NamedTuple
 
 from consensus.governance.actions import AllocateAgents, read_directive
 from consensus.governance.state import Policy
-from lending.protocol.agent_io import Pool
-from lending.protocol.check_io import CHECKER
-from lending.protocol.commands import PRIORITIES
+from lending.protocol.commands.priorities import lease_priority
+from lending.protocol.commands.task_commands import PRIORITIES
+from lending.protocol.effects.agent_io import Pool
+from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.lender.blocks import Blocks
 from lending.protocol.lender.roster import LentLease, Roster
-from lending.protocol.messages import LeaseRequest
-from lending.protocol.priorities import lease_priority
+from lending.protocol.messages.task_messages import LeaseRequest
 from mesh.protocol.config import DEFAULT_AGENTS as DEFAULT_AGENTS
 from mesh.protocol.config import DEFAULT_DURATION_S as DEFAULT_DURATION_S
 from mesh.protocol.core.agent_limit import max_agents_of

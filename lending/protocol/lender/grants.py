@@ -1,8 +1,8 @@
 """Tracks the once-only effects that this node's agents are performing, and enforces their timeouts.
 
 Once this node reports that an agent has stopped, the borrower allows another attempt to perform the effect
-(`borrower/grants.py`). A grant is therefore kept until the agent has ended the action or the run, even if the lease
-ends earlier. Nothing is stored on disk, because agents do not outlive their node.
+(`borrower/steps/grants.py`). A grant is therefore kept until the agent has ended the action or the run, even if the
+lease ends earlier. Nothing is stored on disk, because agents do not outlive their node.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple
 
-from lending.protocol.agent_io import StopRun
+from lending.protocol.effects.agent_io import StopRun
 from lending.protocol.lender.roster import borrower_of
-from lending.protocol.messages import EffectRequest
+from lending.protocol.messages.task_messages import EffectRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import Instruct

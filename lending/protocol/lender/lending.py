@@ -32,7 +32,9 @@ import msgspec
 
 from consensus.governance.actions import PreemptLease, read_directive
 from consensus.governance.state import directive_table
-from lending.protocol.agent_io import (
+from lending.protocol.commands.priorities import lease_priority
+from lending.protocol.commands.task_commands import PRIORITIES
+from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
     Pool,
@@ -44,7 +46,6 @@ from lending.protocol.agent_io import (
     efforts_of,
     models_of,
 )
-from lending.protocol.commands import PRIORITIES
 from lending.protocol.lender.availability import DRAINING_REASON
 from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.negotiation.bookings import LentBookings
@@ -54,7 +55,8 @@ from lending.protocol.lender.roster import Agent, LentLease, LentState, Run
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.state import LenderState
 from lending.protocol.lender.unfinished import BOOKED, RESTARTED
-from lending.protocol.messages import (
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import (
     LEASE_TTL,
     AgentOffers,
     Lease,
@@ -66,8 +68,6 @@ from lending.protocol.messages import (
     LeaseState,
     Window,
 )
-from lending.protocol.priorities import lease_priority
-from lending.protocol.senders import Sender, guarded
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
 from mesh.protocol.core.fleet_borrower import FLEET_PEER

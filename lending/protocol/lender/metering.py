@@ -10,11 +10,11 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import LimitRun, Pool, RunUsage
+from lending.protocol.costs.spending import Allowance, Limits, Quota
+from lending.protocol.costs.usage import Ledger
+from lending.protocol.effects.agent_io import LimitRun, Pool, RunUsage
 from lending.protocol.lender.availability import Availability, Pause
 from lending.protocol.lender.roster import Run
-from lending.protocol.spending import Allowance, Limits, Quota
-from lending.protocol.usage import Ledger
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox

@@ -13,12 +13,19 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Pool, abilities_of, efforts_of, models_of
-from lending.protocol.commands import PRIORITIES
+from lending.protocol.commands.task_commands import PRIORITIES
+from lending.protocol.effects.agent_io import Pool, abilities_of, efforts_of, models_of
 from lending.protocol.lender.availability import Availability
 from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.roster import LentLease, Roster
-from lending.protocol.messages import MAX_ABOUT, MAX_ATTACHED, AgentOffers, LeaseRequest, Offer, TaskOrder
+from lending.protocol.messages.task_messages import (
+    MAX_ABOUT,
+    MAX_ATTACHED,
+    AgentOffers,
+    LeaseRequest,
+    Offer,
+    TaskOrder,
+)
 from lending.protocol.schemas import HASH_BYTES
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct

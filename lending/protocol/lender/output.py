@@ -16,10 +16,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
 
+from lending.protocol.common.task_events import as_line, subject
 from lending.protocol.lender.roster import Run, run_name
 from lending.protocol.lender.streams import SentStreams
-from lending.protocol.messages import MAX_LINE, MAX_LINES, OutputAck, OutputLine, TaskOutput
-from lending.protocol.task_events import as_line, subject
+from lending.protocol.messages.task_messages import MAX_LINE, MAX_LINES, OutputAck, OutputLine, TaskOutput
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.sendable import clipped

@@ -12,13 +12,13 @@ from itertools import islice
 
 from msgspec import Struct
 
-from lending.protocol.agent_io import Pool
-from lending.protocol.messages import TaskOrder
+from lending.protocol.common.task_events import escaped
+from lending.protocol.effects.agent_io import Pool
+from lending.protocol.messages.task_messages import TaskOrder
 from lending.protocol.schemas import MAX_EARLIER, hash_schema, parse_schema
 from lending.protocol.schemas.compatibility import is_compatible
 from lending.protocol.schemas.inputs import MAX_PROBLEM, input_problems
 from lending.protocol.schemas.removed_fields import RemovedFields
-from lending.protocol.task_events import escaped
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor

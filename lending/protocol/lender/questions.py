@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import AnswerCall, AnswerEffect, Before, RunCall
+from lending.protocol.effects.agent_io import AnswerCall, AnswerEffect, Before, RunCall
 from lending.protocol.lender.grants import HeldGrants
 from lending.protocol.lender.roster import Run, borrower_of, run_name
 from lending.protocol.lender.step_relay import StepRelay
-from lending.protocol.messages import MAX_GRANT_AGE, CallAnswer, EffectAnswer, EffectRequest, TaskCall
+from lending.protocol.messages.task_messages import MAX_GRANT_AGE, CallAnswer, EffectAnswer, EffectRequest, TaskCall
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct

@@ -12,9 +12,9 @@ from collections.abc import Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.files import Files
 from lending.protocol.lender.roster import Covers, run_name, task_in
-from lending.protocol.messages import RESULT_S, TaskAck, TaskMoved, TaskOutput, TaskResult
+from lending.protocol.messages.task_messages import RESULT_S, TaskAck, TaskMoved, TaskOutput, TaskResult
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import RecordKind

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.common.transitions import Transitions
 from lending.protocol.config import config_of
+from lending.protocol.costs.spending import NO_USAGE, Allowance, Limits, Usage
+from lending.protocol.effects.agent_io import Mode, Pool
 from lending.protocol.lender.published_schemas import PublishedSchemas
 from lending.protocol.lender.shared_processes import Borrower, SharedProcesses
-from lending.protocol.messages import Checkpoint, Lease, TaskMoved, TaskOrder
-from lending.protocol.spending import NO_USAGE, Allowance, Limits, Usage
-from lending.protocol.transitions import Transitions
+from lending.protocol.messages.task_messages import Checkpoint, Lease, TaskMoved, TaskOrder
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.timers import Call

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
     Chat,
@@ -57,7 +57,10 @@ from lending.protocol.lender.steering import Steering
 from lending.protocol.lender.stopping import Stopping
 from lending.protocol.lender.streams import hear_acks
 from lending.protocol.lender.unfinished import RESTARTED, Turn, Unfinished
-from lending.protocol.messages import (
+from lending.protocol.messages.saved_progress import LINES_AGENT, PROGRAM, is_progress, lines_agent
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.step_messages import StepAnswer
+from lending.protocol.messages.task_messages import (
     CONVERSATION_S,
     MAX_ATTACHMENT,
     MAX_REMARKS,
@@ -74,9 +77,6 @@ from lending.protocol.messages import (
     TaskResult,
     TaskSteer,
 )
-from lending.protocol.saved_progress import LINES_AGENT, PROGRAM, is_progress, lines_agent
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.step_messages import StepAnswer
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers

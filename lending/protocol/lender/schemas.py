@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
 
-from lending.protocol.agent_io import SchemaDeployed
+from lending.protocol.effects.agent_io import SchemaDeployed
 from lending.protocol.lender.state import LenderState
+from lending.protocol.messages.senders import guarded
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
-from lending.protocol.senders import guarded
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnNotice, Service

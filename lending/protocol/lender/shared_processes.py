@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Generic, Protocol, TypeVar
 
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from wire.time import Instant, seconds
 
 TURN = seconds(2)  # a process does not drain before its borrower has had this long to fill it

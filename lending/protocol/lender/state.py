@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lending.protocol.files import Files
+from lending.protocol.costs.usage import Ledger
 from lending.protocol.lender.audit.history import History
 from lending.protocol.lender.availability import Availability
 from lending.protocol.lender.conversations import Conversations
@@ -16,7 +16,7 @@ from lending.protocol.lender.project.drafts import Drafts
 from lending.protocol.lender.project.reviews import Reviews
 from lending.protocol.lender.results import Results
 from lending.protocol.lender.roster import Roster
-from lending.protocol.usage import Ledger
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, ToBorrowers
 

@@ -14,11 +14,18 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from lending.protocol.agent_io import SteeringMessage, TellRun
-from lending.protocol.files import Files
+from lending.protocol.common.task_events import TALK, Answered, Plan, Question, decode
+from lending.protocol.effects.agent_io import SteeringMessage, TellRun
 from lending.protocol.lender.roster import Run, run_name
-from lending.protocol.messages import MAX_ATTACHED, MAX_ATTACHMENT, MAX_REMARKS, MAX_WAITING_S, Remark, TaskSteer
-from lending.protocol.task_events import TALK, Answered, Plan, Question, decode
+from lending.protocol.messages.task_messages import (
+    MAX_ATTACHED,
+    MAX_ATTACHMENT,
+    MAX_REMARKS,
+    MAX_WAITING_S,
+    Remark,
+    TaskSteer,
+)
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox

@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import AnswerStep, StepAsked
-from lending.protocol.large_steps import PART_BYTES, too_old_message
+from lending.protocol.effects.agent_io import AnswerStep, StepAsked
 from lending.protocol.lender.grants import HeldGrants
 from lending.protocol.lender.roster import Run, borrower_of, run_name
 from lending.protocol.lender.step_transfers import Download, Upload, start_download, start_upload
-from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest
+from lending.protocol.messages.large_steps import PART_BYTES, too_old_message
+from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.fleet_borrower import FLEET_PEER

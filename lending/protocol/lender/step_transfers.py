@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import MAX_STEP_VALUE, StepResult
-from lending.protocol.large_steps import PART_BYTES, PARTS_MISSING, Reference, parse_reference, reference_to
-from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
+from lending.protocol.effects.agent_io import MAX_STEP_VALUE, StepResult
+from lending.protocol.messages.large_steps import PART_BYTES, PARTS_MISSING, Reference, parse_reference, reference_to
+from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
 
 DAMAGED = "the borrower's copy of the result is incomplete or damaged"
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from lending.protocol.agent_io import FINISH_ACTIONS_S, PrepareStop, ReadyToStop
+from lending.protocol.effects.agent_io import FINISH_ACTIONS_S, PrepareStop, ReadyToStop
 from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.state import LenderState
 from mesh.protocol.core.context import Context

@@ -1,4 +1,4 @@
-"""Sends the streams of runs (`lending.protocol.streams`) to their borrowers, in TASK_OUTPUT messages.
+"""Sends the streams of runs (`lending.protocol.common.streams`) to their borrowers, in TASK_OUTPUT messages.
 
 One message per stream is in flight, so messages grow instead of multiplying when the borrower is busy. The borrower
 acknowledges before it saves. If it then crashes, its next acknowledgement names an earlier offset, and the lender
@@ -13,10 +13,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import partial
 
+from lending.protocol.common.streams import MAX_WRITE, Written
 from lending.protocol.lender.roster import Run, run_name
-from lending.protocol.messages import OutputAck
-from lending.protocol.stream_batches import MAX_PARTS, StreamAcks, StreamPart, StreamParts
-from lending.protocol.streams import MAX_WRITE, Written
+from lending.protocol.messages.stream_batches import MAX_PARTS, StreamAcks, StreamPart, StreamParts
+from lending.protocol.messages.task_messages import OutputAck
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
 from mesh.protocol.features import Feature

@@ -11,14 +11,14 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Mode
+from lending.protocol.effects.agent_io import Mode
 from lending.protocol.lender.availability import DRAINING_REASON
 from lending.protocol.lender.conversations import Conversation
 from lending.protocol.lender.roster import Run, run_name
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages import CONVERSATION_S, Lease, Offer, TaskOrder
+from lending.protocol.messages.permits import Permit, open_permit
+from lending.protocol.messages.task_messages import CONVERSATION_S, Lease, Offer, TaskOrder
 from lending.protocol.migration.messages import MoveRequest
-from lending.protocol.permits import Permit, open_permit
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 import msgspec
 from msgspec import Struct
 
-from lending.protocol.agent_io import AllowWarm, LocalTime, PoolsChanged
-from lending.protocol.commands import Drain
+from lending.protocol.commands.task_commands import Drain
+from lending.protocol.effects.agent_io import AllowWarm, LocalTime, PoolsChanged
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.notices import Reconfigured
 from lending.protocol.lender.offers import LOOK_AT_CLOCK

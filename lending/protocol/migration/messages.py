@@ -19,9 +19,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from lending.protocol.messages import Delay, Lease, RunToken, Sentence, TaskOrder, Trusted
+from lending.protocol.costs.spending import NO_USAGE, Usage
+from lending.protocol.messages.task_messages import Delay, Lease, RunToken, Sentence, TaskOrder, Trusted
 from lending.protocol.schemas import SchemaHash
-from lending.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 
 

@@ -28,14 +28,17 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from lending.protocol.agent_io import CopyRun, DropRun, FreezeRun, RunCopied, ThawRun
-from lending.protocol.borrower.borrowing import Borrowing
-from lending.protocol.borrower.offers import Requirements
-from lending.protocol.commands import CancelMove, GetMoves, MoveAgent, ReclaimMove
+from lending.protocol.borrower.leases.borrowing import Borrowing
+from lending.protocol.borrower.leases.offers import Requirements
+from lending.protocol.commands.task_commands import CancelMove, GetMoves, MoveAgent, ReclaimMove
+from lending.protocol.common.transitions import Transitions
+from lending.protocol.costs.spending import NO_USAGE, Usage
+from lending.protocol.effects.agent_io import CopyRun, DropRun, FreezeRun, RunCopied, ThawRun
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.roster import Run, borrower_of, run_name
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages import Offer
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import Offer
 from lending.protocol.migration.departures import Departures, Work
 from lending.protocol.migration.messages import (
     MoveAbort,
@@ -46,9 +49,6 @@ from lending.protocol.migration.messages import (
     MoveHandoff,
     MoveRequest,
 )
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.spending import NO_USAGE, Usage
-from lending.protocol.transitions import Transitions
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

@@ -26,7 +26,9 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from lending.protocol.agent_io import CheckDependencies, DependenciesChecked
+from lending.protocol.common.transitions import Transitions
+from lending.protocol.costs.spending import NO_USAGE, Usage
+from lending.protocol.effects.agent_io import CheckDependencies, DependenciesChecked
 from lending.protocol.lender.availability import DRAINING_REASON
 from lending.protocol.lender.conversations import MAX_CONVERSATIONS, Conversation
 from lending.protocol.lender.lending import OWNER_GRACE, Lending
@@ -34,7 +36,9 @@ from lending.protocol.lender.notices import FilesMovedHere
 from lending.protocol.lender.offers import unmet_by
 from lending.protocol.lender.roster import Agent, Arriving, LentState, Run
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages import CONVERSATION_S, LEASE_TTL, TaskMoved
+from lending.protocol.messages.permits import Permit, open_permit
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import CONVERSATION_S, LEASE_TTL, TaskMoved
 from lending.protocol.migration.messages import (
     MoveAbort,
     MoveActive,
@@ -45,10 +49,6 @@ from lending.protocol.migration.messages import (
     MoveRequest,
 )
 from lending.protocol.migration.source import AGAIN, PATIENCE, Moves
-from lending.protocol.permits import Permit, open_permit
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.spending import NO_USAGE, Usage
-from lending.protocol.transitions import Transitions
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
 from mesh.protocol.core.notices import Departed

@@ -20,18 +20,18 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Command, Project
-from lending.protocol.borrower.answers import Answers, Refused, refusable
-from lending.protocol.borrower.derivation import clear_settings, derive
+from lending.protocol.borrower.api.derivation import clear_settings, derive
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import TaskCompares, TaskEnded
-from lending.protocol.borrower.offers import ReceivedOffers
-from lending.protocol.borrower.queue import requirements_of
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import SUMMARY, Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.check_io import CHECKER, MeasureResult, ResultMeasured
-from lending.protocol.commands import MAX_BEST_OF, Id, Key, TaskState
-from lending.protocol.comparison import Candidate, Comparison, Verdict
+from lending.protocol.borrower.records.comparison import Candidate, Comparison, Verdict
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import SUMMARY, Task
+from lending.protocol.borrower.scheduling.queue import requirements_of
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import MAX_BEST_OF, Id, Key, TaskState
+from lending.protocol.effects.agent_io import Command, Project
+from lending.protocol.effects.check_io import CHECKER, MeasureResult, ResultMeasured
 from lending.protocol.plans.checks import Checks
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context

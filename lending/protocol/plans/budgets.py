@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import ENDED, Task
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import ENDED, Task
+from lending.protocol.costs.spending import dollars
 from lending.protocol.plans.records import Plan, Step
-from lending.protocol.spending import dollars
 
 LEAST_MICRO_USD = 100  # the smallest budget that a step can start with
 

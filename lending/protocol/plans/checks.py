@@ -12,14 +12,14 @@ from collections.abc import Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import After
-from lending.protocol.borrower.derivation import derive
+from lending.protocol.borrower.api.derivation import derive
 from lending.protocol.borrower.notices import CheckSubmitted, TaskEnded
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.check_io import CHECKER, CheckerStarted, StartChecker
-from lending.protocol.commands import TaskState
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.effects.agent_io import After
+from lending.protocol.effects.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Instruct

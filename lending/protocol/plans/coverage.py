@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.records.task import Task
 
 NAMED = 3  # steps in a warning
 

@@ -15,18 +15,18 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from lending.protocol.agent_io import MAX_AFTER, MAX_CONFLICTS, MAX_TEXTS, After, Earlier
-from lending.protocol.borrower.answers import output_of
+from lending.protocol.borrower.api.replies import output_of
+from lending.protocol.borrower.api.submission import MAX_BYTES
+from lending.protocol.borrower.coding.resolutions import some_paths
 from lending.protocol.borrower.notices import TaskBlocked, TaskEnded, TaskReviewed
-from lending.protocol.borrower.resolutions import some_paths
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import MAX_BYTES
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.borrower.views.review import Review, judged_turn
-from lending.protocol.chunk_io import CombineResults, EarlierFiles, ResultsCombined
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import MAX_VALUE, ReviewState
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.views.review import Review, judged_turn
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.effects.agent_io import MAX_AFTER, MAX_CONFLICTS, MAX_TEXTS, After, Earlier
+from lending.protocol.effects.chunk_io import CombineResults, EarlierFiles, ResultsCombined
+from lending.protocol.messages.task_messages import MAX_VALUE, ReviewState
 from lending.protocol.plans.budgets import Budgets
 from lending.protocol.plans.checks import Checks
 from mesh.protocol.core.context import Context

@@ -15,7 +15,9 @@ from typing import cast
 
 from msgspec import Struct
 
-from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.api.plan_step_inputs import changed_inputs
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.submission import Submission
 from lending.protocol.borrower.notices import (
     PlanEnded,
     StepsDropped,
@@ -24,18 +26,16 @@ from lending.protocol.borrower.notices import (
     TaskReviewed,
     TasksRemoved,
 )
-from lending.protocol.borrower.step_inputs import changed_inputs
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import Submission
-from lending.protocol.borrower.task import ENDED, SUMMARY, Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import ReviewState
-from lending.protocol.plan_commands import CancelPlan, ListPlans, RunPlan, ShowPlan
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import ENDED, SUMMARY, Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.plan_commands import CancelPlan, ListPlans, RunPlan, ShowPlan
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.costs.spending import USD, dollars, micro_usd
+from lending.protocol.messages.task_messages import ReviewState
 from lending.protocol.plans.coverage import unchecked_branches
 from lending.protocol.plans.dependencies import Dependencies
 from lending.protocol.plans.records import Plan, Step
-from lending.protocol.spending import USD, dollars, micro_usd
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from lending.protocol.borrower.task import ENDED
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import ReviewState
+from lending.protocol.borrower.records.task import ENDED
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.messages import Natural
 from zenmesh.codes import Coded, code_in
 from zenmesh.common.coded_rows import warning_fields, warnings_in

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from consensus.membership import Member
+from lending.protocol.common.task_events import escaped
 from lending.protocol.directory.catalog import ListedPool, listed
 from lending.protocol.directory.known_pools import KnownPools
 from lending.protocol.directory.own_agents import OwnAgents
-from lending.protocol.task_events import escaped
 from mesh.protocol.core.context import Context
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.discovery.capabilities import known_load

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from lending.protocol.common.task_events import escaped
 from lending.protocol.schemas import parse_schema
 from lending.protocol.schemas.validation import (
     TIMESTAMP,
@@ -22,7 +23,6 @@ from lending.protocol.schemas.validation import (
     resolved,
     union_members,
 )
-from lending.protocol.task_events import escaped
 
 MAX_PROBLEM = 200  # characters
 MAX_PROBLEMS = 100

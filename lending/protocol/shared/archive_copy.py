@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from lending.protocol.archive_io import ArchiveWritten
+from lending.protocol.effects.archive_io import ArchiveWritten
 from lending.protocol.shared.archive_io import ArchiveExport, CopiedPage, SharedTaskArchive
 from lending.protocol.shared.messages import PAGE_BYTES, ArchivePage, ArchiveRequest
 from lending.protocol.shared.replica import ArchiveReplica

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from lending.protocol.archive_io import ArchiveWritten, TaskArchive, WriteArchive
+from lending.protocol.effects.archive_io import ArchiveWritten, TaskArchive, WriteArchive
 
 
 class CopiedPage(Struct, frozen=True, kw_only=True):

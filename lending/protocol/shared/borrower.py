@@ -15,18 +15,19 @@ from itertools import count, islice
 import msgspec
 from msgspec import Struct
 
-from lending.protocol.archive_io import TaskArchive, WriteArchive
-from lending.protocol.borrower.answers import refusable
-from lending.protocol.borrower.metrics import Measurement, TaskMetrics
-from lending.protocol.borrower.offers import OFFERS_WITHIN
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
-from lending.protocol.chunk_io import FindMissing
-from lending.protocol.commands import TaskSubmit, TaskSubmitMany
+from lending.protocol.borrower.api.replies import refusable
+from lending.protocol.borrower.leases.offers import OFFERS_WITHIN
+from lending.protocol.borrower.monitoring.metrics import Measurement, TaskMetrics
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskSubmit, TaskSubmitMany
+from lending.protocol.costs.usage import Ledger
+from lending.protocol.effects.archive_io import TaskArchive, WriteArchive
+from lending.protocol.effects.call_io import CallExecuted, ExecuteCall, ForTask
+from lending.protocol.effects.chunk_io import FindMissing
 from lending.protocol.lender.lending import Lending
-from lending.protocol.messages import MAX_VALUE, TaskResult
+from lending.protocol.messages.task_messages import MAX_VALUE, TaskResult
 from lending.protocol.services import borrower_services, find_service
 from lending.protocol.shared.calls.receipts import Receipts
 from lending.protocol.shared.directories import FleetFiles
@@ -38,7 +39,6 @@ from lending.protocol.shared.restored import RestoredTasks
 from lending.protocol.shared.restrictions import outdated_voter, refusal
 from lending.protocol.shared.to_lenders import FleetDirect, Message
 from lending.protocol.shared.upgrade import FleetUpgrade
-from lending.protocol.usage import Ledger
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, TaskWrite
 from mesh.protocol.core.context import Context, WallReading
 from mesh.protocol.core.departures import departures

@@ -12,9 +12,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
-from lending.protocol.files import Arrived, Files
 from lending.protocol.shared.entries import Change, ChangeKind, ChangeReader
 from lending.protocol.shared.messages import ProgressCopied
+from lending.protocol.transfers.files import Arrived, Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.core.timers import Call

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 
 from msgspec import msgpack
 
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import TaskState
-from lending.protocol.permits import endorsement
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.messages.permits import endorsement
 from lending.protocol.shared.messages import MAX_ENDORSED
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service

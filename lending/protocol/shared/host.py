@@ -14,11 +14,10 @@ from itertools import count
 
 from msgspec import Struct
 
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.metrics import TaskMetrics
-from lending.protocol.files import Files
+from lending.protocol.borrower.monitoring.metrics import TaskMetrics
+from lending.protocol.effects.archive_io import Search
+from lending.protocol.effects.notify_io import NotifyConfigured
 from lending.protocol.lender.lending import Lending
-from lending.protocol.notify_io import NotifyConfigured
 from lending.protocol.shared.archive_copy import ArchiveCopies
 from lending.protocol.shared.archive_io import SharedTaskArchive
 from lending.protocol.shared.archive_repair import ArchiveRepair
@@ -32,6 +31,7 @@ from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
 from lending.protocol.shared.replica import ArchiveReplica
 from lending.protocol.shared.term import Term
 from lending.protocol.shared.upgrade import FleetUpgrade
+from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 
 from lending.protocol.lender.lending import Lending
-from lending.protocol.permits import ENDORSEMENT_BYTES
+from lending.protocol.messages.permits import ENDORSEMENT_BYTES
 from lending.protocol.shared.messages import FROM_FLEET, FleetEnvelope, FleetHosting, unwrap, wrap
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from msgspec import Struct, msgpack
 
-from lending.protocol.archive_io import ArchiveWritten, WriteArchive
-from lending.protocol.borrower.store import RETRY_AFTER
+from lending.protocol.borrower.records.store import RETRY_AFTER
+from lending.protocol.effects.archive_io import ArchiveWritten, WriteArchive
 from lending.protocol.shared.archive_io import (
     CopiedPage,
     SharedArchiveUpdated,

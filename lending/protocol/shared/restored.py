@@ -12,12 +12,12 @@ from contextlib import suppress
 
 from msgspec import msgpack
 
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.failures import is_unresolved
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState
+from lending.protocol.borrower.api.failures import is_unresolved
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.effects.archive_io import Search
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind

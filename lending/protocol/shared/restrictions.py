@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import TaskSubmit, TaskSubmitMany
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import TaskSubmit, TaskSubmitMany
 from mesh.protocol.commands import Failure, FailureKind, Operation
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.parsing import name_of

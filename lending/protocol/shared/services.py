@@ -14,7 +14,7 @@ from lending.protocol.shared.calls.forwarding import Forwarding
 from lending.protocol.shared.calls.serving import CallServer
 from lending.protocol.shared.host import FleetHost
 from lending.protocol.shared.lenders import FleetLending, ViaLeader
-from lending.protocol.transfers import Transfers
+from lending.protocol.transfers.service import Transfers
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.node.application import Core

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from msgspec import msgpack
 
-from lending.protocol.archive_io import Search, WriteArchive
-from lending.protocol.borrower.store import Archived
-from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.borrower.records.store import Archived
+from lending.protocol.borrower.records.task import Effect, Task
+from lending.protocol.effects.archive_io import Search, WriteArchive
 from lending.protocol.shared.archive_io import SharedTaskArchive
 from lending.protocol.shared.entries import ChangeKind, ChangeReader, replay_journal, restored_entry, split_snapshot
 from mesh.protocol.effects import RecordKind

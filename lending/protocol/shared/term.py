@@ -17,7 +17,8 @@ from itertools import chain
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from lending.protocol.archive_io import ArchiveWritten, WriteArchive
+from lending.protocol.costs.usage import DAY_MS
+from lending.protocol.effects.archive_io import ArchiveWritten, WriteArchive
 from lending.protocol.shared.borrower import Batch, FleetBorrower
 from lending.protocol.shared.entries import (
     STEP_BYTES,
@@ -29,7 +30,6 @@ from lending.protocol.shared.entries import (
     split_snapshot,
 )
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
-from lending.protocol.usage import DAY_MS
 from mesh.protocol.commands import Outcome
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct

@@ -16,7 +16,7 @@ import trio
 from msgspec import Struct
 
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.images import manifests
 from lending.sandbox.images.manifests import BadImage, Blob, Configuration, ImageUnavailable, Manifest
 from lending.sandbox.images.root import Root, prepare

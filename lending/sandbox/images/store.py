@@ -21,7 +21,7 @@ import msgspec
 import trio
 
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import IMAGES_MIB, Pool
+from lending.protocol.effects.agent_io import IMAGES_MIB, Pool
 from lending.sandbox.images.manifests import ImageUnavailable
 from lending.sandbox.images.pulling import INSTALL, ROOT, Pull, missing_programs
 from lending.sandbox.images.root import Root

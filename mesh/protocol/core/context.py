@@ -117,7 +117,9 @@ class Context:
     abstains: bool = False  # this node does not vote
     forked_at: int | None = None  # a height at which two blocks are certified
     fleet_host: PeerId | None = None  # the node that currently borrows this node's agents for shared tasks
-    fleet_endorsements: frozenset[bytes] = frozenset()  # from that node (`lending.protocol.permits.endorsement`)
+    fleet_endorsements: frozenset[bytes] = (
+        frozenset()
+    )  # from that node (`lending.protocol.messages.permits.endorsement`)
     counters: Counter[str] = field(default_factory=Counter)
     loads: dict[SwarmId, int | None] = field(default_factory=dict)  # each member's announced load, in thousandths
     _neighbours: list[SwarmId] = field(default_factory=list)

@@ -8,7 +8,8 @@ import threading
 import telemetry  # noqa: F401
 from opentelemetry import trace
 
-from zenmesh.agent import agent, span_export
+from zenmesh.agent import agent
+from zenmesh.agent.process import span_export
 
 span_export.WAIT_S = 60  # for a loaded machine
 tracer = trace.get_tracer("workers")

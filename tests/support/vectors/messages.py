@@ -18,10 +18,21 @@ from consensus.secret import Secret
 from consensus.validators import Validator, ValidatorSet
 from crdt.sync import messages as sync
 from crdt.trie import Inner, Trie
-from lending.protocol.agent_io import Check, CheckedTree, Reply, StepResult
 from lending.protocol.backups.messages import Parcel, WorkCopied, WorkCopy
+from lending.protocol.costs.spending import Allowance, Usage
+from lending.protocol.effects.agent_io import Check, CheckedTree, Reply, StepResult
 from lending.protocol.hosted.messages import HostedReport, HostedRequest, HostedWork, Status
-from lending.protocol.messages import (
+from lending.protocol.messages.permits import permit_for
+from lending.protocol.messages.request_messages import (
+    ReportedReview,
+    RequestAck,
+    RequestCancel,
+    RequestReport,
+    RunCost,
+)
+from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
+from lending.protocol.messages.stream_batches import StreamAcks, StreamPart, StreamParts
+from lending.protocol.messages.task_messages import (
     AgentOffers,
     BookingAnswer,
     BookingRelease,
@@ -71,14 +82,9 @@ from lending.protocol.migration.messages import (
     MoveHandoff,
     MoveRequest,
 )
-from lending.protocol.permits import permit_for
-from lending.protocol.request_messages import ReportedReview, RequestAck, RequestCancel, RequestReport, RunCost
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import ArchivePage, ArchiveRequest, FleetEnvelope, FleetHosting, ProgressCopied
-from lending.protocol.spending import Allowance, Usage
-from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
-from lending.protocol.stream_batches import StreamAcks, StreamPart, StreamParts
 from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
 from mesh.protocol.messages import (

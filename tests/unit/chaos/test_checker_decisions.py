@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.checkers import Checker
-from chaos.checkers.certified import Certified
-from chaos.checkers.convicted import Convicted
-from chaos.checkers.decided import Decided
-from chaos.checkers.minority import MinorityRefuses
-from chaos.checkers.progress import Progress
-from chaos.checkers.tallied import Tallied
+from chaos.checkers.consensus.certified import Certified
+from chaos.checkers.consensus.convicted import Convicted
+from chaos.checkers.consensus.decided import Decided
+from chaos.checkers.consensus.minority import MinorityRefuses
+from chaos.checkers.consensus.progress import Progress
+from chaos.checkers.consensus.tallied import Tallied
 from consensus.bft.messages import CertificateNews, Phase
 from consensus.blocks import Block, ProposalTx, decode_tx
 from consensus.genesis import Params

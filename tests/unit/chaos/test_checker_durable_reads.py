@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from chaos.checkers import Checker
-from chaos.checkers.durable_reads import DurableReads
+from chaos.checkers.replication.durable_reads import DurableReads
 from mesh.protocol.effects import RecordKind, Subscribe
 from mesh.storage.store import Doubt
 from tests.support.hand_made import (

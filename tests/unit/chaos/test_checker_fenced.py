@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from chaos.checkers.fenced import Fenced
+from chaos.checkers.federation.fenced import Fenced
 from crdt.owner_log import Flag
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.effects import Reply

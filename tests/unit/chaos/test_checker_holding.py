@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from chaos.checkers import Checker
-from chaos.checkers.durable_acks import DurableAcks
+from chaos.checkers.replication.durable_acks import DurableAcks
 from crdt.batch import parse
 from mesh.protocol.effects import Effect, RecordKind, SaveFile, Send, Subscribe
 from mesh.protocol.messages import Held, HeldRow, Hello

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from chaos.checkers import Checker
-from chaos.checkers.no_false_blame import NoFalseBlame
+from chaos.checkers.federation.no_false_blame import NoFalseBlame
 from chaos.simulator.links import Conditions, Connection
 from mesh.protocol.effects import Disconnect, Effect, Excuse, Penalize, Publish
 from tests.support.hand_made import HOMES, CheckerHarness, Is, Releases, Rule, each_rule

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from chaos.checkers.base import Checker
-from chaos.checkers.bounds import CAPS, Bounds
-from chaos.checkers.convergence import Convergence
-from chaos.checkers.durability import CLAIMS, Acknowledged, DurableFirst
+from chaos.checkers.federation.bounds import CAPS, Bounds
+from chaos.checkers.replication.convergence import Convergence
+from chaos.checkers.replication.durability import CLAIMS, Acknowledged, DurableFirst
 from chaos.simulator.process import MAX_INBOX
 from crdt.batch import parse
 from crdt.owner_log import Flag

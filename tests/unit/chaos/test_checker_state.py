@@ -7,12 +7,12 @@ from __future__ import annotations
 import pytest
 
 from chaos.checkers import Checker
-from chaos.checkers.agreement import Agreement
-from chaos.checkers.authenticity import Authentic
-from chaos.checkers.clock_isolation import ClockIsolation
-from chaos.checkers.membership import OneChain
-from chaos.checkers.monotone import Monotone
-from chaos.checkers.once import Once
+from chaos.checkers.consensus.membership import OneChain
+from chaos.checkers.replication.agreement import Agreement
+from chaos.checkers.replication.authenticity import Authentic
+from chaos.checkers.replication.clock_isolation import ClockIsolation
+from chaos.checkers.replication.monotone import Monotone
+from chaos.checkers.replication.once import Once
 from crdt.owner_log import Flag
 from mesh.protocol.effects import RecordKind
 from tests.support.hand_made import (

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos.checkers.succession import WITHIN, Succession, awaited
+from chaos.checkers.federation.succession import WITHIN, Succession, awaited
 from chaos.scenarios.scenario import Scenario
 from consensus.membership import MemberState
 from mesh.protocol.config import PROFILES, ProfileName

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.checkers import Checker
-from chaos.checkers.monotonic_views import MonotonicViews
-from chaos.checkers.one_vote import OneVote
-from chaos.checkers.view_change import ViewChangeSafety
-from chaos.checkers.vote_first import VoteFirst
+from chaos.checkers.consensus.monotonic_views import MonotonicViews
+from chaos.checkers.consensus.one_vote import OneVote
+from chaos.checkers.consensus.view_change import ViewChangeSafety
+from chaos.checkers.consensus.vote_first import VoteFirst
 from consensus.bft.messages import Phase, ViewChange
 from consensus.bft.safety import Signed, VoteRecord
 from consensus.blocks import Block

@@ -12,7 +12,7 @@ from chaos.scenarios.scenario import Scenario
 from chaos.simulator.rules import Rules
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.workers import Run, Seeded
-from lending.protocol.agent_io import RunTask
+from lending.protocol.effects.agent_io import RunTask
 from tests.support.quiet_world import TOPIC, gossip_of, heard, meet, quiet, say
 from wire.rng import Rng
 

@@ -3,7 +3,7 @@
 import pytest
 
 from frontends.cli.work.checker import lacks_of
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 
 
 @pytest.mark.parametrize(

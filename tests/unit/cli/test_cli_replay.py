@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from frontends.mcp.tools import Tools
-from lending.protocol.agent_io import Awaited, RunEnded, StepQuestion
-from lending.protocol.commands import TaskEvents
+from lending.protocol.commands.task_commands import TaskEvents
+from lending.protocol.effects.agent_io import Awaited, RunEnded, StepQuestion
 from mesh.protocol.events import Notice
 from tests.support.borrower import show
 from tests.support.commands import Machine, serving_sim
@@ -17,7 +17,7 @@ from tests.support.lenders import ask
 from tests.unit.lending.protocol.borrower.test_replay_support import SLEEP, cleanup_run, end, newest, start
 from tests.unit.lending.protocol.test_durable_steps import Worker
 from zenmesh import Client, TaskCancelled
-from zenmesh.agent import calls
+from zenmesh.agent.steps import calls
 from zenmesh.agent_contract import HAS_HANDLERS
 from zenmesh.common.times import time_text
 

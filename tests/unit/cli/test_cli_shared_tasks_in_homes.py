@@ -11,7 +11,7 @@ import pytest
 
 from bootstrap.home.home import Home
 from bootstrap.identity.shared_tasks import import_shared_tasks
-from lending.protocol.archive_io import Search
+from lending.protocol.effects.archive_io import Search
 from lending.storage.shared_archive import SharedArchive
 from mesh.storage.store import Record, Store
 from tests.support.commands import Machine, machine

@@ -12,8 +12,8 @@ from unittest.mock import Mock
 import pytest
 
 from frontends.cli.work import task_progress, tasks
-from lending.protocol.agent_io import AgentGone, AgentReady, Mode, Pool
-from lending.protocol.commands import PRIORITIES
+from lending.protocol.commands.task_commands import PRIORITIES
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, Mode, Pool
 from mesh.protocol.events import Notice
 from tests.support.commands import Machine, serving_sim
 from tests.support.outcomes import mentions

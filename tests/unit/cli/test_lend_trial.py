@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from frontends.cli.lending import lend_trial
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 
 
 @pytest.mark.parametrize(

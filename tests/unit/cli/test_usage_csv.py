@@ -5,7 +5,7 @@ import csv
 import pytest
 
 from frontends.cli.lending.usage_csv import print_csv
-from lending.protocol.spending import Usage
+from lending.protocol.costs.spending import Usage
 from tests.support.commands import command
 
 

@@ -14,7 +14,14 @@ import pytest
 import trio
 
 import zenmesh
-from lending.protocol.commands import TaskShow, TaskStop, TaskSubmit, TaskSubmitMany, TaskWait, TaskWaitMany
+from lending.protocol.commands.task_commands import (
+    TaskShow,
+    TaskStop,
+    TaskSubmit,
+    TaskSubmitMany,
+    TaskWait,
+    TaskWaitMany,
+)
 from mesh.api.server import Api
 from mesh.protocol.commands import Success
 from mesh.protocol.replication.watches import WatchMemory

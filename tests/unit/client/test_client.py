@@ -21,7 +21,7 @@ import zenmesh
 from bootstrap.daemon.pools import CALL_SERVER
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
 from lending.agents.calls import TaskSocket
-from lending.protocol.agent_io import AnswerCall
+from lending.protocol.effects.agent_io import AnswerCall
 from mesh.api import routes
 from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind, Success

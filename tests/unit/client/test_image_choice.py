@@ -12,7 +12,7 @@ import pytest
 from bootstrap.daemon.pools import BUILT_IN, pools_of
 from bootstrap.home.config import POOL_FIELDS
 from frontends.cli.lending.lend_change import _warnings
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.images import manifests
 from lending.sandbox.sandbox import Sandbox
 from tests.support.outcomes import raises

@@ -8,7 +8,7 @@ import pytest
 
 import lending.protocol.application  # noqa: F401  registers the operations of lending
 import zenmesh
-from lending.protocol.commands import TaskList, TaskShow, TaskSubmit
+from lending.protocol.commands.task_commands import TaskList, TaskShow, TaskSubmit
 from mesh.api import routes
 from mesh.api.server import Api, Limits
 from mesh.protocol.commands import Failure, FailureKind, Success

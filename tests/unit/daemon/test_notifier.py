@@ -6,9 +6,9 @@ import trio
 
 from bootstrap.daemon.notifier import WAITING, Notifier
 from bootstrap.daemon.review_worker import ReviewWorker
-from lending.protocol.agent_io import Pool
-from lending.protocol.notify_io import notification
-from lending.protocol.review_io import NotifyReview
+from lending.protocol.effects.agent_io import Pool
+from lending.protocol.effects.notify_io import notification
+from lending.protocol.effects.review_io import NotifyReview
 from tests.support.agents import eventually
 from tests.support.outcomes import mentions
 from zenmesh.codes import code_in

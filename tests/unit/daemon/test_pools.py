@@ -10,7 +10,7 @@ import pytest
 from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.sandbox import Sandbox
 from tests.support.outcomes import raises
 from wire.errors import ConfigError

@@ -5,7 +5,7 @@ import threading
 import trio
 
 from bootstrap.daemon import review_worker
-from lending.protocol.review_io import NO_ANSWER, Based, CompareBases
+from lending.protocol.effects.review_io import NO_ANSWER, Based, CompareBases
 
 
 async def test_hanging_repository_times_out_and_uses_only_one_thread(tmp_path, monkeypatch):

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from bootstrap.daemon.releases.schema_check import SchemaCheck
-from lending.protocol.agent_io import Pool
 from lending.protocol.directory.unfinished_inputs import Unfinished, UnfinishedTask
+from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.commands import Success
 from wire.errors import UsageError
 

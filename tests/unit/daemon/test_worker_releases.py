@@ -28,7 +28,7 @@ from bootstrap.daemon.worker_code import FUNCTION_AGENT
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from frontends.cli.lending.lend_function import function_command
-from lending.protocol.agent_io import Engine, Mode, Pool
+from lending.protocol.effects.agent_io import Engine, Mode, Pool
 from lending.sandbox.sandbox import Sandbox
 from tests.support.needs import found_sandbox
 from wire.errors import UsageError

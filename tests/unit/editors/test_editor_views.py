@@ -18,7 +18,7 @@ from frontends.acp.events import TurnView
 from frontends.acp.options import Options
 from frontends.acp.paths import local_path
 from frontends.acp.turns import Turns
-from lending.protocol import task_events as kinds
+from lending.protocol.common import task_events as kinds
 from tests.support.coding import repository
 from tests.support.editors import Screen, active, embedded, image, link, plain, words
 from tests.support.outcomes import mentions, raises

@@ -11,7 +11,7 @@ import pytest
 
 from bootstrap.home.config import Config, Hook, check_config, load_config, override, render_config
 from consensus.governance.proposals import Choice
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from mesh.protocol.config import VotingPolicy
 from tests.support.outcomes import raises
 from wire.errors import ConfigError

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from lending.protocol.agent_io import RunEnded, RunUsage
+from lending.protocol.effects.agent_io import RunEnded, RunUsage
 from mesh.protocol.effects import Compact, Persist, RecordKind, SaveFile
 from mesh.protocol.events import Notice
 from mesh.runtime.disk import Disk

@@ -10,10 +10,10 @@ from msgspec import inspect
 
 from consensus.bft.messages import Heard
 from consensus.bft.replica import BODIES
-from lending.protocol.senders import SENDERS
+from lending.protocol.messages.senders import SENDERS
+from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
 from lending.protocol.shared.messages import FROM_FLEET, ArchivePage, ArchiveRequest, FleetHosting, ProgressCopied
-from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
 from mesh.protocol.messages import (

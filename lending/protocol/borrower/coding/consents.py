@@ -2,7 +2,7 @@
 
 The question is added to the turn's events, so every client displays and answers it like a question from the agent.
 However, this node creates the question and stores the answer. A lender cannot forge such a question, because
-`lending.protocol.task_events.checked` rejects a lender's events that use a confirmation question's ID.
+`lending.protocol.common.task_events.checked` rejects a lender's events that use a confirmation question's ID.
 
 An approval applies to the whole conversation, and a refusal only to the current turn.
 
@@ -12,13 +12,13 @@ answer arrives, and the user could approve the wrong one.
 
 from __future__ import annotations
 
-from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.notices import Consented, TaskAsks
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskAnswer
-from lending.protocol.task_events import Answered, Field, Option, Question
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskAnswer
+from lending.protocol.common.task_events import Answered, Field, Option, Question
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Call

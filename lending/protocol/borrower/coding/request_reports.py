@@ -15,17 +15,17 @@ from msgspec.structs import replace
 from lending.protocol.borrower.coding.reviews import AskedReviews
 from lending.protocol.borrower.coding.sent_requests import SentRequests
 from lending.protocol.borrower.notices import TaskReviewed
-from lending.protocol.borrower.reports import Reports, is_json
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import DECIDED, ReviewState
-from lending.protocol.request_messages import ReportedReview, RequestAck, RequestReport
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.spending import NO_USAGE
-from lending.protocol.task_events import Reviewed, escaped
-from lending.protocol.usage import Ledger
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.reports import Reports, is_json
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.common.task_events import Reviewed, escaped
+from lending.protocol.costs.spending import NO_USAGE
+from lending.protocol.costs.usage import Ledger
+from lending.protocol.messages.request_messages import ReportedReview, RequestAck, RequestReport
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import DECIDED, ReviewState
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, Service

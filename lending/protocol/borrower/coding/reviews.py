@@ -16,20 +16,20 @@ from functools import partial
 
 from msgspec import Struct
 
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.coding.steering import Steering
 from lending.protocol.borrower.notices import OutcomesUsed, TaskEnded, TaskReviewed, TasksHandedOver
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.borrower.views.review import judged_turn
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import DECIDED, ReviewAck, ReviewDecision, ReviewState
-from lending.protocol.review_commands import TaskReview
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.spending import NO_USAGE
-from lending.protocol.task_events import Reviewed
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.views.review import judged_turn
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.review_commands import TaskReview
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.common.task_events import Reviewed
+from lending.protocol.costs.spending import NO_USAGE
+from lending.protocol.effects.archive_io import Search
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import DECIDED, ReviewAck, ReviewDecision, ReviewState
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

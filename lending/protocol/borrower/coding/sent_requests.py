@@ -19,9 +19,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.answers import Answers, Refused, refusable
-from lending.protocol.borrower.attempt import task_of
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.conversations.requested import MAX_TURNS, is_untold, turns_of
 from lending.protocol.borrower.notices import (
     ChangeRequested,
@@ -31,13 +29,17 @@ from lending.protocol.borrower.notices import (
     TaskReviewed,
     TasksRemoved,
 )
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.borrower.views.review import Proposed
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import MAX_FOLLOWS, ReviewState
-from lending.protocol.request_messages import (
+from lending.protocol.borrower.records.attempt import task_of
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.views.review import Proposed
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.review_commands import ListSentRequests
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.common.task_events import escaped
+from lending.protocol.costs.spending import NO_USAGE
+from lending.protocol.effects.archive_io import Search
+from lending.protocol.messages.request_messages import (
     MAX_CANCELLED,
     OPEN_STATES,
     RequestCancel,
@@ -45,9 +47,7 @@ from lending.protocol.request_messages import (
     state_after,
     with_earlier_branch,
 )
-from lending.protocol.review_commands import ListSentRequests
-from lending.protocol.spending import NO_USAGE
-from lending.protocol.task_events import escaped
+from lending.protocol.messages.task_messages import MAX_FOLLOWS, ReviewState
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct

@@ -11,11 +11,11 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from lending.protocol.borrower.answers import Answers, refusable
-from lending.protocol.borrower.borrowing import Borrowing
-from lending.protocol.borrower.offers import ReceivedOffers, Requirements, milli
-from lending.protocol.commands import MAX_SWARMS, Cost, Id, Type
-from lending.protocol.messages import Choice, Choices, StandbyRequest
+from lending.protocol.borrower.api.replies import Answers, refusable
+from lending.protocol.borrower.leases.borrowing import Borrowing
+from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements, milli
+from lending.protocol.commands.task_commands import MAX_SWARMS, Cost, Id, Type
+from lending.protocol.messages.task_messages import Choice, Choices, StandbyRequest
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct

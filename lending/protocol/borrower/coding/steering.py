@@ -20,20 +20,20 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Reply
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.submission import BY_OWNER, Submission
 from lending.protocol.borrower.coding.consents import Consents
+from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import Attached, RunMoved
-from lending.protocol.borrower.offers import ReceivedOffers
-from lending.protocol.borrower.queue import requirements_of
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import BY_OWNER, Submission
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskAnswer, TaskSay, TaskState
-from lending.protocol.files import Files
-from lending.protocol.messages import (
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.queue import requirements_of
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskAnswer, TaskSay, TaskState
+from lending.protocol.common.task_events import Plan, Question
+from lending.protocol.effects.agent_io import Reply
+from lending.protocol.effects.archive_io import Search
+from lending.protocol.messages.task_messages import (
     MAX_ATTACHED,
     MAX_REMARKS,
     MAX_REMARKS_BYTES,
@@ -42,7 +42,7 @@ from lending.protocol.messages import (
     Remark,
     TaskSteer,
 )
-from lending.protocol.task_events import Plan, Question
+from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct

@@ -12,14 +12,14 @@ from typing import Annotated, cast
 
 from msgspec import Meta
 
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.conversations.requested import requests_of
 from lending.protocol.borrower.notices import OutcomesUsed
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import Cursor, Id
-from lending.protocol.spending import NO_USAGE
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import Cursor, Id
+from lending.protocol.costs.spending import NO_USAGE
+from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox

@@ -6,14 +6,14 @@ from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.answers import output_of
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.views.review import judged_turn
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import MAX_VALUE, ReviewState, news_tag
-from lending.protocol.task_events import escaped
+from lending.protocol.borrower.api.replies import output_of
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.views.review import judged_turn
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.common.task_events import escaped
+from lending.protocol.effects.archive_io import Search
+from lending.protocol.messages.task_messages import MAX_VALUE, ReviewState, news_tag
 from zenmesh.codes import plain
 
 MAX_TEXT = 4000  # characters of a comment, and of an answer

@@ -12,13 +12,13 @@ from dataclasses import dataclass
 
 import msgspec
 
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.answers import Answers, Refused, refusable
-from lending.protocol.borrower.derivation import derive
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import Id, TaskState
+from lending.protocol.borrower.api.derivation import derive
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import Id, TaskState
+from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service

@@ -7,7 +7,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from lending.protocol.commands import Cursor, Id, Key
+from lending.protocol.commands.task_commands import Cursor, Id, Key
 from mesh.protocol.commands import ServiceOperation, operation, rule
 from zenmesh.agent_contract import INVALID_MESSAGE_NAME, MESSAGE_NAME
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Effect, Task
 from zenmesh.agent_contract import MESSAGE, parse_message_step, receipt_step
 from zenmesh.results import MessageState
 

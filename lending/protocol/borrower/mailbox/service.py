@@ -4,7 +4,7 @@
 
 A message is a step that only this node can write. It is therefore replicated, archived, inherited by a retry and
 erased like any step. Nothing is ever taken out: the worker counts the messages that its function has received, and
-waits for the next position like for an answer (see `zenmesh/agent/messages.py`).
+waits for the next position like for an answer (see `zenmesh/agent/steps/messages.py`).
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import StepResult
-from lending.protocol.borrower.answers import Answers, Refused, refusable
-from lending.protocol.borrower.durable_steps import StepLimit, Steps
-from lending.protocol.borrower.failures import rerun_of
+from lending.protocol.borrower.api.failures import rerun_of
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.same_input import digest_json
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.mailbox.records import Message, Receipt, list_places, message_in, read_receipt
 from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
 from lending.protocol.borrower.questions.service import DurableQuestions
-from lending.protocol.borrower.same_input import digest_json
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.task_events import escaped
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
+from lending.protocol.common.task_events import escaped
+from lending.protocol.effects.agent_io import StepResult
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.features import Feature, needed_for

@@ -16,6 +16,7 @@ import msgspec
 
 from lending.protocol.borrower.questions.typed_text import TextReader, kind_of
 from lending.protocol.borrower.questions.typed_text import decode_json as decode_json
+from lending.protocol.common.task_events import MAX_FIELDS, MAX_OPTIONS, Field, Option, escaped
 from lending.protocol.schemas.validation import (
     Schema,
     TooComplex,
@@ -25,7 +26,6 @@ from lending.protocol.schemas.validation import (
     resolved,
     union_members,
 )
-from lending.protocol.task_events import MAX_FIELDS, MAX_OPTIONS, Field, Option, escaped
 
 ANSWER = "answer"
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 import msgspec
 from msgspec import Struct
 
-from lending.protocol.agent_io import StepResult
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Effect, Task
-from lending.protocol.step_messages import StoredStep
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Effect, Task
+from lending.protocol.effects.agent_io import StepResult
+from lending.protocol.messages.step_messages import StoredStep
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.ids import sha256

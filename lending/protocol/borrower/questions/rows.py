@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from lending.protocol.borrower.live import event_rows
 from lending.protocol.borrower.questions.forms import Form
 from lending.protocol.borrower.questions.index import AskedQuestion
-from lending.protocol.borrower.task import Line, Task
-from lending.protocol.task_events import Question, encode, escaped
+from lending.protocol.borrower.records.live import event_rows
+from lending.protocol.borrower.records.task import Line, Task
+from lending.protocol.common.task_events import Question, encode, escaped
 from zenmesh import results
 from zenmesh.common.keys import chosen_key
 

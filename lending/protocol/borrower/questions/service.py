@@ -25,21 +25,21 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import StepQuestion, StepResult
-from lending.protocol.borrower.answers import Answers, Refused, refusable
-from lending.protocol.borrower.durable_steps import StepLimit, Steps
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.same_input import digest_json
 from lending.protocol.borrower.notices import TaskAsks, TaskEnded, TaskSuspended
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
 from lending.protocol.borrower.questions.index import AskedQuestion
 from lending.protocol.borrower.questions.outcomes import Outcome, QuestionOutcomes
 from lending.protocol.borrower.questions.rows import listed_question, question_event
-from lending.protocol.borrower.same_input import digest_json
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import SUMMARY, Answerer, Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import Cursor, Id, TaskAnswer, TaskState
-from lending.protocol.step_messages import StepRequest
-from lending.protocol.task_events import Answered, escaped
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import SUMMARY, Answerer, Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
+from lending.protocol.commands.task_commands import Cursor, Id, TaskAnswer, TaskState
+from lending.protocol.common.task_events import Answered, escaped
+from lending.protocol.effects.agent_io import StepQuestion, StepResult
+from lending.protocol.messages.step_messages import StepRequest
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service

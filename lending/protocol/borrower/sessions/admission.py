@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.turns import SessionTurns
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import IfBusy, TaskState
+from lending.protocol.commands.task_commands import IfBusy, TaskState
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import count
 
-from lending.protocol.agent_io import StepResult
-from lending.protocol.archive_io import SESSION_PREFIX
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Effect
-from lending.protocol.step_messages import StoredStep
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Effect
+from lending.protocol.effects.agent_io import StepResult
+from lending.protocol.effects.archive_io import SESSION_PREFIX
+from lending.protocol.messages.step_messages import StoredStep
 from wire.ids import sha256
 from wire.types import KIB
 

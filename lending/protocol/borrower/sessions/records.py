@@ -9,12 +9,12 @@ from __future__ import annotations
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import StepResult
-from lending.protocol.archive_io import SESSION_HEAD
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Effect, Task
 from lending.protocol.borrower.sessions.expected import is_expected
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Effect, Task
-from lending.protocol.step_messages import StoredStep, state_digest
+from lending.protocol.effects.agent_io import StepResult
+from lending.protocol.effects.archive_io import SESSION_HEAD
+from lending.protocol.messages.step_messages import StoredStep, state_digest
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 

@@ -10,19 +10,19 @@ from typing import Annotated
 
 from msgspec import Meta, Raw
 
-from lending.protocol.agent_io import StepResult
-from lending.protocol.archive_io import session_key, session_prefix, split_session_key
-from lending.protocol.borrower.answers import Answers, Refused, refusable
-from lending.protocol.borrower.durable_steps import StepLimit, Steps
-from lending.protocol.borrower.reports import is_json
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.reports import is_json
 from lending.protocol.borrower.sessions.records import Head
 from lending.protocol.borrower.sessions.turns import SessionTurns
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import SessionName, Type
-from lending.protocol.large_steps import parse_reference
-from lending.protocol.messages import User
-from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
+from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
+from lending.protocol.commands.task_commands import SessionName, Type
+from lending.protocol.effects.agent_io import StepResult
+from lending.protocol.effects.archive_io import session_key, session_prefix, split_session_key
+from lending.protocol.messages.large_steps import parse_reference
+from lending.protocol.messages.step_messages import StepAnswer, StepRequest, StoredStep
+from lending.protocol.messages.task_messages import User
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import NOBODY, swarm_named, unique_name

@@ -17,12 +17,12 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
+from lending.protocol.borrower.records.task import STOP_MS, Task
 from lending.protocol.borrower.sessions.records import Head, SessionRecords
-from lending.protocol.borrower.store import RETRY_AFTER, TaskStore
-from lending.protocol.borrower.task import STOP_MS, Task
-from lending.protocol.commands import TaskState
-from lending.protocol.messages import TaskResult
-from lending.protocol.step_messages import state_digest
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.messages.step_messages import state_digest
+from lending.protocol.messages.task_messages import TaskResult
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError

@@ -16,16 +16,14 @@ from typing import Any
 
 from msgspec import Struct
 
-from lending.protocol.archive_io import subtask_prefix
-from lending.protocol.borrower.answers import Refused, refusable
-from lending.protocol.borrower.attempt import task_of
-from lending.protocol.borrower.operations import TaskOperations
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import Submission, subtask_key
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.api.operations import TaskOperations
+from lending.protocol.borrower.api.replies import Refused, refusable
+from lending.protocol.borrower.api.submission import Submission, subtask_key
+from lending.protocol.borrower.records.attempt import task_of
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
-from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
-from lending.protocol.commands import (
+from lending.protocol.commands.task_commands import (
     TaskEvents,
     TaskGetOutput,
     TaskList,
@@ -39,8 +37,10 @@ from lending.protocol.commands import (
     TaskWait,
     TaskWaitMany,
 )
-from lending.protocol.messages import MAX_VALUE, CallAnswer, TaskCall
-from lending.protocol.senders import Sender, guarded
+from lending.protocol.effects.archive_io import subtask_prefix
+from lending.protocol.effects.call_io import CallExecuted, ExecuteCall, ForTask
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import MAX_VALUE, CallAnswer, TaskCall
 from mesh.protocol.commands import SERVICE_OPERATIONS, FailureKind, TaskWrite
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

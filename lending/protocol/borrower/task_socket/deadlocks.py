@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from collections import Counter
 
-from lending.protocol.borrower.offers import ReceivedOffers
-from lending.protocol.borrower.queue import Group
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState
+from lending.protocol.borrower.leases.offers import ReceivedOffers
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.queue import Group
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskState
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds

@@ -20,22 +20,22 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from lending.protocol.archive_io import Search
-from lending.protocol.borrower.answers import Answers, Refused, output_of, refusable
+from lending.protocol.borrower.api.replies import Answers, Refused, output_of, refusable
+from lending.protocol.borrower.api.submission import Submission
 from lending.protocol.borrower.coding.consents import Consents
+from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import TaskEnded
-from lending.protocol.borrower.offers import ReceivedOffers
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import Submission
-from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import Id, ProjectNames, TaskState, Wait
+from lending.protocol.commands.task_commands import Id, ProjectNames, TaskState, Wait
+from lending.protocol.common.task_events import Asked
 from lending.protocol.directory.coding.project_calls import ProjectCall, ResolvedProjectCall
 from lending.protocol.directory.coding.repeats import WITHDRAWN, Repeats
 from lending.protocol.directory.projects import OfferedProject, Projects
-from lending.protocol.messages import CONVERSATION_S
-from lending.protocol.task_events import Asked
+from lending.protocol.effects.archive_io import Search
+from lending.protocol.messages.task_messages import CONVERSATION_S
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service

@@ -7,12 +7,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from lending.protocol.borrower.answers import Refused
-from lending.protocol.borrower.offers import ReceivedOffers
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import Key, TaskState, TaskSubmit, Wait
+from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.leases.offers import ReceivedOffers
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import Key, TaskState, TaskSubmit, Wait
+from lending.protocol.common.task_events import escaped
 from lending.protocol.directory.projects import OfferedProject
-from lending.protocol.task_events import escaped
 from mesh.protocol.commands import FailureKind, ServiceOperation, at_most
 from wire.ids import sha256
 

@@ -20,20 +20,20 @@ from functools import partial
 import msgspec
 from msgspec import Struct
 
-from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.submission import Submission
 from lending.protocol.borrower.coding.consents import Consents
 from lending.protocol.borrower.conversations.requested import last_turn, outcome_of
+from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import Consented, TaskEnded
-from lending.protocol.borrower.offers import ReceivedOffers
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import Submission
-from lending.protocol.borrower.task import Task
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import ProjectNames, TaskState
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import ProjectNames, TaskState
+from lending.protocol.common.task_events import MAX_EVENT
 from lending.protocol.directory.coding.project_calls import ProjectCall, ResolvedProjectCall
 from lending.protocol.directory.projects import Projects
-from lending.protocol.messages import ReviewState
-from lending.protocol.task_events import MAX_EVENT
+from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.commands import FailureKind, operation
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox

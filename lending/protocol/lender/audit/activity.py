@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from lending.protocol.agent_io import MAX_RECORDED
-from lending.protocol.task_events import escaped
+from lending.protocol.common.task_events import escaped
+from lending.protocol.effects.agent_io import MAX_RECORDED
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox

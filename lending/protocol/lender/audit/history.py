@@ -18,14 +18,14 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import MAX_RECORDED, RunEnded, RunUsage
-from lending.protocol.commands import Cursor, Key, Type
+from lending.protocol.commands.task_commands import Cursor, Key, Type
+from lending.protocol.common.task_events import Diff, Pair, ToolStart, Wait, decode
+from lending.protocol.costs.spending import NO_USAGE, Usage
+from lending.protocol.costs.usage import DAY_MS, KEEP_DAYS
+from lending.protocol.effects.agent_io import MAX_RECORDED, RunEnded, RunUsage
 from lending.protocol.lender.audit.activity import COMMANDS, FILES, QUESTION, Activity, Texts, in_parts
 from lending.protocol.lender.roster import Roster, Run
-from lending.protocol.messages import TaskOrder, news_tag
-from lending.protocol.spending import NO_USAGE, Usage
-from lending.protocol.task_events import Diff, Pair, ToolStart, Wait, decode
-from lending.protocol.usage import DAY_MS, KEEP_DAYS
+from lending.protocol.messages.task_messages import TaskOrder, news_tag
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, swarm_named

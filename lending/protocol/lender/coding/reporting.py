@@ -9,6 +9,8 @@ from typing import cast
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.commands.review_commands import ListReceivedRequests
+from lending.protocol.common.task_events import escaped
 from lending.protocol.lender.coding.revisions import Revisions
 from lending.protocol.lender.notices import RequestChanged
 from lending.protocol.lender.project.requests import ReceivedRequest, Revised
@@ -16,8 +18,7 @@ from lending.protocol.lender.project.review import Review
 from lending.protocol.lender.project.reviews import LOOK_AT_CLOCK, TELL_AGAIN, waiting_for_requester
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages import ReviewState
-from lending.protocol.request_messages import (
+from lending.protocol.messages.request_messages import (
     OPEN_STATES,
     RequestAck,
     RequestCancel,
@@ -25,9 +26,8 @@ from lending.protocol.request_messages import (
     state_after,
     with_earlier_branch,
 )
-from lending.protocol.review_commands import ListReceivedRequests
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.task_events import escaped
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.commands import Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers

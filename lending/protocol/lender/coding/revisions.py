@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.costs.spending import NO_USAGE
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.notices import RequestChanged
 from lending.protocol.lender.project.requests import ReceivedRequest, limits_for_revision
@@ -22,9 +23,8 @@ from lending.protocol.lender.project.review import Review
 from lending.protocol.lender.roster import LentLease, run_name
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages import Lease, TaskOrder
-from lending.protocol.request_messages import RunCost
-from lending.protocol.spending import NO_USAGE
+from lending.protocol.messages.request_messages import RunCost
+from lending.protocol.messages.task_messages import Lease, TaskOrder
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.outbox import Outbox

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from lending.protocol.agent_io import StartStandby
+from lending.protocol.effects.agent_io import StartStandby
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages import StandbyRequest
-from lending.protocol.senders import guarded
+from lending.protocol.messages.senders import guarded
+from lending.protocol.messages.task_messages import StandbyRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, Service

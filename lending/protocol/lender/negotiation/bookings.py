@@ -16,13 +16,14 @@ from collections.abc import Callable, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Pool
-from lending.protocol.commands import CancelBooking
+from lending.protocol.commands.task_commands import CancelBooking
+from lending.protocol.effects.agent_io import Pool
 from lending.protocol.lender.availability import DRAINING_REASON
 from lending.protocol.lender.negotiation.calendar import Booking, Use, fuller_than
 from lending.protocol.lender.notices import BookingUsed, Reconfigured
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages import (
+from lending.protocol.messages.senders import guarded
+from lending.protocol.messages.task_messages import (
     BOOKING_SLACK_MS,
     MAX_BOOKINGS,
     UNUSED_MS,
@@ -33,7 +34,6 @@ from lending.protocol.messages import (
     BookingState,
     Window,
 )
-from lending.protocol.senders import guarded
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

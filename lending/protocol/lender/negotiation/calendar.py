@@ -15,11 +15,11 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.protocol.lender.availability import Availability
 from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.roster import Agent, LentLease, Roster
-from lending.protocol.messages import BOOKING_AHEAD_MS, BOOKING_SLACK_MS, Window
+from lending.protocol.messages.task_messages import BOOKING_AHEAD_MS, BOOKING_SLACK_MS, Window
 from mesh.protocol.core.context import Context
 from mesh.protocol.messages import Bytes16, Natural
 from wire.ids import PeerId, SwarmId

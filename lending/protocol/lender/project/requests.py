@@ -13,11 +13,11 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.costs.spending import NO_LIMITS, NO_USAGE, Allowance, Limits, Usage
 from lending.protocol.lender.notices import RequestChanged
 from lending.protocol.lender.roster import Covers, Run
-from lending.protocol.messages import Choices, TaskOrder, TaskResult
-from lending.protocol.request_messages import MAX_COMMENT, MAX_RUNS, RunCost
-from lending.protocol.spending import NO_LIMITS, NO_USAGE, Allowance, Limits, Usage
+from lending.protocol.messages.request_messages import MAX_COMMENT, MAX_RUNS, RunCost
+from lending.protocol.messages.task_messages import Choices, TaskOrder, TaskResult
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import QueenReplaced
 from mesh.protocol.core.service import OnNotice, Service

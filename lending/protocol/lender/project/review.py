@@ -9,10 +9,13 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Accepted, Change, Check, check_shown
+from lending.protocol.common.transitions import Transitions
+from lending.protocol.effects.agent_io import Accepted, Change, Check, check_shown
+from lending.protocol.effects.review_io import NO_ANSWER
 from lending.protocol.lender.project.drafts import Draft
 from lending.protocol.lender.project.requests import Revised, Terms
-from lending.protocol.messages import (
+from lending.protocol.messages.request_messages import ReportedReview
+from lending.protocol.messages.task_messages import (
     DECIDED,
     MAX_VALUE,
     MAX_WARNINGS,
@@ -21,9 +24,6 @@ from lending.protocol.messages import (
     ReviewState,
     TaskResult,
 )
-from lending.protocol.request_messages import ReportedReview
-from lending.protocol.review_io import NO_ANSWER
-from lending.protocol.transitions import Transitions
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.trace import TraceKind

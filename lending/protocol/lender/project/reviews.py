@@ -21,8 +21,25 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import MAX_DIFF, MAX_TESTS, REVIEW_DAYS, Accepted, Change, Pool, RunEnded
-from lending.protocol.files import Files
+from lending.protocol.commands.review_commands import (
+    AcceptReview,
+    ListReviews,
+    RejectReview,
+    SendReviewBack,
+    ShowReview,
+)
+from lending.protocol.common.task_events import escaped
+from lending.protocol.costs.spending import NO_USAGE, Limits
+from lending.protocol.costs.usage import DAY_MS
+from lending.protocol.effects.agent_io import MAX_DIFF, MAX_TESTS, REVIEW_DAYS, Accepted, Change, Pool, RunEnded
+from lending.protocol.effects.review_io import (
+    Based,
+    BasesCompared,
+    BranchMade,
+    CompareBases,
+    MakeBranch,
+    NotifyReview,
+)
 from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.project.drafts import Draft, Drafts, Needed
 from lending.protocol.lender.project.requests import (
@@ -34,13 +51,16 @@ from lending.protocol.lender.project.requests import (
 )
 from lending.protocol.lender.project.review import FAILED, REVIEWS, Review, answer_of, digest_of, first_of
 from lending.protocol.lender.roster import Covers, LentLease, Roster
-from lending.protocol.messages import MAX_REVISIONS, TEXT_ONLY, ReviewAck, ReviewState, TaskOrder, TaskResult
-from lending.protocol.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack, ShowReview
-from lending.protocol.review_io import Based, BasesCompared, BranchMade, CompareBases, MakeBranch, NotifyReview
-from lending.protocol.senders import Sender, guarded
-from lending.protocol.spending import NO_USAGE, Limits
-from lending.protocol.task_events import escaped
-from lending.protocol.usage import DAY_MS
+from lending.protocol.messages.senders import Sender, guarded
+from lending.protocol.messages.task_messages import (
+    MAX_REVISIONS,
+    TEXT_ONLY,
+    ReviewAck,
+    ReviewState,
+    TaskOrder,
+    TaskResult,
+)
+from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard

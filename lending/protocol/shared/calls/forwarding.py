@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from lending.protocol.commands import TaskSubmit, TaskSubmitMany
+from lending.protocol.commands.task_commands import TaskSubmit, TaskSubmitMany
 from lending.protocol.shared.calls.messages import STABLE_BYTES, SharedCall, SharedReply
 from lending.protocol.shared.calls.receipts import REPEAT_WITHIN
 from lending.protocol.shared.restrictions import refusal

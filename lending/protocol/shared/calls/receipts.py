@@ -12,13 +12,13 @@ from dataclasses import replace
 import msgspec
 from msgspec import Struct, msgpack
 
-from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.notices import TasksRemoved
-from lending.protocol.borrower.reruns import TaskRetry
+from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.sessions.service import RemoveSession
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import (
+from lending.protocol.commands.task_commands import (
     MAX_WAIT_S,
     CancelBatch,
     TaskAnswer,

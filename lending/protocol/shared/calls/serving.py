@@ -11,7 +11,7 @@ from functools import partial
 
 import msgspec
 
-from lending.protocol.commands import TaskRemove
+from lending.protocol.commands.task_commands import TaskRemove
 from lending.protocol.shared.calls.messages import PART, STABLE_BYTES, SharedCall, SharedReply
 from lending.protocol.shared.host import FleetHost
 from lending.protocol.shared.restrictions import refusal

@@ -11,7 +11,7 @@ import pytest
 from frontends.chat.slash import as_sent
 from lending.coding.acp.record import RECORD
 from lending.coding.acp.turn import UNKNOWN_OUTCOME
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.launch import launch_of
 from tests.support import small_acp_agent
 from tests.support.documents import ROOT

@@ -14,8 +14,8 @@ import pytest
 from lending.agents.run import mid_turn
 from lending.coding.acp.questions import Form
 from lending.coding.acp.turn import DECIDE, NOBODY, NOT_APPROVED, REJECTED
-from lending.protocol.agent_io import Mode, Pool, Project, Reply, RunSaved, SteeringMessage
-from lending.protocol.task_events import MAX_EVENT, Field, Option, Plan, Question
+from lending.protocol.common.task_events import MAX_EVENT, Field, Option, Plan, Question
+from lending.protocol.effects.agent_io import Mode, Pool, Project, Reply, RunSaved, SteeringMessage
 from lending.sandbox.launch import launch_of
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, eventually, working

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.agent_io import AgentReady, RunEnded
+from lending.protocol.effects.agent_io import AgentReady, RunEnded
 from tests.support.agents import AgentDriver, python, speaker, working
 from zenmesh.files import pack, unpack
 

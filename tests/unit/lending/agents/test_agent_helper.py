@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentReady,
     AnswerEffect,
     CheckDependencies,

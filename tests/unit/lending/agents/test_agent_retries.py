@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.agent_io import Mode, Pool, RunProgress
+from lending.protocol.effects.agent_io import Mode, Pool, RunProgress
 from lending.workspaces import cache, interrupted
 from tests.support.agents import bubblewrap, eventually, working
 

@@ -14,8 +14,17 @@ import pytest
 
 from lending.agents.context import MAX_VALUE
 from lending.agents.run import dialogue, lines, live
-from lending.protocol.agent_io import AnswerCall, EffectAsked, EffectDone, Mode, Pool, RunCall, RunEnded, RunOutput
-from lending.protocol.task_events import Wait, decode
+from lending.protocol.common.task_events import Wait, decode
+from lending.protocol.effects.agent_io import (
+    AnswerCall,
+    EffectAsked,
+    EffectDone,
+    Mode,
+    Pool,
+    RunCall,
+    RunEnded,
+    RunOutput,
+)
 from lending.workspaces.trash import Trash
 from tests.support.agents import AgentDriver, bubblewrap, shell, speaker, working
 from tests.support.outcomes import mentions

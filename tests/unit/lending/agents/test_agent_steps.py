@@ -7,7 +7,15 @@ from pathlib import Path
 import pytest
 
 from lending.agents.run.dialogue import Dialogue
-from lending.protocol.agent_io import AnswerStep, FreezeRun, RunCopied, RunOutput, StepAsked, StepResult, StopRun
+from lending.protocol.effects.agent_io import (
+    AnswerStep,
+    FreezeRun,
+    RunCopied,
+    RunOutput,
+    StepAsked,
+    StepResult,
+    StopRun,
+)
 from tests.support.agents import working
 from tests.unit.lending.agents.test_agent_helper import helped
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from tests.support.agents import working
 
 AGENT = """

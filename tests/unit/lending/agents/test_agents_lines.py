@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from lending.agents.run.lines import load_timeout
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
     AnswerEffect,

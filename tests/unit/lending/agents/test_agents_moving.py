@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio.testing
 
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentReady,
     AnswerEffect,
     DropRun,

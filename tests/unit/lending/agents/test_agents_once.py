@@ -12,7 +12,7 @@ import pytest
 
 from lending.agents.pool import FULL, ROOM, SPARE_DISK
 from lending.agents.run.once import as_json
-from lending.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, ReportAgents, RunEnded, RunProgress
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, Mode, Pool, ReportAgents, RunEnded, RunProgress
 from lending.sandbox import supervisor
 from lending.sandbox.processes import obstacle
 from tests.support.agents import python, speaker, working

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.agent_io import AgentReady, LocalTime, Mode, PoolsChanged, RunOutput
+from lending.protocol.effects.agent_io import AgentReady, LocalTime, Mode, PoolsChanged, RunOutput
 from lending.sandbox.sandbox import Sandbox
 from tests.support.agents import eventually, python, shell, working
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.agent_io import AnswerEffect, EffectAsked, EffectDone, Mode, Pool, RunProgress
+from lending.protocol.effects.agent_io import AnswerEffect, EffectAsked, EffectDone, Mode, Pool, RunProgress
 from tests.support.agents import working
 
 LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])

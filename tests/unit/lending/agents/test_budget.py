@@ -11,7 +11,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from lending.gateway.budget import ALLOWANCE_WAIT_S, Account, Budget, ProcessRequests
-from lending.protocol.spending import NO_USAGE, Limits, Quota, Usage
+from lending.protocol.costs.spending import NO_USAGE, Limits, Quota, Usage
 
 LARGEST = 40  # the largest request, in tokens and in millionths of a dollar
 MEASURES = {

@@ -10,7 +10,7 @@ import pytest
 import trio.testing
 
 from lending.agents.context import Host
-from lending.protocol.agent_io import DeleteKept, Pool
+from lending.protocol.effects.agent_io import DeleteKept, Pool
 from lending.storage.chunks import ChunkStore
 from lending.workspaces.cache import Entry
 from lending.workspaces.interrupted import Interrupted

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from lending.agents.run import setup_files
-from lending.protocol.agent_io import Check, CheckedTree, Project, check_shown
+from lending.protocol.effects.agent_io import Check, CheckedTree, Project, check_shown
 from tests.support.agents import bubblewrap, working
 from tests.support.outcomes import mentions
 from tests.support.trees import write

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from lending.common.log import AgentLog, delete_lines
-from lending.protocol.agent_io import DeleteKept, KeptDeleted, Project
-from lending.protocol.chunk_io import ChunksDeleted, DeleteChunks
+from lending.protocol.effects.agent_io import DeleteKept, KeptDeleted, Project
+from lending.protocol.effects.chunk_io import ChunksDeleted, DeleteChunks
 from lending.storage.chunk_worker import ChunkWorker
 from lending.storage.chunks import OWN_GRACE_S, QUIET_S, ChunkStore
 from tests.support.agents import eventually, speaker, working

@@ -18,7 +18,7 @@ from lending.gateway.connection import MAX_BODY
 from lending.gateway.control import key_problem
 from lending.gateway.inference import MAX_REQUESTS
 from lending.gateway.progress import MAX_FAILURES
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from tests.support.gateways import gateway
 from tests.support.outcomes import mentions, raises
 from tests.support.processes import patiently

@@ -21,7 +21,7 @@ from lending.gateway.named_prices import named_price
 from lending.gateway.prices import Prices, priced
 from lending.gateway.requests import Upstream
 from lending.gateway.reservations import Size
-from lending.protocol.spending import NO_USAGE, Limits, Quota, Usage
+from lending.protocol.costs.spending import NO_USAGE, Limits, Quota, Usage
 from tests.support.gateways import gateway
 from tests.support.outcomes import mentions
 from tests.support.processes import patiently

@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 from lending.gateway import bridge
-from lending.protocol.spending import NO_USAGE, Limits, Quota
+from lending.protocol.costs.spending import NO_USAGE, Limits, Quota
 from tests.support.gateways import gateway
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Raw, Say, ScriptedModel
 

@@ -9,7 +9,7 @@ from functools import cache
 import pytest
 
 from lending.gateway.progress import MAX_HELPER_FAILURES, MAX_REFUSALS, NOT_ASKED
-from lending.protocol.agent_io import Mode
+from lending.protocol.effects.agent_io import Mode
 from tests.support.gateways import gateway
 from tests.support.scripted_model import Call, Raw, Say, ScriptedModel, stream_of
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.agent_io import AgentReady, DeleteKept, ExpectRun, KeptDeleted, Mode
+from lending.protocol.effects.agent_io import AgentReady, DeleteKept, ExpectRun, KeptDeleted, Mode
 from lending.workspaces import cache, kept_trees, trees
 from tests.support.agents import bubblewrap, eventually, shell, working
 from tests.support.trees import MemoryChunks, named, write

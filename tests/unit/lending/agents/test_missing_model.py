@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from lending.protocol.agent_io import Mode
+from lending.protocol.effects.agent_io import Mode
 from tests.support.agents import bubblewrap, shell, working
 from tests.support.scripted_model import Raw, ScriptedModel
 

@@ -17,7 +17,7 @@ from lending.gateway.keys import read_key
 from lending.gateway.messages import Access
 from lending.gateway.prices import Prices
 from lending.gateway.requests import check_request
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from zenmesh.coding.presets import PRESETS
 
 KEY = "made-up-key-of-the-lender"

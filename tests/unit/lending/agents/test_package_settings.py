@@ -14,7 +14,7 @@ import pytest
 from lending.agents.run.causes import cause_of
 from lending.gateway import bridge
 from lending.gateway.mirrors.names import NPM, PYPI
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.settings import DIRECTORY, write_settings
 
 MIRROR, PUBLIC = "https://mirror.test/simple/", f"https://{PYPI}/simple"

@@ -10,7 +10,7 @@ import pytest
 from lending.gateway.mirrors.names import PYPI
 from lending.gateway.private.paths import hidden, restored
 from lending.gateway.private.tokens import trust_variables
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.packages import index_variables
 from lending.sandbox.settings import DIRECTORY, write_settings
 from tests.support.gateways import gateway

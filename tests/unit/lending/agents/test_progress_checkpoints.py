@@ -10,7 +10,7 @@ import pytest
 
 from lending.agents.run import saved_progress
 from lending.agents.run.saved_progress import interval_s
-from lending.protocol.agent_io import Mode, Pool, Project, RunSaved
+from lending.protocol.effects.agent_io import Mode, Pool, Project, RunSaved
 from tests.support.agents import working
 from zenmesh import files
 

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 import trio
 
-from lending.protocol.agent_io import Pool
+from lending.protocol.effects.agent_io import Pool
 from lending.storage.chunks import ChunkStore
 from lending.workspaces.followed import FollowedFiles
 from lending.workspaces.project_watch import ProjectWatch, fetch

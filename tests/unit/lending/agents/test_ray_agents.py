@@ -15,7 +15,7 @@ import trio.testing
 
 from bootstrap.home.config import load_config
 from lending.common.threads import in_thread
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
     AnswerCall,

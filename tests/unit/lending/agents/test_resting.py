@@ -10,7 +10,7 @@ import pytest
 
 from lending.agents.run import lines
 from lending.gateway import control
-from lending.protocol.agent_io import AgentGone, AgentReady, ExpectRun, StartStandby
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, ExpectRun, StartStandby
 from tests.support.agents import eventually
 from tests.unit.lending.agents.test_saved_work import POOL
 from tests.unit.lending.agents.test_warm import BEGIN, talking

@@ -10,7 +10,7 @@ import pytest
 
 from lending.agents.run import mid_turn
 from lending.agents.run.run_files import NEW_WORKSPACE, OTHER_WORKSPACE
-from lending.protocol.agent_io import AgentReady, DropRun, Mode, Pool, Project, RunEnded, RunSaved
+from lending.protocol.effects.agent_io import AgentReady, DropRun, Mode, Pool, Project, RunEnded, RunSaved
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.coding import repository

@@ -9,7 +9,7 @@ import pytest
 
 from lending.agents.run.causes import cause_of
 from lending.gateway.mirrors.names import PYPI
-from lending.protocol.agent_io import Project
+from lending.protocol.effects.agent_io import Project
 from lending.sandbox.needs import equipped
 from tests.support.agents import bubblewrap, working
 from tests.unit.lending.agents.test_workspaces import POOL, turn

@@ -14,7 +14,7 @@ from bootstrap.home.config import check_config
 from lending.agents import pacing
 from lending.agents.shared import process, suspects
 from lending.agents.shared.slot import Slot
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     After,
     AgentGone,
     AgentReady,

@@ -17,7 +17,7 @@ from lending.gateway.model_server import ModelServer
 from lending.gateway.progress import Progress
 from lending.gateway.requests import check_request
 from lending.gateway.waits import NOTICE_S, SLOW, Waits
-from lending.protocol.task_events import Wait
+from lending.protocol.common.task_events import Wait
 
 
 async def test_only_a_long_silence_during_a_request_is_reported(autojump_clock, nursery):

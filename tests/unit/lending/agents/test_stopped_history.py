@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.agent_io import (
+from lending.protocol.effects.agent_io import (
     AnswerEffect,
     AnswerStep,
     EffectAsked,

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from lending.protocol.agent_io import StopRun
+from lending.protocol.effects.agent_io import StopRun
 from tests.support.agents import working
 from tests.unit.lending.agents.test_shared_process import WORKER, end_of, pool_of, result_of, waiting
-from zenmesh.agent.thread_pool import AbandoningThreadPool
+from zenmesh.agent.process.thread_pool import AbandoningThreadPool
 
 THREADS = 43  # for three slots
 

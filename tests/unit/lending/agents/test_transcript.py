@@ -10,7 +10,7 @@ from acp import schema
 from lending.coding.acp import tool_calls
 from lending.coding.acp.project_tools import ProjectTools, tools_of
 from lending.coding.acp.transcript import Transcript
-from lending.protocol.task_events import Diff, Todo, Todos, ToolEnd, ToolOutput, ToolStart, decode
+from lending.protocol.common.task_events import Diff, Todo, Todos, ToolEnd, ToolOutput, ToolStart, decode
 
 COMMAND = {"title": "make", "rawInput": {"command": "make"}}
 BEGIN = {"sessionUpdate": "tool_call", "kind": "execute"}

@@ -14,7 +14,7 @@ import pytest
 
 from lending.agents.run import run_files
 from lending.agents.run.run_files import OTHER_COMMIT
-from lending.protocol.agent_io import AgentGone, AllowWarm, Project
+from lending.protocol.effects.agent_io import AgentGone, AllowWarm, Project
 from lending.workspaces import cache, kept_trees, trees
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.coding import git, repository

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from lending.agents.run import setup_files
-from lending.protocol.agent_io import Project
+from lending.protocol.effects.agent_io import Project
 from tests.support.agents import bubblewrap, eventually, shell, working
 from tests.support.outcomes import mentions
 from zenmesh import files

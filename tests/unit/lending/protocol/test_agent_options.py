@@ -8,11 +8,11 @@ import cbor2
 import pytest
 from msgspec.structs import replace
 
-from lending.protocol import packed_options
-from lending.protocol.agent_options import NAMES, AgentOptions
-from lending.protocol.commands import MoveAgent
-from lending.protocol.messages import Choices, TaskOrder
-from lending.protocol.permits import permit_for
+from lending.protocol.commands.task_commands import MoveAgent
+from lending.protocol.common.agent_options import NAMES, AgentOptions
+from lending.protocol.messages import packed_options
+from lending.protocol.messages.permits import permit_for
+from lending.protocol.messages.task_messages import Choices, TaskOrder
 from mesh.protocol.features import Feature
 from tests.support.agent_options import EXAMPLES
 from tests.support.lenders import ask, coder, lenders, restart, submit

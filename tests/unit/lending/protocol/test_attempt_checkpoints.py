@@ -10,20 +10,9 @@ from msgspec.structs import replace
 
 from chaos.workloads.coding import Lines, host_of
 from chaos.workloads.workers import Run
-from lending.protocol.agent_io import (
-    HISTORY_SHARE,
-    Lack,
-    Mode,
-    Pool,
-    PoolsChanged,
-    Project,
-    RunEnded,
-    RunUsage,
-    Service,
-)
 from lending.protocol.borrower.conversations.rewinding import RewindConversation
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import (
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import (
     AgentHistory,
     Drain,
     GetLeases,
@@ -34,10 +23,21 @@ from lending.protocol.commands import (
     TaskSubmit,
     TaskWait,
 )
+from lending.protocol.effects.agent_io import (
+    HISTORY_SHARE,
+    Lack,
+    Mode,
+    Pool,
+    PoolsChanged,
+    Project,
+    RunEnded,
+    RunUsage,
+    Service,
+)
 from lending.protocol.lender.conversations import Conversations
-from lending.protocol.messages import Checkpoint, LeaseRenew, TaskOrder, TaskProgress, TaskResult
+from lending.protocol.messages.task_messages import Checkpoint, LeaseRenew, TaskOrder, TaskProgress, TaskResult
 from lending.protocol.migration.source import Moves
-from lending.protocol.transfers import Transfers
+from lending.protocol.transfers.service import Transfers
 from mesh.protocol.features import Feature
 from tests.support.borrower import batch, name_of, refused
 from tests.support.lenders import (

@@ -8,11 +8,11 @@ from collections import Counter
 import pytest
 from msgspec import Raw
 
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import Drain, GetLeases, TaskItem, TaskStop, TaskSubmit, TaskSubmitMany
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import Drain, GetLeases, TaskItem, TaskStop, TaskSubmit, TaskSubmitMany
 from lending.protocol.lender.runs import Runs
-from lending.protocol.messages import MAX_AHEAD, MAX_AHEAD_INPUT, TaskOrder, TaskResult
+from lending.protocol.messages.task_messages import MAX_AHEAD, MAX_AHEAD_INPUT, TaskOrder, TaskResult
 from mesh.protocol.outbox import pack
 from tests.support.cases import in_soak
 from tests.support.lenders import Tap, ask, ended, lenders, pool, shown

@@ -9,9 +9,8 @@ import pytest
 
 from consensus.governance.proposals import Choice
 from frontends.chat.waits import wait_of_turn
-from lending.protocol.agent_io import LocalTime, PoolsChanged
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import (
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import (
     BookAgents,
     CancelBooking,
     Drain,
@@ -22,8 +21,9 @@ from lending.protocol.commands import (
     TaskEvents,
 )
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import LocalTime, PoolsChanged
 from lending.protocol.lender.negotiation.calendar import Use, fuller_than
-from lending.protocol.messages import MAX_BOOKINGS
+from lending.protocol.messages.task_messages import MAX_BOOKINGS
 from mesh.api import routes
 from mesh.protocol.commands import FailureKind, Leave
 from mesh.protocol.config import VotingPolicy

@@ -2,12 +2,12 @@
 
 import pytest
 
-from lending.protocol.agent_io import RunUsage
 from lending.protocol.borrower.conversations.rewinding import RewindConversation
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import Drain, TaskOptions, TaskRemove, TaskSay, TaskStop, TaskSubmit
-from lending.protocol.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
-from lending.protocol.spending import micro_usd
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.task_commands import Drain, TaskOptions, TaskRemove, TaskSay, TaskStop, TaskSubmit
+from lending.protocol.costs.spending import micro_usd
+from lending.protocol.effects.agent_io import RunUsage
 from mesh.protocol.features import Feature
 from tests.support.borrower import refused
 from tests.support.lenders import (

@@ -5,12 +5,7 @@ from functools import partial
 import pytest
 
 from lending.protocol.borrower.coding.sent_requests import SentRequests
-from lending.protocol.commands import TaskEvents, TaskSay, TaskStop
-from lending.protocol.copies.removals import RemoveConversation
-from lending.protocol.directory.coding.asking import AskProject
-from lending.protocol.messages import Proposal, ReviewDecision, ReviewState
-from lending.protocol.request_messages import ReportedReview, RequestReport
-from lending.protocol.review_commands import (
+from lending.protocol.commands.review_commands import (
     AcceptReview,
     ListReviews,
     ListSentRequests,
@@ -18,6 +13,11 @@ from lending.protocol.review_commands import (
     SendReviewBack,
     TaskReview,
 )
+from lending.protocol.commands.task_commands import TaskEvents, TaskSay, TaskStop
+from lending.protocol.copies.removals import RemoveConversation
+from lending.protocol.directory.coding.asking import AskProject
+from lending.protocol.messages.request_messages import ReportedReview, RequestReport
+from lending.protocol.messages.task_messages import Proposal, ReviewDecision, ReviewState
 from tests.support.borrower import ask, refused, says, show, submit
 from tests.unit.lending.protocol.borrower.test_requesting import Turn
 from tests.unit.lending.protocol.test_change_requests import API, TEXT, Scene

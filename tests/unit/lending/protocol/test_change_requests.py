@@ -5,25 +5,25 @@ from dataclasses import replace
 import pytest
 
 from chaos.workloads.coding import MAINTAINER
-from lending.protocol.agent_io import PoolsChanged, RunUsage
 from lending.protocol.borrower.coding.sent_requests import SentRequests
 from lending.protocol.borrower.conversations.listing import DismissConversation
-from lending.protocol.commands import TaskSay, TaskStop, TaskSubmit
-from lending.protocol.copies.removals import RemoveConversation
-from lending.protocol.directory.coding.asking import AskProject
-from lending.protocol.directory.coding.requesting import RequestChange
-from lending.protocol.lender.audit.history import LentList
-from lending.protocol.lender.project import drafts
-from lending.protocol.messages import Proposal, ReviewDecision, ReviewState
-from lending.protocol.request_messages import ReportedReview, RequestCancel, RequestReport
-from lending.protocol.review_commands import (
+from lending.protocol.commands.review_commands import (
     AcceptReview,
     ListReceivedRequests,
     ListSentRequests,
     RejectReview,
     SendReviewBack,
 )
-from lending.protocol.spending import Usage
+from lending.protocol.commands.task_commands import TaskSay, TaskStop, TaskSubmit
+from lending.protocol.copies.removals import RemoveConversation
+from lending.protocol.costs.spending import Usage
+from lending.protocol.directory.coding.asking import AskProject
+from lending.protocol.directory.coding.requesting import RequestChange
+from lending.protocol.effects.agent_io import PoolsChanged, RunUsage
+from lending.protocol.lender.audit.history import LentList
+from lending.protocol.lender.project import drafts
+from lending.protocol.messages.request_messages import ReportedReview, RequestCancel, RequestReport
+from lending.protocol.messages.task_messages import Proposal, ReviewDecision, ReviewState
 from mesh.protocol.events import Notice
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack

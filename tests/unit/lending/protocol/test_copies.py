@@ -5,19 +5,19 @@ import dataclasses
 import pytest
 
 from chaos.workloads.coding import MAINTAINER
-from lending.protocol.agent_io import DeleteKept
-from lending.protocol.borrower.task import MAX_ATTEMPTS, Task
-from lending.protocol.chunk_io import DeleteChunks
-from lending.protocol.commands import MoveAgent, TaskList, TaskOptions, TaskRemove
+from lending.protocol.borrower.records.task import MAX_ATTEMPTS, Task
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.review_commands import ListReviews, RejectReview
+from lending.protocol.commands.task_commands import MoveAgent, TaskList, TaskOptions, TaskRemove
 from lending.protocol.copies.deletions import Deletions
 from lending.protocol.copies.removals import RemoveConversation
+from lending.protocol.effects.agent_io import DeleteKept
+from lending.protocol.effects.chunk_io import DeleteChunks
 from lending.protocol.lender.audit.history import LentList
 from lending.protocol.lender.conversations import Conversations
 from lending.protocol.lender.project.drafts import Drafts
 from lending.protocol.lender.runs import Runs
-from lending.protocol.messages import DeleteCopies
-from lending.protocol.plan_commands import PlanStep, RunPlan, ShowPlan
-from lending.protocol.review_commands import ListReviews, RejectReview
+from lending.protocol.messages.task_messages import DeleteCopies
 from mesh.protocol.commands import Leave
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.events import Command

@@ -7,7 +7,10 @@ import json
 
 import pytest
 
-from lending.protocol.agent_io import (
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import MoveAgent, TaskAnswer, TaskList, TaskRemove, TaskStop
+from lending.protocol.effects.agent_io import (
     AnswerStep,
     Awaited,
     EffectAsked,
@@ -18,10 +21,7 @@ from lending.protocol.agent_io import (
     StepResult,
     SubtaskRequest,
 )
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskRemove, TaskStop
-from lending.protocol.step_messages import StepRequest
+from lending.protocol.messages.step_messages import StepRequest
 from mesh.protocol.events import Notice
 from mesh.protocol.features import Feature
 from tests.support.backed import DECOY, SPARE, backed, copy_of, has_decoy, take_over

@@ -10,9 +10,9 @@ import sys
 import msgspec
 import pytest
 
-from lending.protocol import messages
-from lending.protocol.agent_io import MAX_NAMED, CheckedTree
-from lending.protocol.spending import Usage
+from lending.protocol.costs.spending import Usage
+from lending.protocol.effects.agent_io import MAX_NAMED, CheckedTree
+from lending.protocol.messages import task_messages as messages
 from mesh.protocol.core.sendable import for_earlier_versions, sendable
 from tests.support import earlier, message_layouts
 from wire import cbor

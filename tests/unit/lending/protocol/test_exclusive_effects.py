@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from chaos.workloads.workers import Payment
-from lending.protocol.agent_io import Mode
-from lending.protocol.commands import MoveAgent, TaskStop
-from lending.protocol.messages import EffectRequest, TaskResult
+from lending.protocol.commands.task_commands import MoveAgent, TaskStop
+from lending.protocol.effects.agent_io import Mode
+from lending.protocol.messages.task_messages import EffectRequest, TaskResult
 from mesh.protocol.effects import Send
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from lending.protocol.commands import GetAgents
+from lending.protocol.commands.task_commands import GetAgents
 from lending.protocol.lender.offers import OFFERS_PAUSE, OwnOffers
 from tests.support.borrower import pool, running, sim_of, submit, wait
 from tests.support.lenders import ask

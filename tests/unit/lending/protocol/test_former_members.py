@@ -2,15 +2,21 @@
 
 import pytest
 
-from chaos.checkers.departures import kept_for_former_members
+from chaos.checkers.tasks.departures import kept_for_former_members
 from chaos.workloads.coding import MAINTAINER
 from consensus.governance.proposals import Choice
-from lending.protocol.agent_io import DeleteKept, PoolsChanged
-from lending.protocol.chunk_io import DeleteChunks
-from lending.protocol.commands import GetAgents, RequestAgents, TaskRemove, TaskShow
+from lending.protocol.commands.review_commands import (
+    AcceptReview,
+    ListReviews,
+    RejectReview,
+    SendReviewBack,
+    ShowReview,
+)
+from lending.protocol.commands.task_commands import GetAgents, RequestAgents, TaskRemove, TaskShow
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import DeleteKept, PoolsChanged
+from lending.protocol.effects.chunk_io import DeleteChunks
 from lending.protocol.lender.audit.history import LentShow
-from lending.protocol.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack, ShowReview
 from mesh.protocol.commands import Leave
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.core.notices import Departed

@@ -7,13 +7,13 @@ import random
 
 import pytest
 
-from lending.protocol.agent_io import EffectAsked, Mode, RunEnded, StepResult
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import MoveAgent
-from lending.protocol.large_steps import PARTS_MISSING
+from lending.protocol.borrower.api.tree import ShowTree
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import MoveAgent
+from lending.protocol.effects.agent_io import EffectAsked, Mode, RunEnded, StepResult
 from lending.protocol.lender.step_transfers import DAMAGED, start_download, start_upload
-from lending.protocol.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
+from lending.protocol.messages.large_steps import PARTS_MISSING
+from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, copy_of, take_over
 from tests.support.borrower import ask, name_of, pool, says, show, sim_of

@@ -7,9 +7,7 @@ from typing import Any
 
 import pytest
 
-from lending.protocol.agent_io import Mode, Pool, RunCopied, RunEnded
-from lending.protocol.chunk_io import FindMissing
-from lending.protocol.commands import (
+from lending.protocol.commands.task_commands import (
     CancelMove,
     Drain,
     GetAgents,
@@ -17,10 +15,12 @@ from lending.protocol.commands import (
     MoveAgent,
     ReclaimMove,
 )
+from lending.protocol.effects.agent_io import Mode, Pool, RunCopied, RunEnded
+from lending.protocol.effects.chunk_io import FindMissing
 from lending.protocol.migration.retries import AGAIN
 from lending.protocol.migration.source import PATIENCE, Moves, Step
 from lending.protocol.migration.target import Arrivals
-from lending.protocol.transfers import Transfers
+from lending.protocol.transfers.service import Transfers
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import Notice

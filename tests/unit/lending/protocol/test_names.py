@@ -3,11 +3,11 @@
 import pytest
 
 from consensus.tickets import parse_ticket
-from lending.protocol.commands import GetAgents, RequestAgents, TaskList, TaskOptions, TaskSubmit
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan
+from lending.protocol.commands.task_commands import GetAgents, RequestAgents, TaskList, TaskOptions, TaskSubmit
+from lending.protocol.costs.spending import Usage
+from lending.protocol.costs.usage import GetUsage, Ledger
 from lending.protocol.lender.audit.history import LentList, LentStop
-from lending.protocol.plan_commands import PlanStep, RunPlan
-from lending.protocol.spending import Usage
-from lending.protocol.usage import GetUsage, Ledger
 from mesh.protocol.commands import Leave
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.outbox import Outbox

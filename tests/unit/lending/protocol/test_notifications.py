@@ -8,11 +8,18 @@ import msgspec
 import pytest
 
 from chaos.scenarios.actions import Ask
-from lending.protocol.agent_io import RunOutput
-from lending.protocol.commands import TaskAnswer, TaskItem, TaskOptions, TaskSay, TaskStop, TaskSubmitMany
-from lending.protocol.notify_io import Notify, NotifyConfigured
-from lending.protocol.plan_commands import PlanStep, RunPlan
-from lending.protocol.task_events import Answered, Question, encode
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan
+from lending.protocol.commands.task_commands import (
+    TaskAnswer,
+    TaskItem,
+    TaskOptions,
+    TaskSay,
+    TaskStop,
+    TaskSubmitMany,
+)
+from lending.protocol.common.task_events import Answered, Question, encode
+from lending.protocol.effects.agent_io import RunOutput
+from lending.protocol.effects.notify_io import Notify, NotifyConfigured
 from tests.support.lenders import ask, coder, ended, lenders, shown, submit, tell
 from wire.time import SECOND
 

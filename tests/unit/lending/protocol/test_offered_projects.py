@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from chaos.workloads.coding import MAINTAINER
-from lending.protocol.agent_io import ProjectSeen
-from lending.protocol.commands import GetAgents, TaskSubmit
+from lending.protocol.commands.review_commands import ListReviews, RejectReview
+from lending.protocol.commands.task_commands import GetAgents, TaskSubmit
 from lending.protocol.directory.coding.asking import AskProject
+from lending.protocol.effects.agent_io import ProjectSeen
 from lending.protocol.lender.audit.history import LentShow
 from lending.protocol.lender.project import drafts, reviews
-from lending.protocol.review_commands import ListReviews, RejectReview
 from mesh.protocol.events import Notice
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit
 from tests.support.outcomes import failed_with

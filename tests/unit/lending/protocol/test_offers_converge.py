@@ -4,10 +4,10 @@ import pytest
 
 from consensus.governance.proposals import Choice
 from frontends.text.offers import free_text
-from lending.protocol.agent_io import AgentGone, AgentReady, PoolsChanged
-from lending.protocol.commands import GetAgents
+from lending.protocol.commands.task_commands import GetAgents
 from lending.protocol.config import NodeConfig
-from lending.protocol.messages import AgentOffers, Offer
+from lending.protocol.effects.agent_io import AgentGone, AgentReady, PoolsChanged
+from lending.protocol.messages.task_messages import AgentOffers, Offer
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.messages import Ping
 from mesh.protocol.peers.declarations import Declarations

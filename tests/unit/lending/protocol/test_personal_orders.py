@@ -3,9 +3,9 @@
 import pytest
 
 from lending.protocol.borrower.conversations.rewinding import RewindConversation
-from lending.protocol.chunk_io import DeleteChunks
-from lending.protocol.commands import MoveAgent, TaskSay, TaskSubmit
+from lending.protocol.commands.task_commands import MoveAgent, TaskSay, TaskSubmit
 from lending.protocol.copies.removals import RemoveConversation
+from lending.protocol.effects.chunk_io import DeleteChunks
 from mesh.protocol.features import Feature
 from tests.support.lenders import ask, coder, ended, forget_feature, lenders, needed, pool, start_at, submit
 from tests.support.outcomes import mentions

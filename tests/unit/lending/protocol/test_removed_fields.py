@@ -18,7 +18,7 @@ from pydantic import (
 )
 
 from lending.protocol.schemas.removed_fields import RemovedFields
-from zenmesh.agent.values import reads_undeclared
+from zenmesh.agent.conversion.typed_json import reads_undeclared
 
 
 def model(**fields: Any) -> type[BaseModel]:

@@ -7,7 +7,7 @@ import pytest
 from chaos.simulator.world import World
 from consensus.governance.actions import Priority
 from consensus.governance.proposals import Choice
-from lending.protocol.commands import GetLeases, ReleaseAgent, RequestAgents
+from lending.protocol.commands.task_commands import GetLeases, ReleaseAgent, RequestAgents
 from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import Propose
 from mesh.protocol.config import VotingPolicy

@@ -8,15 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.workloads.coding import MAINTAINER
-from lending.protocol.agent_io import Change, RunUsage
-from lending.protocol.borrower.derivation import MAX_SENT_BACK
-from lending.protocol.commands import GetAgents, MoveAgent, TaskEvents, TaskRemove, TaskSay, TaskStop, TaskSubmit
-from lending.protocol.lender.conversations import Conversations
-from lending.protocol.lender.project import reviews
-from lending.protocol.lender.project.drafts import ASKED_BEFORE, SENT_BACK, Drafts
-from lending.protocol.lender.runs import Runs
-from lending.protocol.messages import ReviewAck, ReviewDecision, ReviewState, TaskOrder
-from lending.protocol.review_commands import (
+from lending.protocol.borrower.api.derivation import MAX_SENT_BACK
+from lending.protocol.commands.review_commands import (
     AcceptReview,
     ListReviews,
     RejectReview,
@@ -24,7 +17,22 @@ from lending.protocol.review_commands import (
     ShowReview,
     TaskReview,
 )
-from lending.protocol.review_io import BasesCompared, CompareBases, MakeBranch, NotifyReview
+from lending.protocol.commands.task_commands import (
+    GetAgents,
+    MoveAgent,
+    TaskEvents,
+    TaskRemove,
+    TaskSay,
+    TaskStop,
+    TaskSubmit,
+)
+from lending.protocol.effects.agent_io import Change, RunUsage
+from lending.protocol.effects.review_io import BasesCompared, CompareBases, MakeBranch, NotifyReview
+from lending.protocol.lender.conversations import Conversations
+from lending.protocol.lender.project import reviews
+from lending.protocol.lender.project.drafts import ASKED_BEFORE, SENT_BACK, Drafts
+from lending.protocol.lender.runs import Runs
+from lending.protocol.messages.task_messages import ReviewAck, ReviewDecision, ReviewState, TaskOrder
 from mesh.protocol.commands import GetStatus, Leave
 from mesh.protocol.events import Command, Notice
 from mesh.protocol.features import Feature

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from lending.protocol.agent_io import AgentReady, RunEnded, RunSaved
-from lending.protocol.commands import TaskStop
+from lending.protocol.commands.task_commands import TaskStop
+from lending.protocol.effects.agent_io import AgentReady, RunEnded, RunSaved
 from mesh.protocol.features import Feature
 from tests.support.lenders import Row, ask, ended, forget_feature, lenders, needed, pool, restart, start_at, tell
 from tests.support.simulated_agents import SimulatedAgents

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.agent_io import AgentReady, Mode, RunSaved
+from lending.protocol.effects.agent_io import AgentReady, Mode, RunSaved
 from mesh.protocol.features import Feature
 from tests.support.lenders import ended, forget_feature, lenders, pool, restart, start_at, submit, tell
 from wire.time import SECOND

@@ -10,11 +10,11 @@ from functools import partial
 import pytest
 
 from chaos.workloads import workers
-from lending.protocol.agent_io import AgentReady, PoolsChanged, SchemaDeployed
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import Drain, TaskSubmit
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import Drain, TaskSubmit
 from lending.protocol.directory.schemas import GetSchema
 from lending.protocol.directory.unfinished_inputs import GetUnfinished
+from lending.protocol.effects.agent_io import AgentReady, PoolsChanged, SchemaDeployed
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.events import Notice
 from mesh.protocol.features import Feature

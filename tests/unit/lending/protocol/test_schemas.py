@@ -8,9 +8,9 @@ import json
 import pytest
 
 from frontends.cli.work.agent_schemas import summarize
-from lending.protocol.agent_io import AgentReady
-from lending.protocol.commands import GetAgents
+from lending.protocol.commands.task_commands import GetAgents
 from lending.protocol.directory.schemas import GetSchema
+from lending.protocol.effects.agent_io import AgentReady
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest, parse_schema
 from mesh.protocol.commands import FailureKind
 from tests.support.lenders import Tap, ask, ended, forge, lenders, pool, restart, shown, submit, tell

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from lending.protocol.agent_io import Mode
-from lending.protocol.commands import BookAgents, GetLeases
+from lending.protocol.commands.task_commands import BookAgents, GetLeases
+from lending.protocol.effects.agent_io import Mode
 from tests.support.borrower import ask, batch, pool, sim_of
 from tests.support.lenders import restart
 from wire.time import SECOND

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from lending.protocol.agent_io import Pool, StartStandby
 from lending.protocol.borrower.coding.standby import TaskStandby
-from lending.protocol.commands import Drain
-from lending.protocol.messages import StandbyRequest
+from lending.protocol.commands.task_commands import Drain
+from lending.protocol.effects.agent_io import Pool, StartStandby
+from lending.protocol.messages.task_messages import StandbyRequest
 from mesh.protocol.features import Feature
 from tests.support.lenders import Tap, ask, coder, ended, forge, forget_feature, lenders, pool, start_at, submit
 from tests.support.small_swarms import SimFederation

@@ -9,10 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.workloads.dialogue import heard_in
-from lending.protocol.agent_io import Pool, Reply, RunEnded, RunOutput
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import (
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import (
     CancelMove,
     Drain,
     GetAgents,
@@ -23,9 +22,10 @@ from lending.protocol.commands import (
     TaskStop,
     TaskSubmit,
 )
-from lending.protocol.messages import MAX_REMARKS, MAX_WAITING_S, Choices, Remark, TaskSteer
+from lending.protocol.common.task_events import Plan, encode
+from lending.protocol.effects.agent_io import Pool, Reply, RunEnded, RunOutput
+from lending.protocol.messages.task_messages import MAX_REMARKS, MAX_WAITING_S, Choices, Remark, TaskSteer
 from lending.protocol.migration.messages import MoveAnswer, MoveRequest
-from lending.protocol.task_events import Plan, encode
 from mesh.protocol.features import Feature
 from tests.support.borrower import refused
 from tests.support.lenders import (

@@ -7,12 +7,12 @@ import random
 
 import pytest
 
-from lending.protocol.agent_io import RunEnded, StreamsWritten
-from lending.protocol.borrower.stream_groups import ReadStreams, StreamReader
-from lending.protocol.commands import TaskStream
-from lending.protocol.messages import TaskOutput
-from lending.protocol.stream_batches import StreamPart, StreamParts
-from lending.protocol.streams import Written
+from lending.protocol.borrower.streams.groups import ReadStreams, StreamReader
+from lending.protocol.commands.task_commands import TaskStream
+from lending.protocol.common.streams import Written
+from lending.protocol.effects.agent_io import RunEnded, StreamsWritten
+from lending.protocol.messages.stream_batches import StreamPart, StreamParts
+from lending.protocol.messages.task_messages import TaskOutput
 from mesh.protocol.events import Command
 from tests.support.borrower import name_of, pool, refused, running, says, sim_of
 from tests.support.lenders import Tap, ask, tell

@@ -8,11 +8,11 @@ import random
 import pytest
 
 from lending.agents.run.stream import RunStream
-from lending.protocol.agent_io import RunEnded, RunOutput, StepAsked, StepQuestion
-from lending.protocol.borrower.stream_log import StreamLog
-from lending.protocol.commands import TaskAnswer, TaskEvents, TaskLogs, TaskStop, TaskStream
-from lending.protocol.messages import TaskOutput, TaskResult
-from lending.protocol.streams import Written
+from lending.protocol.borrower.streams.log import StreamLog
+from lending.protocol.commands.task_commands import TaskAnswer, TaskEvents, TaskLogs, TaskStop, TaskStream
+from lending.protocol.common.streams import Written
+from lending.protocol.effects.agent_io import RunEnded, RunOutput, StepAsked, StepQuestion
+from lending.protocol.messages.task_messages import TaskOutput, TaskResult
 from mesh.protocol.discovery import handshake
 from mesh.protocol.events import Notice
 from mesh.protocol.features import FEATURES, Feature

@@ -8,11 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lending.protocol.agent_io import RunOutput
-from lending.protocol.commands import TaskEvents, TaskLogs
-from lending.protocol.messages import OutputLine, TaskOutput, TaskProgress
-from lending.protocol.spending import Usage
-from lending.protocol.task_events import (
+from lending.protocol.commands.task_commands import TaskEvents, TaskLogs
+from lending.protocol.common.task_events import (
     KINDS,
     MAX_EVENT,
     MAX_TODOS,
@@ -26,6 +23,9 @@ from lending.protocol.task_events import (
     decode,
     encode,
 )
+from lending.protocol.costs.spending import Usage
+from lending.protocol.effects.agent_io import RunOutput
+from lending.protocol.messages.task_messages import OutputLine, TaskOutput, TaskProgress
 from mesh.protocol.discovery import handshake
 from mesh.protocol.features import FEATURES
 from tests.support.borrower import ask, pool, restart, running, says, sim_of, wait

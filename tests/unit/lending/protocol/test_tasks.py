@@ -8,12 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from consensus.governance.state import Policy
-from lending.protocol.agent_io import AgentGone, Pool
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.check_io import CHECKER
-from lending.protocol.chunk_io import FindMissing
-from lending.protocol.commands import (
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import (
     GetAgents,
     GetLeases,
     ReleaseAgent,
@@ -26,6 +23,9 @@ from lending.protocol.commands import (
     TaskWait,
 )
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import AgentGone, Pool
+from lending.protocol.effects.check_io import CHECKER
+from lending.protocol.effects.chunk_io import FindMissing
 from mesh.protocol.commands import FailureKind, Propose, Vote
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.core.agent_limit import max_agents_of
@@ -257,7 +257,7 @@ def test_task_is_not_running_while_its_directory_is_being_transferred(monkeypatc
     task = submit(sim, files="ab" * 32)
     sim.world.run(2 * SECOND)
     assert show(sim, task)["note"] == "its directory is on the way"
-    monkeypatch.setattr("lending.protocol.transfers.Transfers.permille", lambda self, root: 409)
+    monkeypatch.setattr("lending.protocol.transfers.service.Transfers.permille", lambda self, root: 409)
     sim.world.run(SECOND // 2)
     assert (show(sim, task)["note"], show(sim, task)["progress"]) == ("its directory is on the way: 40%", 0)
     sim.world.run(3 * SECOND)
@@ -275,7 +275,7 @@ def test_unfetched_files_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert kept(sim.world.now) == [b"r" * 32]
     sim.world.run(5 * SECOND)
     assert kept(sim.world.now) == [b"r" * 32], "in the archive too"
-    monkeypatch.setattr("lending.protocol.borrower.store.KEEP_FILES_MS", 1000)
+    monkeypatch.setattr("lending.protocol.borrower.records.store.KEEP_FILES_MS", 1000)
     sim.world.run(61 * SECOND)
     assert (kept(sim.world.now), show(sim, task)["files"]) == ([], None)
 
@@ -566,7 +566,7 @@ def test_last_result_of_a_conversation_survives_a_long_absence(monkeypatch: pyte
         last = turns[-1]["id"]
     assert [turn["state"] for turn in turns] == ["DONE", "DONE", "FAILED"]
     for limit, kept in (("KEEP_FILES_MS", {b"2" * 32, b"3" * 32}), ("KEEP_LAST_WORK_MS", set())):
-        monkeypatch.setattr(f"lending.protocol.borrower.store.{limit}", 1000)
+        monkeypatch.setattr(f"lending.protocol.borrower.records.store.{limit}", 1000)
         sim.world.run(5 * SECOND)
         assert set(sim.node("alpha").services.find(TaskStore).roots(sim.world.now)) == kept
         assert {bytes.fromhex(root) for turn in turns if (root := show(sim, turn)["files"])} == kept

@@ -8,12 +8,12 @@ import sys
 
 import pytest
 
-from lending.protocol.agent_io import StepAsked, SubtaskRequest
-from lending.protocol.borrower.queue import requirements_of
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.messages import MAX_VALUE, TaskOrder
-from lending.protocol.tracing import RunTrace
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.queue import requirements_of
+from lending.protocol.common.tracing import RunTrace
+from lending.protocol.effects.agent_io import StepAsked, SubtaskRequest
+from lending.protocol.messages.task_messages import MAX_VALUE, TaskOrder
 from mesh.protocol.core.sendable import sendable
 from mesh.protocol.parsing import parse
 from tests.support import earlier

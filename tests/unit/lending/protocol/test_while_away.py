@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.agent_io import Lack, RunOutput
 from lending.protocol.borrower.conversations.listing import DismissConversation, ShowConversation
-from lending.protocol.commands import GetAgents, TaskAnswer, TaskEvents, TaskSubmit
-from lending.protocol.task_events import Answered, Field, Question, ToolEnd, encode
+from lending.protocol.commands.task_commands import GetAgents, TaskAnswer, TaskEvents, TaskSubmit
+from lending.protocol.common.task_events import Answered, Field, Question, ToolEnd, encode
+from lending.protocol.effects.agent_io import Lack, RunOutput
 from tests.support.borrower import refused
 from tests.support.lenders import ask, coder, ended, lenders, restart, shown, start_at, submit, tell
 from tests.support.outcomes import mentions, warns

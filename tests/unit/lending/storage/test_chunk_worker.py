@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from lending.protocol.chunk_io import ChunkStored, StoreChunk
+from lending.protocol.effects.chunk_io import ChunkStored, StoreChunk
 from lending.storage.chunk_worker import ChunkWorker
 from lending.storage.chunks import ChunkStore
 from wire.ids import PeerId, sha256

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.archive_io import ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
+from lending.protocol.effects.archive_io import ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
 from lending.protocol.shared.archive_io import CopiedPage, SharedArchiveUpdated, UpdateSharedArchive
 from lending.storage.shared_archive import MemorySharedArchive, SharedArchive
 from lending.storage.task_archive import MemoryArchive

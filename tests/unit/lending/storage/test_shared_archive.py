@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.archive_io import ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
+from lending.protocol.effects.archive_io import ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
 from lending.protocol.shared.archive_io import CopiedPage, UpdateSharedArchive
 from lending.storage.shared_archive import Export, SharedArchive
 

@@ -11,7 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from lending.protocol.archive_io import STEP_PREFIX, ArchivedEffect, ArchivedTask, Retention, Search, WriteArchive
+from lending.protocol.effects.archive_io import (
+    STEP_PREFIX,
+    ArchivedEffect,
+    ArchivedTask,
+    Retention,
+    Search,
+    WriteArchive,
+)
 from lending.storage.task_archive import ROW_BYTES, MemoryArchive, SqliteArchive
 from wire.errors import StoreError
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from lending.protocol.borrower.notifications import Notifications
+from lending.protocol.borrower.monitoring.notifications import Notifications
 from mesh.protocol.commands import FailureKind, Invite, Propose, Vote
 from tests.support.governed import decisions, refused, result, sim_of, status, swarm_hex
 from tests.support.outcomes import warns

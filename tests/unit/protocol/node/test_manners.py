@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from crdt import batch, fork
 from crdt.ops import Op, OpKind
 from crdt.replica import Replica
-from lending.protocol.transfers import PATIENCE
+from lending.protocol.transfers.service import PATIENCE
 from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import GossipReceived, MessageReceived

@@ -6,11 +6,11 @@ import pytest
 
 from lending.protocol.backups import stream
 from lending.protocol.backups.sessions import list_sessions
+from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.sessions import expected
 from lending.protocol.borrower.sessions.service import ListSessions, RemoveSession, ShowSession
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import TaskRemove, TaskSubmit
-from lending.protocol.step_messages import state_digest
+from lending.protocol.commands.task_commands import TaskRemove, TaskSubmit
+from lending.protocol.messages.step_messages import state_digest
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, copy_of, take_over
 from tests.support.borrower import ask, refused, submit

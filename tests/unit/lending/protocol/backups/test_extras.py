@@ -3,21 +3,21 @@
 import pytest
 
 from chaos.workloads.coding import MAINTAINER
-from lending.protocol.agent_io import RunUsage
 from lending.protocol.backups.extras import PASSED_OVER
 from lending.protocol.backups.messages import Parcel, WorkCopy
 from lending.protocol.borrower.conversations.listing import ListConversations, ShowConversation
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.call_io import ForTask
-from lending.protocol.commands import (
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.review_commands import AcceptReview, ShowReview
+from lending.protocol.commands.task_commands import (
     TaskOptions,
     TaskRemove,
     TaskStop,
     TaskSubmit,
 )
 from lending.protocol.copies.removals import RemoveConversation
-from lending.protocol.plan_commands import PlanStep, RunPlan, ShowPlan
-from lending.protocol.review_commands import AcceptReview, ShowReview
+from lending.protocol.effects.agent_io import RunUsage
+from lending.protocol.effects.call_io import ForTask
 from mesh.protocol.outbox import pack
 from tests.support.backed import (
     DECOY,

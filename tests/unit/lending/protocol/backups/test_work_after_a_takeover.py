@@ -3,10 +3,11 @@
 import pytest
 
 from chaos.workloads.coding import MAINTAINER
-from lending.protocol.agent_io import Mode, PoolsChanged, RunUsage
 from lending.protocol.backups.copier import Copier
 from lending.protocol.backups.messages import WorkCopy
-from lending.protocol.commands import (
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.review_commands import AcceptReview, ListReviews
+from lending.protocol.commands.task_commands import (
     BookAgents,
     GetAgents,
     GetLeases,
@@ -18,13 +19,12 @@ from lending.protocol.commands import (
     TaskSubmit,
 )
 from lending.protocol.copies.removals import RemoveConversation
+from lending.protocol.effects.agent_io import Mode, PoolsChanged, RunUsage
 from lending.protocol.lender.blocks import Unblock
 from lending.protocol.lender.conversations import Conversations
-from lending.protocol.messages import DeleteCopies
+from lending.protocol.messages.task_messages import DeleteCopies
 from lending.protocol.migration.target import Arrivals
-from lending.protocol.plan_commands import PlanStep, RunPlan, ShowPlan
 from lending.protocol.reports.federation_status import GetFederationAgents
-from lending.protocol.review_commands import AcceptReview, ListReviews
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived

@@ -12,7 +12,7 @@ import pydantic
 import pytest
 
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer
-from zenmesh.agent.values import json_schema
+from zenmesh.agent.conversion.typed_json import json_schema
 
 
 class Line(pydantic.BaseModel, extra="forbid"):

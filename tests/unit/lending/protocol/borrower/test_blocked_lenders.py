@@ -2,10 +2,10 @@
 
 import pytest
 
-from lending.protocol.agent_io import PoolsChanged
-from lending.protocol.commands import RequestAgents, TaskOptions, TaskSubmit
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.task_commands import RequestAgents, TaskOptions, TaskSubmit
+from lending.protocol.effects.agent_io import PoolsChanged
 from lending.protocol.lender.blocks import Blocked, Blocks
-from lending.protocol.plan_commands import PlanStep, RunPlan, ShowPlan
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.node.leftovers import is_federation_file, is_federation_record

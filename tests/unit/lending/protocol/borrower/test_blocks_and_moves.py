@@ -2,8 +2,8 @@
 
 import pytest
 
-from lending.protocol.agent_io import PoolsChanged
-from lending.protocol.commands import GetMoves, MoveAgent
+from lending.protocol.commands.task_commands import GetMoves, MoveAgent
+from lending.protocol.effects.agent_io import PoolsChanged
 from lending.protocol.migration.messages import MoveRequest
 from tests.support.lenders import Tap, ask, coder, ended, lenders, pool, restart, start_at, tell
 from wire.time import SECOND

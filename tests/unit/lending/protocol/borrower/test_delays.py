@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.borrower import delays, submission
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.commands import TaskList, TaskStop, TaskSubmit
+from lending.protocol.borrower.api import submission
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling import delays
+from lending.protocol.commands.task_commands import TaskList, TaskStop, TaskSubmit
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, batch, pool, refused, show, sim_of, submit, wait

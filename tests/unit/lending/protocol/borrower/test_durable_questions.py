@@ -6,14 +6,14 @@ import msgspec
 import pytest
 
 from chaos.scenarios.actions import Ask
-from lending.protocol.agent_io import Awaited, StepQuestion, StepResult, SubtaskRequest
-from lending.protocol.borrower.durable_steps import Steps
 from lending.protocol.borrower.questions.service import ListQuestions
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskAnswer, TaskStop, TaskWait
-from lending.protocol.messages import TaskCancel, TaskResult
-from lending.protocol.step_messages import StepAnswer, StepRequest
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.steps.durable_steps import Steps
+from lending.protocol.commands.task_commands import TaskAnswer, TaskStop, TaskWait
+from lending.protocol.effects.agent_io import Awaited, StepQuestion, StepResult, SubtaskRequest
+from lending.protocol.messages.step_messages import StepAnswer, StepRequest
+from lending.protocol.messages.task_messages import TaskCancel, TaskResult
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox, pack
@@ -58,8 +58,8 @@ def open_questions(sim, **fields) -> list[str]:
 
 def test_waiting_uses_no_slot_retry_deadline_or_place_in_the_queue(world, monkeypatch) -> None:
     sim, agents = world
-    monkeypatch.setattr("lending.protocol.borrower.submission.MAX_QUEUE", 1)
-    monkeypatch.setattr("lending.protocol.borrower.task.MAX_WAITING_S", 1)
+    monkeypatch.setattr("lending.protocol.borrower.api.submission.MAX_QUEUE", 1)
+    monkeypatch.setattr("lending.protocol.borrower.records.task.MAX_WAITING_S", 1)
     tasks = [suspended(sim, swarms=("beta",), deadline_s=5, retries=0) for _ in range(3)]
     assert wait(sim, submit(sim, swarms=("beta",)))["state"] == "DONE"
     sim.world.run(20 * SECOND)

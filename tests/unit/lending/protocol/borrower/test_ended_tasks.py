@@ -9,9 +9,8 @@ from dataclasses import replace
 import pytest
 from msgspec import msgpack
 
-from lending.protocol.archive_io import ArchiveWritten
-from lending.protocol.borrower.store import DAY_MS, TaskStore
-from lending.protocol.commands import (
+from lending.protocol.borrower.records.store import DAY_MS, TaskStore
+from lending.protocol.commands.task_commands import (
     CancelBatch,
     TaskGetOutput,
     TaskList,
@@ -20,6 +19,7 @@ from lending.protocol.commands import (
     TaskState,
     TaskWaitMany,
 )
+from lending.protocol.effects.archive_io import ArchiveWritten
 from lending.storage.task_archive import _with_checksum
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.effects import RecordKind
@@ -71,7 +71,7 @@ def test_crash_during_archiving_keeps_exactly_one_copy_of_the_task(written: bool
 
 @pytest.mark.long
 def test_archived_tasks_leave_the_journal(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lending.protocol.borrower.store.COMPACT_AFTER", 10)
+    monkeypatch.setattr("lending.protocol.borrower.records.store.COMPACT_AFTER", 10)
     sim, _ = sim_of({"beta": (pool(),)})
     ask(sim, "alpha", batch(10))
     sim.world.run(3 * SECOND)

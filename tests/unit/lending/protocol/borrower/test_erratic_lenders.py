@@ -6,9 +6,10 @@ import random
 
 import pytest
 
-from lending.protocol.agent_io import Mode
-from lending.protocol.commands import Drain, RequestAgents, TaskList, TaskStop, TaskSubmit
-from lending.protocol.messages import (
+from lending.protocol.commands.task_commands import Drain, RequestAgents, TaskList, TaskStop, TaskSubmit
+from lending.protocol.costs.spending import MAX_TOKENS, Usage
+from lending.protocol.effects.agent_io import Mode
+from lending.protocol.messages.task_messages import (
     EffectRequest,
     LeaseState,
     OutputLine,
@@ -17,7 +18,6 @@ from lending.protocol.messages import (
     TaskProgress,
     TaskResult,
 )
-from lending.protocol.spending import MAX_TOKENS, Usage
 from tests.support.borrower import ask, batch, overhear, pool, restart, running, says, sim_of, status
 from tests.support.small_swarms import SimFederation
 from wire import cbor

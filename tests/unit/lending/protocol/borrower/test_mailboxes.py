@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.agent_io import Awaited, EffectAsked, StepAsked, StepQuestion, StepResult
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.questions.service import DurableQuestions, ListQuestions
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.store import DAY_MS, TaskStore
-from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import TaskAnswer, TaskRemove
+from lending.protocol.borrower.records.store import DAY_MS, TaskStore
+from lending.protocol.commands.task_commands import TaskAnswer, TaskRemove
+from lending.protocol.effects.agent_io import Awaited, EffectAsked, StepAsked, StepQuestion, StepResult
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, refused, show, submit

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.commands import TaskSubmit
+from lending.protocol.commands.task_commands import TaskSubmit
 from tests.support.borrower import pool, refused, show, sim_of, submit, wait
 from tests.support.outcomes import mentions
 from wire.time import SECOND

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from chaos.workloads.coding import CODER
-from lending.protocol.agent_io import Mode, PoolsChanged, ProjectSeen, RunUsage
 from lending.protocol.borrower.conversations.listing import ListConversations
-from lending.protocol.call_io import ForTask
-from lending.protocol.commands import TaskAnswer, TaskEvents, TaskStop, TaskSubmit
+from lending.protocol.commands.task_commands import TaskAnswer, TaskEvents, TaskStop, TaskSubmit
+from lending.protocol.common.task_events import Answered, Question, encode
+from lending.protocol.costs.spending import Usage
 from lending.protocol.directory.coding.asking import MAX_QUESTIONS, AskProject, ListAskable
-from lending.protocol.messages import OutputLine, TaskOutput, TaskProgress
-from lending.protocol.spending import Usage
-from lending.protocol.task_events import Answered, Question, encode
+from lending.protocol.effects.agent_io import Mode, PoolsChanged, ProjectSeen, RunUsage
+from lending.protocol.effects.call_io import ForTask
+from lending.protocol.messages.task_messages import OutputLine, TaskOutput, TaskProgress
 from mesh.protocol.features import Feature
 from tests.support.borrower import ask, name_of, pool, refused, restart, running, says, show, sim_of, submit, wait
 from tests.support.lenders import tell

@@ -5,14 +5,14 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from lending.protocol.agent_io import AnswerCall, ProjectSeen, RunCall
 from lending.protocol.borrower.conversations.listing import ShowConversation
 from lending.protocol.borrower.conversations.rewinding import RewindConversation
-from lending.protocol.call_io import ForTask
-from lending.protocol.commands import TaskStop
+from lending.protocol.commands.task_commands import TaskStop
+from lending.protocol.costs.spending import Usage
 from lending.protocol.directory.coding.asking import MAX_ANSWER, AskProject, CancelQuestion, WaitForAnswer
-from lending.protocol.messages import TaskProgress
-from lending.protocol.spending import Usage
+from lending.protocol.effects.agent_io import AnswerCall, ProjectSeen, RunCall
+from lending.protocol.effects.call_io import ForTask
+from lending.protocol.messages.task_messages import TaskProgress
 from mesh.protocol.outbox import Outbox
 from tests.support.borrower import ask, name_of, refused, restart, says, show, sim_of, submit
 from tests.support.lenders import tell

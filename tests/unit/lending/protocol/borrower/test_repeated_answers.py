@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.agent_io import StepQuestion
 from lending.protocol.borrower.questions.service import DurableQuestions
-from lending.protocol.commands import TaskAnswer
+from lending.protocol.commands.task_commands import TaskAnswer
+from lending.protocol.effects.agent_io import StepQuestion
 from tests.support.borrower import ask, refused, show
 from tests.unit.lending.protocol.borrower.test_replay_support import start
 from tests.unit.lending.protocol.test_durable_steps import Worker

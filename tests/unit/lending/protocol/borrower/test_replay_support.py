@@ -6,12 +6,12 @@ import json
 
 import pytest
 
-from lending.protocol.agent_io import Awaited, EffectAsked, Mode, RunEnded, StepQuestion, SubtaskRequest
-from lending.protocol.borrower.cleanups import Cleanups
+from lending.protocol.borrower.api.reruns import TaskFind, TaskRetry
+from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.questions.service import ListQuestions
-from lending.protocol.borrower.reruns import TaskFind, TaskRetry
-from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import CancelBatch, MoveAgent, TaskAnswer, TaskList, TaskStop
+from lending.protocol.borrower.scheduling.cleanups import Cleanups
+from lending.protocol.commands.task_commands import CancelBatch, MoveAgent, TaskAnswer, TaskList, TaskStop
+from lending.protocol.effects.agent_io import Awaited, EffectAsked, Mode, RunEnded, StepQuestion, SubtaskRequest
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, pool, refused, show, sim_of, wait
@@ -20,8 +20,8 @@ from tests.unit.lending.protocol.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh import agent_contract
-from zenmesh.agent.history import ERROR, STARTED, Entry
-from zenmesh.agent.stored_errors import describe_error
+from zenmesh.agent.replay.history import ERROR, STARTED, Entry
+from zenmesh.agent.replay.stored_errors import describe_error
 from zenmesh.agent_contract import CANCELLED, HAS_HANDLERS, TIMER, page_name
 
 SLEEP = TIMER + "trial"
@@ -144,7 +144,7 @@ def test_a_cancelled_task_with_handlers_gets_one_cleanup_task(moment: str, monke
     with monkeypatch.context() as patch:
         if moment == "before a crash":  # its record is lost, but not that of the cancellation
             patch.setattr(Cleanups, "_start", lambda *_: None)
-            patch.setattr("lending.protocol.borrower.store.ARCHIVE_WITHIN", 60 * SECOND)
+            patch.setattr("lending.protocol.borrower.records.store.ARCHIVE_WITHIN", 60 * SECOND)
         worker.cancel()
     worker.send(HAS_HANDLERS, b"null") if moment == "after" else sim.restart("alpha")
     order = cleanup_run(worker)

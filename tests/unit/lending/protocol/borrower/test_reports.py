@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.agent_io import AgentReady, Mode
-from lending.protocol.borrower.live import MAX_CHARACTERS
-from lending.protocol.commands import Drain, GetLeases, TaskEvents, TaskStop, TaskSubmit
-from lending.protocol.messages import (
+from lending.protocol.borrower.records.live import MAX_CHARACTERS
+from lending.protocol.commands.task_commands import Drain, GetLeases, TaskEvents, TaskStop, TaskSubmit
+from lending.protocol.costs.spending import Usage
+from lending.protocol.costs.usage import GetUsage
+from lending.protocol.effects.agent_io import AgentReady, Mode
+from lending.protocol.messages.task_messages import (
     EffectRequest,
     LeaseState,
     OutputLine,
@@ -17,8 +19,6 @@ from lending.protocol.messages import (
     TaskProgress,
     TaskResult,
 )
-from lending.protocol.spending import Usage
-from lending.protocol.usage import GetUsage
 from mesh.protocol.events import Notice
 from tests.support.borrower import ask, overhear, pool, refused, restart, running, says, show, sim_of, submit, wait
 from tests.support.outcomes import ended_with, warns

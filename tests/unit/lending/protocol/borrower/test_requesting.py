@@ -9,17 +9,17 @@ import pytest
 from chaos.workloads.coding import CODER, MAINTAINER
 from frontends.mcp.tools import Tools
 from lending.coding.acp.project_tools import ProjectTools
-from lending.protocol.agent_io import PoolsChanged, RunUsage
 from lending.protocol.borrower.conversations.listing import ShowConversation
-from lending.protocol.call_io import ForTask
-from lending.protocol.commands import TaskAnswer, TaskEvents, TaskList, TaskStop
+from lending.protocol.commands.review_commands import AcceptReview, ListReviews, ListSentRequests, SendReviewBack
+from lending.protocol.commands.task_commands import TaskAnswer, TaskEvents, TaskList, TaskStop
+from lending.protocol.costs.spending import Usage
 from lending.protocol.directory.coding.asking import AskProject
 from lending.protocol.directory.coding.requesting import RequestChange
+from lending.protocol.effects.agent_io import PoolsChanged, RunUsage
+from lending.protocol.effects.call_io import ForTask
+from lending.protocol.effects.notify_io import Notify, NotifyConfigured
 from lending.protocol.lender.audit.history import LentList
-from lending.protocol.messages import TaskProgress
-from lending.protocol.notify_io import Notify, NotifyConfigured
-from lending.protocol.review_commands import AcceptReview, ListReviews, ListSentRequests, SendReviewBack
-from lending.protocol.spending import Usage
+from lending.protocol.messages.task_messages import TaskProgress
 from tests.support.borrower import ask, name_of, pool, refused, restart, running, says, show, sim_of, submit
 from tests.support.commands import serving_sim
 from tests.support.lenders import tell

@@ -7,16 +7,16 @@ from base64 import b64decode
 import msgspec
 import pytest
 
-from lending.protocol.borrower.reruns import TaskFind, TaskGetInput, TaskRetry
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import TaskList, TaskRemove, TaskState, TaskStop
+from lending.protocol.borrower.api.reruns import TaskFind, TaskGetInput, TaskRetry
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import TaskList, TaskRemove, TaskState, TaskStop
 from lending.storage.task_archive import _with_checksum
 from tests.support.backed import DECOY, SPARE, backed, has_decoy, take_over
 from tests.support.borrower import ask, pool, refused, restart, running, show, sim_of, submit, wait
 from tests.support.commands import serving_sim
 from wire.time import SECOND
-from zenmesh.agent import calls
+from zenmesh.agent.steps import calls
 from zenmesh.codes import Code
 
 
@@ -44,7 +44,9 @@ def keys(sim, **filters) -> list[str]:
 
 @pytest.mark.parametrize("is_archived", [False, True])
 def test_filters_select_the_same_tasks_in_memory_and_in_the_archive(world, monkeypatch, is_archived: bool) -> None:
-    monkeypatch.setattr("lending.protocol.borrower.store.ARCHIVE_WITHIN", SECOND if is_archived else 100 * SECOND)
+    monkeypatch.setattr(
+        "lending.protocol.borrower.records.store.ARCHIVE_WITHIN", SECOND if is_archived else 100 * SECOND
+    )
     sim, agents = world
     failed(sim, "t/1")
     middle = failed(sim, "t/é", type="other")["ended_ms"]
@@ -157,7 +159,7 @@ def test_a_task_that_cannot_be_retried_does_not_stop_the_others(world) -> None:
 def test_a_full_queue_leaves_the_remaining_tasks_unresolved(world, monkeypatch) -> None:
     sim, _ = world
     tasks = [failed(sim, key) for key in "ab"]
-    monkeypatch.setattr("lending.protocol.borrower.submission.MAX_QUEUE", 1)
+    monkeypatch.setattr("lending.protocol.borrower.api.submission.MAX_QUEUE", 1)
     first, second = retry(sim, *tasks)
     assert (first["started"], "queue is limited" in second["reason"]) == (True, True)
     assert keys(sim, unresolved=True) == ["b"]

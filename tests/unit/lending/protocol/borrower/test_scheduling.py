@@ -7,8 +7,8 @@ from itertools import pairwise
 
 import pytest
 
-from lending.protocol.borrower.requests import LeaseRequests
-from lending.protocol.commands import (
+from lending.protocol.borrower.leases.lease_requests import LeaseRequests
+from lending.protocol.commands.task_commands import (
     GetLeases,
     ReleaseAgent,
     RequestAgents,
@@ -17,7 +17,7 @@ from lending.protocol.commands import (
     TaskSubmit,
     TaskWaitMany,
 )
-from lending.protocol.messages import LeaseRequest
+from lending.protocol.messages.task_messages import LeaseRequest
 from mesh.protocol.core import pacing
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command
@@ -135,7 +135,7 @@ def test_a_batch_is_written_in_one_step_before_it_is_answered() -> None:
 
 
 def test_a_batch_that_does_not_fit_is_refused_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lending.protocol.borrower.submission.MAX_QUEUE", 5)
+    monkeypatch.setattr("lending.protocol.borrower.api.submission.MAX_QUEUE", 5)
     sim, _ = sim_of({"beta": (pool(),)})
     assert refused(sim, "alpha", batch(6)).retry_after_s
     assert ask(sim, "alpha", TaskList())["tasks"] == []

@@ -6,14 +6,14 @@ import json
 
 import pytest
 
-from lending.protocol.agent_io import Awaited, Mode, RunEnded, StepQuestion, SubtaskRequest
-from lending.protocol.borrower.reruns import TaskFind, TaskRetry
+from lending.protocol.borrower.api.reruns import TaskFind, TaskRetry
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions import admission
 from lending.protocol.borrower.sessions.service import ListSessions, RemoveSession, ShowSession
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import MoveAgent, TaskRemove, TaskSubmit
-from lending.protocol.step_messages import state_digest
+from lending.protocol.commands.task_commands import MoveAgent, TaskRemove, TaskSubmit
+from lending.protocol.effects.agent_io import Awaited, Mode, RunEnded, StepQuestion, SubtaskRequest
+from lending.protocol.messages.step_messages import state_digest
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature
 from tests.support.borrower import ask, batch, pool, refused, show, sim_of, submit, wait

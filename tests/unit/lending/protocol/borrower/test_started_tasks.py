@@ -7,13 +7,13 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Mode, RunEnded, RunUsage, StepAsked, StepQuestion, SubtaskRequest
-from lending.protocol.borrower.durable_steps import Steps
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.submission import Submission
-from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import TaskList, TaskRemove, TaskStop
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.api.submission import Submission
+from lending.protocol.borrower.api.tree import ShowTree
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.steps.durable_steps import Steps
+from lending.protocol.commands.task_commands import TaskList, TaskRemove, TaskStop
+from lending.protocol.effects.agent_io import Mode, RunEnded, RunUsage, StepAsked, StepQuestion, SubtaskRequest
 from tests.support.borrower import ask, pool, show, sim_of, submit, wait
 from tests.support.lenders import tell
 from tests.support.shared_fleet import shared_fleet

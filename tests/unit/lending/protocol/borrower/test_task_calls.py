@@ -7,11 +7,9 @@ import trio
 
 from bootstrap.daemon.task_worker import TaskWorker
 from crdt.owner_log import Limits
-from lending.protocol.agent_io import Mode, PoolsChanged, RunCall, RunOutput
 from lending.protocol.borrower.conversations.listing import ListConversations
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
-from lending.protocol.commands import (
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.commands.task_commands import (
     Drain,
     TaskAnswer,
     TaskList,
@@ -21,9 +19,18 @@ from lending.protocol.commands import (
     TaskSubmit,
     TaskWaitMany,
 )
-from lending.protocol.messages import MAX_VALUE, CallAnswer, TaskCall, TaskOrder, TaskProgress, TaskSteer
-from lending.protocol.spending import Usage
-from lending.protocol.task_events import Plan, encode
+from lending.protocol.common.task_events import Plan, encode
+from lending.protocol.costs.spending import Usage
+from lending.protocol.effects.agent_io import Mode, PoolsChanged, RunCall, RunOutput
+from lending.protocol.effects.call_io import CallExecuted, ExecuteCall, ForTask
+from lending.protocol.messages.task_messages import (
+    MAX_VALUE,
+    CallAnswer,
+    TaskCall,
+    TaskOrder,
+    TaskProgress,
+    TaskSteer,
+)
 from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.events import Command, Notice
 from mesh.protocol.features import Feature

@@ -6,11 +6,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from bootstrap.daemon.type_metrics import task_families
-from lending.protocol.agent_io import Awaited, StepAsked, StepQuestion
-from lending.protocol.borrower.metrics import TaskMetrics
-from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.task import Task
-from lending.protocol.commands import TaskAnswer, TaskStop
+from lending.protocol.borrower.monitoring.metrics import TaskMetrics
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.commands.task_commands import TaskAnswer, TaskStop
+from lending.protocol.effects.agent_io import Awaited, StepAsked, StepQuestion
 from mesh.api.metrics import Metrics, render
 from tests.support.borrower import ask, pool, running, sim_of, submit, wait
 from tests.support.lenders import restart, tell

@@ -8,11 +8,11 @@ import pytest
 
 from frontends.cli.work.task_text import show_task
 from frontends.cli.work.task_tree import show_tree
-from lending.protocol.agent_io import EffectAsked, Mode, RunUsage, StepQuestion, StepResult, SubtaskRequest
-from lending.protocol.borrower import tree as trees
-from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import TaskAnswer, TaskRemove, TaskStop
-from lending.protocol.step_messages import StepRequest
+from lending.protocol.borrower.api import tree as trees
+from lending.protocol.borrower.api.tree import ShowTree
+from lending.protocol.commands.task_commands import TaskAnswer, TaskRemove, TaskStop
+from lending.protocol.effects.agent_io import EffectAsked, Mode, RunUsage, StepQuestion, StepResult, SubtaskRequest
+from lending.protocol.messages.step_messages import StepRequest
 from mesh.protocol.trace import TraceKind
 from tests.support.borrower import ask, name_of, pool, restart, running, says, sim_of, wait
 from tests.support.lenders import tell

@@ -18,7 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer
-from zenmesh.agent.values import InvalidValue, json_schema, read_answer
+from zenmesh.agent.conversion.typed_json import InvalidValue, json_schema, read_answer
 from zenmesh.testing import run_worker
 
 FUZZ = settings(max_examples=max(150, settings().max_examples))

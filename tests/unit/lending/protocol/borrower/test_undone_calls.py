@@ -6,9 +6,9 @@ from copy import copy
 
 import pytest
 
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import TaskRemove
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.api.tree import ShowTree
+from lending.protocol.commands.task_commands import TaskRemove
 from tests.support.borrower import ask, pool, show, sim_of
 from tests.unit.lending.protocol.borrower.test_replay_support import end
 from tests.unit.lending.protocol.test_durable_steps import Worker

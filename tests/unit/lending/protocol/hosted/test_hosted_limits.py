@@ -1,9 +1,9 @@
 """The limits that protect the owner of a hosted agent, and its callers from each other."""
 
 from consensus.governance.actions import Priority
-from lending.protocol.agent_io import PoolsChanged
+from lending.protocol.costs.usage import GetUsage
+from lending.protocol.effects.agent_io import PoolsChanged
 from lending.protocol.hosted.messages import HostedRequest
-from lending.protocol.usage import GetUsage
 from tests.support.borrower import batch, pool, submit, wait
 from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, forge, tell

@@ -2,9 +2,9 @@
 
 from itertools import count
 
-from lending.protocol.agent_io import StepAsked, StepResult
+from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
-from lending.protocol.borrower.reruns import TaskRetry
+from lending.protocol.effects.agent_io import StepAsked, StepResult
 from lending.protocol.hosted.messages import HostedMessage, HostedRequest
 from tests.support.borrower import submit, wait
 from tests.support.hosting import World, hosted

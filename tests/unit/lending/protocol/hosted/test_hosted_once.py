@@ -2,10 +2,10 @@
 
 import pytest
 
-from lending.protocol.agent_io import PoolsChanged, StepAsked, StepResult
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import Drain, TaskAnswer, TaskRemove, TaskStop, TaskWait
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import Drain, TaskAnswer, TaskRemove, TaskStop, TaskWait
+from lending.protocol.effects.agent_io import PoolsChanged, StepAsked, StepResult
 from lending.protocol.hosted.messages import HostedRequest
 from mesh.protocol.commands import Leave
 from tests.support.backed import SPARE, backed, take_over

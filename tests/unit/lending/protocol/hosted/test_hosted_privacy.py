@@ -2,11 +2,11 @@
 
 import pytest
 
-from lending.protocol.agent_io import AgentReady, RunOutput, RunProgress, StepAsked, StepResult
-from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import Drain, RequestAgents, TaskAnswer, TaskLogs, TaskStream, TaskSubmit
+from lending.protocol.borrower.api.tree import ShowTree
+from lending.protocol.commands.task_commands import Drain, RequestAgents, TaskAnswer, TaskLogs, TaskStream, TaskSubmit
+from lending.protocol.common.streams import Written
+from lending.protocol.effects.agent_io import AgentReady, RunOutput, RunProgress, StepAsked, StepResult
 from lending.protocol.hosted.messages import HostedAnswer, HostedRequest
-from lending.protocol.streams import Written
 from mesh.protocol.features import Feature
 from tests.support.borrower import pool, refused, submit, wait
 from tests.support.hosting import World, hosted

@@ -3,12 +3,12 @@
 import pytest
 
 from frontends.cli.work.task_text import show_task, show_tasks
-from lending.protocol.agent_io import RunProgress
+from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.questions.service import ListQuestions
-from lending.protocol.borrower.tree import ShowTree
-from lending.protocol.commands import TaskAnswer, TaskList, TaskWait
+from lending.protocol.commands.task_commands import TaskAnswer, TaskList, TaskWait
+from lending.protocol.effects.agent_io import RunProgress
+from lending.protocol.effects.notify_io import Notify, NotifyConfigured, notification
 from lending.protocol.lender.audit.history import LentList, LentStop
-from lending.protocol.notify_io import Notify, NotifyConfigured, notification
 from tests.support.borrower import refused, submit, wait
 from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, tell
@@ -24,7 +24,7 @@ def notified(monkeypatch) -> list[Notify]:
         sent.append(notification(*arguments))
         return sent[-1]
 
-    monkeypatch.setattr("lending.protocol.borrower.notifications.notification", record)
+    monkeypatch.setattr("lending.protocol.borrower.monitoring.notifications.notification", record)
     return sent
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lending.protocol.commands import TaskStop, TaskWait
+from lending.protocol.commands.task_commands import TaskStop, TaskWait
 from lending.protocol.hosted.messages import HostedRequest
 from tests.support.backed import SPARE, backed, swap_roles
 from tests.support.borrower import overhear, submit, wait

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from lending.protocol.agent_io import EffectAsked, Mode
-from lending.protocol.borrower.reruns import TaskRetry
+from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.sessions.service import RemoveSession, ShowSession
-from lending.protocol.commands import Drain
+from lending.protocol.commands.task_commands import Drain
+from lending.protocol.effects.agent_io import EffectAsked, Mode
 from tests.support.borrower import pool, show, sim_of, submit, wait
 from tests.support.hosting import hosted
 from tests.support.lenders import ask, pass_days, tell

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from lending.agents.local_time import local_time
-from lending.protocol.agent_io import (
+from lending.protocol.commands.task_commands import Drain, GetAgents
+from lending.protocol.common.schedule import DAY_S, WEEK_S, Zone, parse_schedule
+from lending.protocol.effects.agent_io import (
     AgentReady,
     LocalTime,
     PoolsChanged,
 )
-from lending.protocol.commands import Drain, GetAgents
 from lending.protocol.migration.draining import GetDrain
-from lending.protocol.schedule import DAY_S, WEEK_S, Zone, parse_schedule
 from tests.support.lenders import (
     ask,
     ended,

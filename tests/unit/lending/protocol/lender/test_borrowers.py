@@ -2,9 +2,9 @@
 
 import pytest
 
-from lending.protocol.agent_io import PoolsChanged
-from lending.protocol.commands import GetAgents, MoveAgent, TaskSay, TaskSubmit
+from lending.protocol.commands.task_commands import GetAgents, MoveAgent, TaskSay, TaskSubmit
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import PoolsChanged
 from mesh.protocol.commands import GetStatus, Leave
 from tests.support.borrower import refused
 from tests.support.governed import swarm_hex

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.agent_io import RunOutput, RunUsage
-from lending.protocol.commands import RequestAgents, TaskRemove
+from lending.protocol.commands.task_commands import RequestAgents, TaskRemove
+from lending.protocol.common.task_events import ToolStart, Wait, encode
+from lending.protocol.effects.agent_io import RunOutput, RunUsage
 from lending.protocol.lender.audit import activity, history
 from lending.protocol.lender.audit.history import LentList, LentShow, LentStop
-from lending.protocol.messages import TaskOrder
-from lending.protocol.task_events import ToolStart, Wait, encode
+from lending.protocol.messages.task_messages import TaskOrder
 from mesh.protocol.commands import Failure
 from mesh.protocol.effects import RecordKind
 from tests.support.lenders import ask, ended, forge, lenders, pass_days, pool, restart, shown, submit, tell

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from lending.protocol.commands import Drain, MoveAgent
-from lending.protocol.messages import (
+from lending.protocol.commands.task_commands import Drain, MoveAgent
+from lending.protocol.common.schedule import DAY_S
+from lending.protocol.messages.task_messages import (
     LeaseRefusal,
     LeaseRequest,
 )
-from lending.protocol.schedule import DAY_S
 from mesh.protocol.trace import TraceKind
 from tests.support.lenders import (
     Row,

@@ -4,10 +4,10 @@ from datetime import date, timedelta
 
 import pytest
 
-from lending.protocol.agent_io import RunUsage
-from lending.protocol.monthly_usage import MonthAccount, MonthlyUsage, month_named, month_of, month_text
-from lending.protocol.spending import Usage
-from lending.protocol.usage import GetMonthUsage
+from lending.protocol.costs.monthly_usage import MonthAccount, MonthlyUsage, month_named, month_of, month_text
+from lending.protocol.costs.spending import Usage
+from lending.protocol.costs.usage import GetMonthUsage
+from lending.protocol.effects.agent_io import RunUsage
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from tests.support.lenders import ask, lenders, pass_days, pool, restart, submit, tell

@@ -8,15 +8,17 @@ import pytest
 from msgspec.structs import replace
 
 from consensus.tickets import parse_ticket
-from lending.protocol.agent_io import (
+from lending.protocol.backups.copier import Copier
+from lending.protocol.backups.receiver import Receiver
+from lending.protocol.commands.task_commands import Drain, GetAgents, MoveAgent
+from lending.protocol.effects.agent_io import (
     AgentReady,
     Mode,
     PoolsChanged,
 )
-from lending.protocol.backups.copier import Copier
-from lending.protocol.backups.receiver import Receiver
-from lending.protocol.commands import Drain, GetAgents, MoveAgent
-from lending.protocol.messages import (
+from lending.protocol.messages.permits import with_permit
+from lending.protocol.messages.senders import SENDERS
+from lending.protocol.messages.task_messages import (
     Lease,
     LeaseRelease,
     TaskCancel,
@@ -24,11 +26,9 @@ from lending.protocol.messages import (
     TaskOrder,
 )
 from lending.protocol.migration.messages import MoveAnswer, MoveCopy, MoveHandoff, MoveRequest
-from lending.protocol.permits import with_permit
 from lending.protocol.reports.federation_status import FederationStatus
 from lending.protocol.reports.reporting import Reporting
-from lending.protocol.senders import SENDERS
-from lending.protocol.transfers import Transfers
+from lending.protocol.transfers.service import Transfers
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.trace import TraceKind

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from lending.protocol.agent_io import (
+from lending.protocol.commands.task_commands import Drain, TaskStop
+from lending.protocol.costs.spending import Limits, Usage, micro_usd
+from lending.protocol.costs.usage import DAY_MS, GetUsage
+from lending.protocol.effects.agent_io import (
     PoolsChanged,
     RunUsage,
 )
-from lending.protocol.commands import Drain, TaskStop
-from lending.protocol.spending import Limits, Usage, micro_usd
-from lending.protocol.usage import DAY_MS, GetUsage
 from mesh.protocol.effects import RecordKind
 from tests.support.lenders import (
     ask,

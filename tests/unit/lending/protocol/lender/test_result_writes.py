@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from lending.protocol.lender.results import KeptResult
 from lending.protocol.lender.runs import Runs
-from lending.protocol.messages import TaskAck, TaskResult
+from lending.protocol.messages.task_messages import TaskAck, TaskResult
 from mesh.protocol.effects import Persist
 from mesh.protocol.outbox import Outbox
 from tests.support.lenders import lenders, pool

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct
 
-from lending.protocol.agent_io import (
+from lending.protocol.commands.task_commands import CancelMove, GetAgents, MoveAgent, TaskEvents, TaskStop
+from lending.protocol.effects.agent_io import (
     AnswerCall,
     AnswerEffect,
     EffectAsked,
@@ -19,9 +20,8 @@ from lending.protocol.agent_io import (
     RunTask,
     RunUsage,
 )
-from lending.protocol.call_io import CallExecuted, ExecuteCall
-from lending.protocol.commands import CancelMove, GetAgents, MoveAgent, TaskEvents, TaskStop
-from lending.protocol.messages import (
+from lending.protocol.effects.call_io import CallExecuted, ExecuteCall
+from lending.protocol.messages.task_messages import (
     MAX_LINES,
     MAX_VALUE,
     EffectAnswer,
@@ -30,7 +30,7 @@ from lending.protocol.messages import (
 )
 from lending.protocol.migration.draining import GetDrain
 from lending.protocol.migration.messages import MoveAbort
-from lending.protocol.transfers import Transfers
+from lending.protocol.transfers.service import Transfers
 from mesh.protocol.core.sendable import sendable
 from mesh.protocol.trace import TraceKind
 from tests.support.lenders import (

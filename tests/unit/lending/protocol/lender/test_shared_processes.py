@@ -7,9 +7,9 @@ from itertools import combinations
 
 import pytest
 
-from lending.protocol.agent_io import Mode, RunCall, StepAsked, SubtaskRequest
-from lending.protocol.call_io import ForTask
-from lending.protocol.commands import TaskList, TaskShow, TaskStop, TaskSubmit
+from lending.protocol.commands.task_commands import TaskList, TaskShow, TaskStop, TaskSubmit
+from lending.protocol.effects.agent_io import Mode, RunCall, StepAsked, SubtaskRequest
+from lending.protocol.effects.call_io import ForTask
 from tests.support.borrower import ask, batch, pool, running, show, sim_of, submit, wait
 from tests.support.lenders import tell
 from wire.time import SECOND

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from bootstrap.system import background, service
-from lending.protocol.agent_io import (
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.effects.agent_io import (
     FINISH_ACTIONS_S,
     AnswerEffect,
     EffectAsked,
@@ -21,7 +22,6 @@ from lending.protocol.agent_io import (
     StepResult,
     StopRun,
 )
-from lending.protocol.borrower.store import TaskStore
 from mesh.protocol.events import Notice
 from tests.support.borrower import pool, running, show, sim_of, submit
 from tests.support.lenders import tell

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.agent_io import RunEnded, StopRun
-from lending.protocol.commands import GetLeases, RequestAgents, TaskSubmit
+from lending.protocol.commands.task_commands import GetLeases, RequestAgents, TaskSubmit
+from lending.protocol.effects.agent_io import RunEnded, StopRun
 from tests.support.lenders import ask, ended, lenders, pool, shown, submit, tell
 from wire.time import SECOND
 

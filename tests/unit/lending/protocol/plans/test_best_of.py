@@ -4,14 +4,28 @@ has no sandbox.
 
 import pytest
 
-from lending.protocol.agent_io import Check, Mode
-from lending.protocol.check_io import CHECKER, CheckerStarted, MeasureResult, ResultMeasured, Size, StartChecker
-from lending.protocol.chunk_io import CombineResults, ResultsCombined
-from lending.protocol.commands import BookAgents, RequestAgents, TaskList, TaskOptions, TaskSay, TaskStop
-from lending.protocol.messages import TaskProgress
-from lending.protocol.plan_commands import PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.task_commands import (
+    BookAgents,
+    RequestAgents,
+    TaskList,
+    TaskOptions,
+    TaskSay,
+    TaskStop,
+)
+from lending.protocol.costs.spending import Usage
+from lending.protocol.effects.agent_io import Check, Mode
+from lending.protocol.effects.check_io import (
+    CHECKER,
+    CheckerStarted,
+    MeasureResult,
+    ResultMeasured,
+    Size,
+    StartChecker,
+)
+from lending.protocol.effects.chunk_io import CombineResults, ResultsCombined
+from lending.protocol.messages.task_messages import TaskProgress
 from lending.protocol.plans.best_of import TaskCheck
-from lending.protocol.spending import Usage
 from mesh.protocol.events import Notice
 from tests.support.borrower import ask, name_of, pool, restart, says, show, sim_of, submit, wait
 from wire.time import SECOND

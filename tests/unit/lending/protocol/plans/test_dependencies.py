@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from lending.protocol.agent_io import MAX_TEXTS
-from lending.protocol.commands import TaskRemove, TaskStop, TaskSubmit
+from lending.protocol.commands.task_commands import TaskRemove, TaskStop, TaskSubmit
+from lending.protocol.effects.agent_io import MAX_TEXTS
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit, wait
 from tests.support.outcomes import ended_with
 from wire.time import SECOND

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import Mode
-from lending.protocol.chunk_io import CombineResults, FindUnresolved, ResultsCombined, UnresolvedFound
-from lending.protocol.commands import TaskList, TaskOptions, TaskSay
-from lending.protocol.messages import TaskProgress
-from lending.protocol.plan_commands import CancelPlan, ListPlans, PlanStep, RunPlan, ShowPlan
-from lending.protocol.spending import Usage
+from lending.protocol.commands.plan_commands import CancelPlan, ListPlans, PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.task_commands import TaskList, TaskOptions, TaskSay
+from lending.protocol.costs.spending import Usage
+from lending.protocol.effects.agent_io import Mode
+from lending.protocol.effects.chunk_io import CombineResults, FindUnresolved, ResultsCombined, UnresolvedFound
+from lending.protocol.messages.task_messages import TaskProgress
 from mesh.protocol.events import Notice
 from tests.support import images
 from tests.support.borrower import ask, name_of, pool, refused, restart, says, sim_of

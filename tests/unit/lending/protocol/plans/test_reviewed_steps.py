@@ -3,9 +3,9 @@
 import pytest
 
 from chaos.workloads.coding import MAINTAINER
-from lending.protocol.commands import TaskOptions, TaskSay, TaskStop
-from lending.protocol.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
-from lending.protocol.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack
+from lending.protocol.commands.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack
+from lending.protocol.commands.task_commands import TaskOptions, TaskSay, TaskStop
 from tests.support.borrower import ask, pool, restart, sim_of
 from wire.time import SECOND
 

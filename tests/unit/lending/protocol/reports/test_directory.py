@@ -6,11 +6,11 @@ import pytest
 
 from consensus.governance.proposals import Choice
 from crdt.ops import Op, OpKind, encode_op
-from lending.protocol.agent_io import Mode, Pool, PoolsChanged
-from lending.protocol.commands import BookAgents, GetAgents, ReleaseBooking, RequestAgents, TaskSubmit
+from lending.protocol.commands.task_commands import BookAgents, GetAgents, ReleaseBooking, RequestAgents, TaskSubmit
 from lending.protocol.config import NodeConfig
 from lending.protocol.directory.catalog import COLLECTION, KEY, MAX_POOLS, catalog_of, own_entry
 from lending.protocol.directory.known_pools import SAVE_AFTER
+from lending.protocol.effects.agent_io import Mode, Pool, PoolsChanged
 from lending.protocol.reports.federation_status import GetFederationAgents
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.config import VotingPolicy

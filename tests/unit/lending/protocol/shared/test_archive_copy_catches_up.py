@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.archive_io import Search
-from lending.protocol.commands import TaskRemove
+from lending.protocol.commands.task_commands import TaskRemove
+from lending.protocol.effects.archive_io import Search
 from lending.protocol.shared.archive_io import SharedArchiveUpdated
 from lending.protocol.shared.messages import ArchiveRequest
 from mesh.protocol.events import Notice

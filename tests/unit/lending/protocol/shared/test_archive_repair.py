@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from chaos.faults.archive_damage import Harm, damaged
-from lending.protocol.archive_io import Search
-from lending.protocol.commands import TaskRemove, TaskSubmit
+from lending.protocol.commands.task_commands import TaskRemove, TaskSubmit
+from lending.protocol.effects.archive_io import Search
 from lending.protocol.shared.archive_repair import CHECK_EVERY
 from lending.protocol.shared.messages import ArchiveRequest
 from lending.storage.shared_archive import MemorySharedArchive

@@ -12,8 +12,8 @@ import zenmesh
 from chaos.scenarios.actions import Ask
 from chaos.simulator.customers import row_in
 from consensus.secret import Secret
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.commands import (
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.commands.task_commands import (
     CancelBatch,
     TaskAnswer,
     TaskItem,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.archive_io import ArchiveWritten
-from lending.protocol.commands import TaskRemove, TaskSubmit
+from lending.protocol.commands.task_commands import TaskRemove, TaskSubmit
+from lending.protocol.effects.archive_io import ArchiveWritten
 from lending.protocol.shared.archive_io import SharedArchiveUpdated
 from mesh.protocol.commands import FailureKind, GetStatus
 from tests.support.lenders import ask

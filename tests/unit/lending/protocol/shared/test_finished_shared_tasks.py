@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.archive_io import ArchiveWritten, Search
-from lending.protocol.commands import TaskRemove, TaskSubmit
+from lending.protocol.commands.task_commands import TaskRemove, TaskSubmit
+from lending.protocol.effects.archive_io import ArchiveWritten, Search
 from lending.protocol.shared.archive_io import SharedArchiveUpdated
 from lending.protocol.shared.entries import PART_BYTES, ChangeKind, encode_records, replay_journal, split_change
 from lending.storage.shared_archive import MemorySharedArchive

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from chaos.scenarios.actions import Ask
-from lending.protocol.commands import TaskAnswer
+from lending.protocol.commands.task_commands import TaskAnswer
 from tests.support.lenders import Row
 from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet
 from tests.support.small_world import WALL_START_MS

@@ -7,7 +7,17 @@ import pytest
 
 from chaos.scenarios.actions import Ask, Workflow
 from chaos.workloads.workers import Payment
-from lending.protocol.agent_io import (
+from lending.protocol.commands.task_commands import (
+    MoveAgent,
+    TaskAnswer,
+    TaskList,
+    TaskStop,
+    TaskStream,
+    TaskSubmit,
+    TaskWait,
+)
+from lending.protocol.common.streams import Written
+from lending.protocol.effects.agent_io import (
     AnswerCall,
     AnswerStep,
     RunCall,
@@ -17,12 +27,10 @@ from lending.protocol.agent_io import (
     StepAsked,
     SubtaskRequest,
 )
-from lending.protocol.commands import MoveAgent, TaskAnswer, TaskList, TaskStop, TaskStream, TaskSubmit, TaskWait
 from lending.protocol.lender.lending import Lending
-from lending.protocol.messages import TaskCancel, TaskOrder
-from lending.protocol.permits import open_permit, with_permit
+from lending.protocol.messages.permits import open_permit, with_permit
+from lending.protocol.messages.task_messages import TaskCancel, TaskOrder
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
-from lending.protocol.streams import Written
 from mesh.protocol.commands import FailureKind, GetStatus, Leave
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.effects import RecordKind

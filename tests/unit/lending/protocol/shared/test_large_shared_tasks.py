@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.commands import TaskList, TaskRemove
+from lending.protocol.commands.task_commands import TaskList, TaskRemove
 from lending.protocol.shared.entries import ChangeKind, journal_in
 from mesh.protocol.shared_log.service import SharedLog
 from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet

@@ -7,12 +7,12 @@ import hashlib
 import pytest
 
 from frontends.text.offers import free_text
-from lending.protocol.agent_io import Mode, RunUsage
-from lending.protocol.commands import TaskSubmit
+from lending.protocol.commands.task_commands import TaskSubmit
 from lending.protocol.config import NodeConfig
+from lending.protocol.costs.usage import GetUsage
+from lending.protocol.effects.agent_io import Mode, RunUsage
 from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.status import GetAgents
-from lending.protocol.usage import GetUsage
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from lending.protocol.agent_io import AnswerCall, RunCall
+from lending.protocol.effects.agent_io import AnswerCall, RunCall
 from mesh.protocol.events import Notice
 from mesh.protocol.replication.shared import SharedMemory
 from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet

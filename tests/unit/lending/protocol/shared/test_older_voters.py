@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from chaos.scenarios.actions import Ask
-from lending.protocol.commands import TaskAnswer, TaskList, TaskStop, TaskSubmit
+from lending.protocol.commands.task_commands import TaskAnswer, TaskList, TaskStop, TaskSubmit
 from mesh.protocol.features import Feature
 from mesh.protocol.shared_log.nomination import Nomination
 from mesh.protocol.shared_log.peers import LogPeers

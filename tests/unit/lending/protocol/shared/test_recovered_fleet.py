@@ -14,10 +14,10 @@ from bootstrap.identity.shared_tasks import SharedImport, import_shared_tasks
 from chaos.scenarios.actions import Ask, Workflow
 from chaos.simulator.disk import SimulatedDisk
 from consensus.genesis import Params, parse_genesis
-from lending.protocol.agent_io import RunCall
-from lending.protocol.borrower.reruns import TaskRetry
-from lending.protocol.commands import TaskAnswer, TaskList, TaskRemove, TaskStop, TaskSubmit
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.commands.task_commands import TaskAnswer, TaskList, TaskRemove, TaskStop, TaskSubmit
 from lending.protocol.config import NodeConfig
+from lending.protocol.effects.agent_io import RunCall
 from lending.protocol.shared.stored_log import summarize_tasks
 from lending.storage.shared_archive import MemorySharedArchive
 from mesh.protocol.commands import GetStatus, SalvageSharedTasks

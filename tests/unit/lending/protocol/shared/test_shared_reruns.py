@@ -6,8 +6,8 @@ from base64 import b64decode
 
 import pytest
 
-from lending.protocol.borrower.reruns import TaskFind, TaskGetInput, TaskRetry
-from lending.protocol.commands import TaskList, TaskRemove, TaskState
+from lending.protocol.borrower.api.reruns import TaskFind, TaskGetInput, TaskRetry
+from lending.protocol.commands.task_commands import TaskList, TaskRemove, TaskState
 from tests.support.shared_fleet import shared_fleet
 from wire.time import SECOND
 

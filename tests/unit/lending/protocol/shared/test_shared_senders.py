@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from consensus.secret import Secret
-from lending.protocol.agent_io import RunSaved
-from lending.protocol.commands import TaskList
+from lending.protocol.commands.task_commands import TaskList
 from lending.protocol.config import NodeConfig
-from lending.protocol.senders import SENDERS
+from lending.protocol.effects.agent_io import RunSaved
+from lending.protocol.messages.senders import SENDERS
 from lending.protocol.shared.host import FleetHost
 from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.shared.messages import FROM_FLEET

@@ -1,0 +1,1 @@
+"""Checks coding agents: conversations, steering, questions to projects, change requests and reviews."""

@@ -1,0 +1,1 @@
+"""Checks PBFT and governance: votes, decided blocks, view changes, tallies and convictions."""

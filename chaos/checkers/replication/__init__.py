@@ -1,0 +1,1 @@
+"""Checks the replicated logs: their durability, authenticity and convergence, and published messages."""

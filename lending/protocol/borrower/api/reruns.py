@@ -1,0 +1,157 @@
+"""Finds a task by its key, returns its input, and runs it again.
+
+`task/retry` submits a new task with the failed task's key, input and settings. Steps, once-only effects and the keys
+of subtasks all derive from the key, so the new task continues where the failed one stopped. Only the newest task of a
+key can be retried, which makes the operation idempotent.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Annotated
+
+from msgspec import Meta
+
+from lending.protocol.borrower.api.derivation import derive_rerun
+from lending.protocol.borrower.api.failures import rerun_of, why_no_input, why_not_retryable
+from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.submission import Submission
+from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.obstacles import LEASE_ENDED
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import Id, Key
+from mesh.protocol.commands import FailureKind, ServiceOperation, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.outbox import Outbox
+from wire.errors import StoreError
+from wire.time import Instant
+from zenmesh import results
+from zenmesh.codes import Code, Coded
+
+MAX_RETRIED = 100  # tasks per request; each may have 1 MiB of input to read
+
+
+@operation("task/find")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskFind(ServiceOperation):
+    """Return the newest task with a key, without its result."""
+
+    key: Key
+    """The key that the task was submitted with."""
+
+
+@operation("task/input")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskGetInput(ServiceOperation):
+    """Return a task's full input. If the input is large, return the directory that contains it."""
+
+    task: Id
+    """The task ID, or a prefix of it."""
+
+
+@operation("task/retry")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskRetry(ServiceOperation):
+    """Run failed or cancelled tasks again, as new tasks with the same key, input and options.
+
+    A task that has already been run again is skipped, so the request is idempotent. To select tasks by a filter, call
+    `task/list` with `unresolved`.
+    """
+
+    tasks: Annotated[tuple[Id, ...], Meta(max_length=MAX_RETRIED)]
+    """The IDs of the tasks, or prefixes of them."""
+    dry_run: bool = False
+    """Only report which tasks would be started."""
+
+
+class Reruns(Service):
+    """Handles `task/find`, `task/input` and `task/retry`."""
+
+    def __init__(
+        self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers, submission: Submission
+    ) -> None:
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+        self._submission = submission
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {
+            TaskFind: refusable(self._find),
+            TaskGetInput: refusable(self._input),
+            TaskRetry: refusable(self._retry),
+        }
+
+    def _find(self, request_id: int, operation: TaskFind, now: Instant, out: Outbox) -> None:
+        if (task := self._store.with_key(operation.key)) is None:
+            why = f"no task has the key {operation.key!r}: it was not submitted on this node, or was removed"
+            raise Refused(FailureKind.USAGE, Coded(Code.UNKNOWN_TASK, why))
+        self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
+
+    def _input(self, request_id: int, operation: TaskGetInput, now: Instant, out: Outbox) -> None:
+        task = self._answers.find(operation.task)
+        if why := why_no_input(self._store, task, now):
+            raise Refused(FailureKind.REJECTED, why)
+        task = self._answers.whole(task)
+        result: results.TaskInput = {
+            "id": task.id,
+            "input": None if task.input_files else b64encode(task.input).decode(),
+            "input_files": task.input_files.hex() if task.input_files else None,
+            "json": not task.raw,
+        }
+        self._answers.reply(request_id, result, now, out)
+
+    def _retry(self, request_id: int, operation: TaskRetry, now: Instant, out: Outbox) -> None:
+        found = {task.id: task for task in map(self._answers.find, operation.tasks)}
+        rows = [self._retry_one(task, operation.dry_run, now, out) for task in found.values()]
+        self._tasks.may_begin(now, out)
+        result = results.Retried(started=sum(row["started"] for row in rows), tasks=rows)
+        self._answers.reply(request_id, result, now, out)
+
+    def _retry_one(self, failed: Task, dry_run: bool, now: Instant, out: Outbox) -> results.RetriedTask:
+        row = results.RetriedTask(id=failed.id, key=failed.key, started=False, retried_as=None, reason=None)
+        try:
+            if (rerun := rerun_of(self._store, failed)) is not None:
+                return {**row, "retried_as": rerun.id}
+            task = self._rerun(failed, now)
+        except (Refused, StoreError) as error:
+            return {**row, "reason": str(error)}
+        if dry_run:
+            return {**row, "started": True}
+        self._tasks.add(task, now, out)
+        self._store.mark_fetched(failed, now)  # a full archive then evicts the failure before its rerun
+        return {**row, "started": True, "retried_as": task.id}
+
+    def _rerun(self, failed: Task, now: Instant) -> Task:
+        """Build the task that reruns `failed`, without queueing it. Raises Refused and StoreError."""
+        if why := why_not_retryable(self._store, failed, now):
+            raise Refused(FailureKind.REJECTED, why)
+        if failed.copied and self._context.backup() is not None:  # the queen would not learn of the retry
+            raise Refused(FailureKind.REJECTED, "this node is a backup: retry the task on the queen's node")
+        if failed.restored and not self._store.is_shared:  # the records of its later once-only actions are lost
+            why = "it was restored from an archive of the home, and may have already run: check, and submit it again"
+            raise Refused(FailureKind.REJECTED, why)
+        if failed.lease is not None and self._tasks.borrowing.find(failed.lease) is None:
+            raise Refused(FailureKind.REJECTED, LEASE_ENDED)
+        task = Task(
+            id=self._context.rng.bytes(16).hex(),
+            number=0,
+            key=failed.key,
+            type=failed.type,
+            input=self._answers.whole(failed).input,
+            submitted_ms=self._context.wall_ms(now),
+            raw=failed.raw,
+            input_files=failed.input_files,
+            reuses_key=True,
+            trace_context=failed.trace_context,
+        )
+        derive_rerun(task, failed)
+        task.cleans_up = failed.cleans_up
+        task.describe()
+        self._submission.check_new(task, now)
+        return task

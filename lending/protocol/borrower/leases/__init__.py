@@ -1,0 +1,1 @@
+"""How a borrower obtains agents: lenders' offers, the choice of a lender, lease requests, renewals and bookings."""

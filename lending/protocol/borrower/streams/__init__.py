@@ -1,0 +1,1 @@
+"""Receives and stores the streams that agents write, and serves them to clients."""

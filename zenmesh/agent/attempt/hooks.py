@@ -1,0 +1,53 @@
+"""The places where `zenmesh.testing` observes or replaces what a task does."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
+
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.common.waiting import Runner
+
+_WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
+
+
+class Hooks:
+    """The behaviour on a real node."""
+
+    idle_s = 1.0  # how long a task waits before it is suspended; long enough for a program to answer
+    patience_s = 5.0  # how long a replay waits for the function to ask for the next recorded step
+
+    async def sleep(self, attempt: Attempt, seconds: float, runner: Runner) -> None:
+        """Sleep without freeing the slot. Raises `Interrupted` as soon as the task must stop."""
+        await attempt.pause(runner, seconds)
+        attempt.check()
+
+    def running_step(self, name: str, runner: Runner, *, once: bool) -> AbstractAsyncContextManager[None]:
+        """Return a context manager around the call of a step's function."""
+        return nullcontext()
+
+    def call_action(self, key: str, action: Callable[[], object]) -> object:
+        return action()
+
+    def note_opaque_argument(self, name: str, value: object) -> None:
+        """Called for an argument of a step that has no JSON form, and therefore cannot be compared."""
+
+    @contextmanager
+    def enforce(self, timeout: float | None) -> Iterator[None]:
+        """Exit the process if a once-only action takes longer than `timeout`, plus a grace period.
+
+        This is a fallback. The node normally enforces the timeout, but the node may hang, or run a version that does
+        not support timeouts.
+        """
+        if timeout is None:
+            yield
+            return
+        timer = threading.Timer(timeout + _WATCHDOG_S, os._exit, (1,))
+        timer.daemon = True
+        timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()

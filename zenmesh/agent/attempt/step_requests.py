@@ -1,0 +1,160 @@
+"""Sends an attempt's requests about steps to the borrower, and routes the answers."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections import deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.common.waiting import Runner, Signal
+from zenmesh.agent.errors import Failed, unstored
+from zenmesh.agent_contract import is_reserved
+
+MAX_RESULT = 8 << 20  # bytes of JSON
+MAX_SMALL = 1 << 20  # of a call's input, and of a result at a lender before 0.10
+_MAX_OPEN = 8  # unanswered requests; further ones are queued
+_NO_STEPS = "the lender's node is too old to store steps: the lender must upgrade zenmesh"
+_NO_LARGE_STEPS = "a result of more than 1 MiB requires zenmesh 0.10 or newer: upgrade the lender's node"
+
+Answer = dict[str, Any]  # the node's `step` message
+OnAnswer = Callable[[Answer], None]
+
+
+class _Request(NamedTuple):
+    op: str
+    name: str
+    fields: dict[str, object]
+    on_answer: OnAnswer
+
+
+class Reply:
+    """The future answer to a request."""
+
+    def __init__(self) -> None:
+        self.answer: Answer | None = None
+        self.signal = Signal()
+
+    def __call__(self, answer: Answer) -> None:
+        self.answer = answer
+        self.signal.set()
+
+
+class StepRequests:
+    """The requests of one attempt. Each answer wakes only the step that is waiting for it."""
+
+    def __init__(self, attempt: Attempt, *, is_supported: bool, max_result: int) -> None:
+        self._attempt = attempt
+        self._is_supported = is_supported
+        self._max_result = max_result
+        self._ids = itertools.count(1)
+        # `attempt.changes` guards the fields below.
+        self._queued: deque[_Request] = deque()
+        self._open: dict[int, _Request] = {}
+        self._waits = 0  # the open requests that wait for a subtask or a question
+        self._sent: set[str] = set()  # the steps whose results this attempt has sent
+        self._inherited: int | None = None  # how many steps earlier attempts have stored
+        self._found: set[str] = set()  # those that this attempt has read
+        attempt.on_stop.append(self._send_queued)
+
+    @property
+    def is_first_attempt(self) -> bool:
+        """Whether the borrower has reported that no earlier attempt has stored anything."""
+        return self._inherited == 0
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all requests have been answered, apart from those that wait for a subtask or a question."""
+        return len(self._open) == self._waits
+
+    async def find(self, name: str, runner: Runner) -> Answer | None:
+        """Return the stored step, or None.
+
+        After this attempt has read all earlier attempts' steps, a new step needs no lookup, and costs one round trip.
+        """
+        if len(self._found) == self._inherited and name not in self._sent:
+            self._attempt.check_running()
+            return None
+        answer = await self.request("get_step", name, runner)
+        return answer if answer["found"] else None
+
+    async def request(self, op: str, name: str, runner: Runner, **fields: object) -> Answer:
+        """Send a request about a step, and return the answer."""
+        self._attempt.check_running()
+        return await self.receive(name, self.start(op, name, **fields), runner)
+
+    async def put(self, name: str, fields: Answer, runner: Runner) -> Answer:
+        """Store a result durably, and return the step as the borrower has it.
+
+        The result is sent even if the task must stop, so that the agent does not repeat the step after a move.
+        """
+        self._sent.add(name)
+        answer = await self.receive(name, self.start("put_step", name, **fields), runner)
+        return answer if answer["found"] else fields
+
+    def start(self, op: str, name: str, **fields: object) -> Reply:
+        """Send a request without waiting for its answer."""
+        self.send(op, name, reply := Reply(), **fields)
+        return reply
+
+    async def receive(self, name: str, reply: Reply, runner: Runner) -> Answer:
+        """Wait for an answer. Raises `Failed` if it is an error."""
+        if "error" in (answer := await self.wait(reply, runner)):
+            subject = "" if is_reserved(name) else f"step {name!r} failed: "
+            raise unstored(Failed(subject + answer["error"]))
+        return answer
+
+    async def wait(self, reply: Reply, runner: Runner) -> Answer:
+        """Wait for an answer, which may be an error."""
+        self._attempt.check_running()
+        while reply.answer is None:
+            await self._attempt.wait(reply.signal, runner)
+        return reply.answer
+
+    def send(self, op: str, name: str, on_answer: OnAnswer, **fields: object) -> None:
+        """Send a request. Any thread may call `on_answer`, which holds the task's lock."""
+        if not self._is_supported:  # an old lender forwards only this text: see `old_sentences.py`
+            raise unstored(Failed(_NO_STEPS))
+        request = _Request(op, name, fields, on_answer)
+        is_too_large = self._max_result < MAX_RESULT and size_of(fields.get("value")) > self._max_result
+        with self._attempt.changes:
+            if is_too_large:  # that lender would kill this process
+                on_answer({"error": _NO_LARGE_STEPS})
+            elif fields.get("once") and op == "put_step":  # it must precede the end of the permission to act
+                self._send_now(request)
+            else:
+                self._queued.append(request)
+                self._send_queued()
+
+    def on_answer(self, answer: Answer) -> None:
+        """Handle the node's `step` message."""
+        with self._attempt.changes:
+            if (request := self._open.pop(answer["id"], None)) is None:
+                return
+            self._waits -= request.op == "wait_call"
+            if self._inherited is None:
+                self._inherited = answer.get("count")
+            is_lookup = request.op != "put_step" and not request.fields.get("once")
+            if is_lookup and answer.get("found") and answer["index"] < (self._inherited or 0):
+                self._found.add(request.name)
+            request.on_answer(answer)
+            self._send_queued()
+
+    def _send_queued(self) -> None:
+        """Send requests while there is room. An attempt that is stopping sends all its results, and nothing new."""
+        while self._queued and (self._attempt.is_stopping or len(self._open) - self._waits < _MAX_OPEN):
+            request = self._queued.popleft()
+            if not self._attempt.is_stopping or request.op in ("put_step", "cancel_call"):
+                self._send_now(request)
+
+    def _send_now(self, request: _Request) -> None:
+        self._open[id_ := next(self._ids)] = request
+        self._waits += request.op == "wait_call"
+        self._attempt.send(request.op, id=id_, name=request.name, **request.fields)
+
+
+def size_of(value: object) -> int:
+    """Return the size in bytes of JSON data in a message to the node. Raises ValueError for invalid Unicode."""
+    return len(json.dumps(value, ensure_ascii=False).encode())

@@ -1,0 +1,1 @@
+"""Small helpers for the worker library, which know nothing about tasks."""

@@ -1,0 +1,1 @@
+"""Converts typed values, such as inputs, results and answers, to and from JSON."""

@@ -1,0 +1,289 @@
+"""Convert typed values, such as pydantic models and dataclasses, to and from JSON data.
+
+pydantic does the work. It is imported only when a type or a value needs it, so a worker that uses plain JSON data
+requires only the standard library.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import lru_cache
+from typing import Any
+
+from zenmesh.agent.conversion.round_trip import find_change, find_masked_secret, use_validation_names
+from zenmesh.agent.conversion.timestamps import find_timestamp, has_digit_string, needs_strict_mode
+
+__all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "read_answer", "to_json"]
+
+_MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
+_OBJECTS = ("model", "model-fields", "dataclass", "dataclass-args", "typed-dict", "definition-ref")  # core schemas
+
+
+class InvalidValue(ValueError):
+    """A value does not match its type. The message names the invalid fields, but does not quote their values."""
+
+
+def to_json(value: object, annotation: Any = Any, *, exact: bool = True, allow_masks: bool = True) -> Any:
+    """Return a copy of `value` that consists only of JSON data. With an `annotation`, validate the value first.
+
+    With an `annotation`, the data must also convert back to the same value. If `exact` is false, only the classes of
+    its models and dataclasses must be the same, so that a serializer can mask or round a field. If
+    `allow_masks` is false, as for a task's input, a secret that would be replaced with asterisks is an error.
+
+    Raises:
+        InvalidValue: The value does not match `annotation`, or would not convert back.
+        TypeError: The value has no JSON form, or `annotation` is not supported.
+        ValueError: The value contains NaN, an infinity or a reference to itself.
+    """
+    if _is_any(annotation):
+        try:
+            return _copy(value)
+        except TypeError:
+            if isinstance(value, Iterator) or not _has_pydantic():  # pydantic would consume a generator or a file
+                raise
+    return _copy(_converter(annotation).dump(value, exact, allow_masks))
+
+
+def from_json(data: object, annotation: Any = Any) -> Any:
+    """Validate JSON data, and return it as an instance of `annotation`.
+
+    Raises:
+        InvalidValue: The data does not match `annotation`.
+        TypeError: `annotation` is not supported.
+    """
+    return data if _is_any(annotation) else _converter(annotation).load(json.dumps(data))
+
+
+def read_answer(data: object, annotation: Any) -> Any:
+    """Like `from_json`, for the answer to a question. A string of digits is never read as seconds since 1970.
+
+    `bool`, `int`, `float` and `str` do not require pydantic.
+    """
+    if annotation not in (bool, int, float, str):
+        return data if _is_any(annotation) else _converter(annotation).load_without_timestamps(data)
+    if type(data) is annotation:
+        return data
+    if annotation is int and type(data) is float and data.is_integer() and abs(data) <= 2**53:
+        return int(data)
+    if annotation is float and type(data) is int:
+        with suppress(OverflowError):
+            return float(data)
+    raise InvalidValue(f"expected a value of the type {annotation.__name__}")
+
+
+def json_schema(annotation: Any, *, mark_decimals: bool = False) -> dict[str, Any]:
+    """Return the JSON Schema of the data that `from_json` accepts for `annotation`.
+
+    `mark_decimals` adds what a borrower needs to read a typed answer: the format "decimal" for each `Decimal`, which
+    may otherwise appear to accept any string, `x-timezone` for a `datetime` that must or must not have a time zone,
+    and `x-enum-varnames` for an enum whose values are not strings.
+
+    Raises:
+        TypeError: `annotation` is not supported.
+    """
+    return {} if _is_any(annotation) else _converter(annotation).schema(mark_decimals)
+
+
+def reads_undeclared(annotation: Any) -> bool:
+    """Return True if `from_json` may read a field that `json_schema` does not show, such as a second alias."""
+    converter = None if _is_any(annotation) else _converter(annotation)
+    return isinstance(converter, _Pydantic) and _reads_undeclared(converter.core_schema)
+
+
+def _reads_undeclared(part: object) -> bool:
+    if not isinstance(part, dict):
+        return isinstance(part, (list, tuple)) and any(map(_reads_undeclared, part))
+    by_name = part.get("populate_by_name") is True or part.get("validate_by_name") is True
+    inner = part.get("schema") if part.get("type") in ("function-before", "function-wrap") else None
+    has_validator = isinstance(inner, dict) and inner.get("type") in _OBJECTS
+    has_choices = isinstance(part.get("validation_alias"), list)
+    return by_name or has_validator or has_choices or any(map(_reads_undeclared, part.values()))
+
+
+def check_annotation(annotation: Any) -> None:
+    """Raise TypeError if `annotation` is not supported."""
+    if not _is_any(annotation):
+        _converter(annotation)
+
+
+def dump_model(value: object) -> Any:
+    """Return a pydantic model or a dataclass as JSON data. This is a `default` function for `json.dumps`."""
+    if not any(hasattr(type(value), name) for name in ("__pydantic_serializer__", "__dataclass_fields__")):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    if not _has_pydantic():
+        import dataclasses
+
+        return dataclasses.asdict(value)  # type: ignore[call-overload]
+    return to_json(value)
+
+
+def _is_any(annotation: Any) -> bool:
+    return annotation is Any or annotation is object
+
+
+def _copy(data: object) -> Any:
+    return json.loads(json.dumps(data, allow_nan=False))
+
+
+def _sort_sets(data: object, original: object) -> None:
+    """Sort each list in `data` that is a set in `original`.
+
+    The order of a set differs between processes, but a task or step with the same input must have the same hash.
+    """
+    if isinstance(data, dict) and isinstance(original, dict):
+        data, original = list(data.values()), list(original.values())
+    if isinstance(data, list) and isinstance(original, (set, frozenset)):
+        data.sort(key=json.dumps)
+    elif isinstance(data, list) and isinstance(original, (list, tuple)) and len(data) == len(original):
+        for index, item in enumerate(data):
+            _sort_sets(item, original[index])
+
+
+def _has_pydantic() -> bool:
+    try:
+        from pydantic import TypeAdapter  # noqa: F401  pydantic 1 does not have it
+    except ImportError:
+        return False
+    return True
+
+
+def _converter(annotation: Any) -> _Pydantic | _Msgspec:
+    try:
+        hash(annotation)
+    except TypeError:  # for example, `Annotated` with a list
+        return _build_converter.__wrapped__(annotation, "")
+    # `int | float` equals `float | int`, but the order of a union's members affects validation.
+    return _build_converter(annotation, repr(annotation))
+
+
+@lru_cache(maxsize=256)
+def _build_converter(annotation: Any, spelling: str) -> _Pydantic | _Msgspec:
+    if not _has_pydantic():
+        raise TypeError(f"the type {annotation!r} requires pydantic 2: install it in this Python environment")
+    from pydantic import PydanticUserError
+
+    try:
+        return _Pydantic(annotation)
+    except (PydanticUserError, NameError) as error:
+        try:
+            return _Msgspec(annotation)
+        except (ImportError, TypeError, NameError):
+            reason = str(error).partition("\n")[0].partition(" Set `arbitrary_types_allowed")[0]
+            raise TypeError(f"the type {annotation!r} cannot be converted to JSON: {reason}") from None
+
+
+class _Pydantic:
+    def __init__(self, annotation: Any) -> None:
+        from pydantic import TypeAdapter
+
+        self._is_any = _is_any(annotation)
+        # By default, pydantic silently turns NaN into null in an untyped value.
+        self._adapter = TypeAdapter(annotation, config={"ser_json_inf_nan": "constants"} if self._is_any else None)
+        self._adapter.json_schema()  # fails now if the type refers to an undefined name or has no JSON form
+        self.core_schema = self._adapter.core_schema
+
+    def load(self, text: str, strict: bool | None = None) -> Any:
+        with self._naming_fields():
+            return self._adapter.validate_json(text, strict=strict)
+
+    def load_without_timestamps(self, data: object) -> Any:
+        schema = self.schema(mark_decimals=True)
+        value = self.load(json.dumps(data), strict=needs_strict_mode(data, schema) or None)
+        if (path := find_timestamp(data, schema, value)) is not None:
+            problem = "expected a date, such as 2027-01-31 or 2027-01-31 15:30, instead of a number"
+            raise InvalidValue(f"{path}: {problem}" if path else problem)
+        return value
+
+    def dump(self, value: object, exact: bool, allow_masks: bool) -> Any:
+        with self._naming_fields():
+            value = self._adapter.validate_python(value)
+        try:
+            data = self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings="error")
+        except ValueError as error:
+            reason = " ".join(str(error).split())
+            raise (TypeError if self._is_any else InvalidValue)(f"not JSON serializable: {reason}") from None
+        use_validation_names(data, value)
+        original = None
+        with suppress(TypeError, ValueError):  # a set of models has no form as Python data
+            original = self._adapter.dump_python(value, by_alias=True, round_trip=True, warnings=False)
+            _sort_sets(data, original)
+        if not allow_masks and (problem := find_masked_secret(data, original)):
+            raise InvalidValue(problem)
+        if not self._is_any:
+            self._check_round_trip(value, json.dumps(data, allow_nan=False), exact)
+        return data
+
+    def _check_round_trip(self, value: object, text: str, exact: bool) -> None:
+        try:
+            loaded = self.load(text)
+        except InvalidValue as error:
+            if exact:
+                raise InvalidValue(f"its JSON form is invalid for its type: {error}") from None
+            return
+        if change := find_change(value, loaded, exact=exact):
+            raise InvalidValue(change)
+
+    def schema(self, mark_decimals: bool) -> dict[str, Any]:
+        from pydantic.json_schema import GenerateJsonSchema
+
+        class Marking(GenerateJsonSchema):
+            def decimal_schema(self, schema: Any) -> dict[str, Any]:
+                return {**super().decimal_schema(schema), "format": "decimal"}
+
+            def datetime_schema(self, schema: Any) -> dict[str, Any]:
+                zone = schema.get("tz_constraint")
+                return {**super().datetime_schema(schema), **({"x-timezone": zone} if isinstance(zone, str) else {})}
+
+            def enum_schema(self, schema: Any) -> dict[str, Any]:
+                if all(isinstance(one.value, str) for one in schema["members"]):
+                    return super().enum_schema(schema)
+                return {**super().enum_schema(schema), "x-enum-varnames": [one.name for one in schema["members"]]}
+
+        return self._adapter.json_schema(schema_generator=Marking if mark_decimals else GenerateJsonSchema)
+
+    @contextmanager
+    def _naming_fields(self) -> Iterator[None]:
+        from pydantic import ValidationError
+
+        try:
+            yield
+        except ValidationError as error:
+            problems = [
+                f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}" if problem["loc"] else problem["msg"]
+                for problem in error.errors()[:_MAX_PROBLEMS]
+            ]
+            if (more := error.error_count() - _MAX_PROBLEMS) > 0:
+                problems.append(f"and {more} more")
+            raise InvalidValue("; ".join(problems)) from None
+
+
+class _Msgspec:
+    """Converts the types that pydantic rejects: `typing.TypedDict` before Python 3.12, and `msgspec.Struct`."""
+
+    def __init__(self, annotation: Any) -> None:
+        import msgspec
+
+        self._msgspec = msgspec
+        self._annotation = annotation
+        self.schema()  # fails for an unsupported type
+
+    def load(self, text: str, strict: bool = False) -> Any:
+        try:
+            return self._msgspec.json.decode(text, type=self._annotation, strict=strict)
+        except self._msgspec.DecodeError as error:
+            raise InvalidValue(str(error)) from None
+
+    def load_without_timestamps(self, data: object) -> Any:
+        return self.load(json.dumps(data), strict=has_digit_string(data))  # its schemas do not identify datetimes
+
+    def dump(self, value: object, exact: bool, allow_masks: bool) -> Any:
+        return self._msgspec.to_builtins(self.load(json.dumps(self._msgspec.to_builtins(value))))
+
+    def schema(self, mark_decimals: bool = True) -> dict[str, Any]:  # msgspec always marks them
+        schema = self._msgspec.json.schema(self._annotation)
+        # Model APIs require an object at the top of a tool's schema, not a reference to one.
+        if name := schema.pop("$ref", "").rpartition("/")[2]:
+            schema.update(schema["$defs"][name])
+        return schema

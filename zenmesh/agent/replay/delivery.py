@@ -1,0 +1,304 @@
+"""Delivers the outcomes of steps to a task's function one at a time, in the order of its history.
+
+    recorded outcomes ──► stored results without a position ──► new steps start ──► their outcomes, as they are stored
+
+Between two deliveries the event loop runs until it is idle, in the first attempt too. The function therefore reacts
+to each outcome in the same way in every attempt, for example by cancelling the loser of a race. There is no
+background task, because trio has none: each step waits for its own turn, and then wakes the next.
+"""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import threading
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.attempt.step_requests import StepRequests
+from zenmesh.agent.common.waiting import Runner, Signal, settle
+from zenmesh.agent.errors import Failed, unstored
+from zenmesh.agent.replay.history import CANCELLED, OK, SKIPPED, STARTED, Entry, Key
+from zenmesh.agent.replay.history_store import HistoryStore
+
+_THREAD_S = 0.005  # how long a thread has to react to an outcome, before another thread receives the next
+
+Rank = tuple[int, int]  # orders the outcomes that have no position
+
+
+@dataclass(eq=False)
+class Turn:
+    """One use of a step, call, question or named sleep, until the function has received its outcome."""
+
+    key: Key
+    runner: Runner
+    cannot_wait: bool  # it blocks the event loop that would ask for the steps before it
+    recorded: Entry | None = None  # its outcome in the history, until that is delivered
+    new: Entry | None = None  # its outcome in this attempt, until that is delivered
+    rank: Rank | None = None
+    is_delivering: bool = False
+    began: float = field(default_factory=time.monotonic)
+    signal: Signal = field(default_factory=Signal)
+
+    @property
+    def name(self) -> str:
+        return self.key[-1][0]
+
+
+class Turns:
+    """The steps that are in progress, and the order in which they may continue. `attempt.changes` guards it."""
+
+    def __init__(self, attempt: Attempt, requests: StepRequests, store: HistoryStore, patience_s: float) -> None:
+        self.progress = 0  # counts the deliveries of earlier attempts' outcomes
+        self._attempt = attempt
+        self._requests = requests
+        self._store = store
+        self.patience_s = patience_s
+        self._progress_at = 0.0
+        self._last_thread = 0
+        self._open: dict[Key, Turn] = {}
+        self._recorded: OrderedDict[Entry, None] = OrderedDict()  # not delivered yet
+        self._inside: dict[Key, list[Entry]] = {}  # the same entries, by each of their enclosing steps
+        self._new: OrderedDict[Entry, None] = OrderedDict()
+        self._looking: set[Turn] = set()  # those that may yet find a stored result
+        self._found: list[tuple[Rank, int, Turn]] = []  # a heap; a turn without a rank has left it
+        self._held: list[Turn] = []
+        self._saving: set[Turn] = set()  # those that are waiting for `store`
+        self._numbers = itertools.count()
+
+    @property
+    def is_replaying(self) -> bool:
+        return bool(self._recorded)
+
+    def count_open(self) -> int:
+        return len(self._open)
+
+    def begin(self, entries: list[Entry]) -> None:
+        """Start replaying these entries."""
+        self._recorded = OrderedDict.fromkeys(entries)
+        for entry in entries:
+            for length in range(1, len(entry.key)):
+                self._inside.setdefault(entry.key[:length], []).append(entry)
+        self._note_progress()
+
+    def open(self, turn: Turn) -> None:
+        self._open[turn.key] = turn
+        self._looking.add(turn)
+
+    def attach(self, turn: Turn) -> None:
+        """Find a turn's recorded outcome, once the history is loaded."""
+        start, outcome = (self._store.history.ordered.get((turn.key, is_start)) for is_start in (True, False))
+        turn.recorded = outcome if outcome in self._recorded else None
+        if start is not None and start in self._recorded:
+            del self._recorded[start]
+            self._note_progress()
+            self._wake_next()
+
+    def close(self, turn: Turn) -> None:
+        del self._open[turn.key]
+        self._looking.discard(turn)
+        self.drop_inside(turn)
+        self._leave(turn)
+
+    def drop_inside(self, turn: Turn) -> list[Entry]:
+        """Stop waiting for the entries inside a step whose function will not run any further, and return them."""
+        dropped = self._inside.pop(turn.key, [])
+        for entry in dropped:
+            self._recorded.pop(entry, None)
+            if (inner := self._open.get(entry.key)) is not None and inner.recorded is entry:
+                self._unrecord(inner)
+        return dropped
+
+    def on_store_changed(self) -> None:
+        for turn in self._saving:
+            turn.signal.set()
+        self._wake_next()
+
+    # waiting
+
+    async def await_store(self, turn: Turn, is_ready: Callable[[], bool]) -> None:
+        """Wait until the history has been read or written as far as `is_ready` requires."""
+        try:
+            while True:
+                with self._attempt.changes:
+                    self._check()
+                    if is_ready():
+                        return
+                    self._saving.add(turn)
+                await self._attempt.wait(turn.signal, turn.runner)
+        finally:
+            with self._attempt.changes:
+                self._saving.discard(turn)
+
+    async def await_cancellation(self, turn: Turn, seconds: float) -> None:
+        """Wait for the function to cancel a step again. Return if it has not done so `seconds` after its turn."""
+        with self._attempt.changes:
+            self._looking.discard(turn)
+            self._wake_next()
+        await self._await(turn, lambda: turn.recorded is None or self._first() is turn.recorded)
+        timer = Signal()  # only the end of the attempt sets it
+        await self._attempt.wait(timer, turn.runner, 0 if turn.runner.blocks else seconds + self.patience_s)
+        with self._attempt.changes:
+            self._looking.add(turn)
+            self._leave(turn)
+
+    async def hold(self, turn: Turn) -> None:
+        """Delay a step until the function has received all earlier outcomes, since it may then cancel the step."""
+
+        def may_start() -> bool:
+            if is_replaying := bool(self._recorded or self._looking or self._first_found()):
+                self._held.append(turn)
+            return not is_replaying
+
+        with self._attempt.changes:
+            self._looking.discard(turn)
+            self._wake_next()
+            is_needed = turn.recorded is not None or turn.key in self._inside  # the replay continues inside it
+        if not (is_needed or self._requests.is_first_attempt):
+            await self._await(turn, may_start)
+
+    async def deliver(self, turn: Turn, outcome: Entry, index: int | None = None) -> None:
+        """Wait until the function may receive an outcome. `index` orders it if the borrower had already stored it."""
+        store, turn.is_delivering = self._store, True
+        if turn.recorded is not None:
+            await self._await(turn, lambda: turn.recorded is None or self._first() is turn.recorded)
+            with self._attempt.changes:
+                is_replayed = turn.recorded is not None and turn.recorded.kind == outcome.kind
+                if turn.recorded is not None:
+                    self._leave(turn)
+                if is_replayed:
+                    return
+        with self._attempt.changes:
+            self._rank(turn, outcome, index)
+        if turn.rank is not None:
+            await self._await(turn, lambda: not (self._recorded or self._looking) and self._first_found() is turn)
+        with self._attempt.changes:
+            store.add(outcome, is_derivable=self._is_derivable(turn, outcome))
+            turn.new, self._new[outcome], required = outcome, None, store.required
+        await self.await_store(turn, lambda: store.stored >= required)
+        await self._await(turn, lambda: self._first() is outcome)
+        with self._attempt.changes:
+            self._leave(turn)
+
+    async def _await(self, turn: Turn, may_continue: Callable[[], bool]) -> None:
+        """Wait until `may_continue` holds, and the rest of the function has reacted to what it has received."""
+        is_settled = False
+        while not turn.cannot_wait:
+            with self._attempt.changes:
+                self._check()
+                is_ready, progress = may_continue(), self.progress
+            if is_ready and is_settled:
+                return
+            if is_ready:
+                await self._settle(turn)
+                is_settled = progress == self.progress
+                continue
+            is_settled = False
+            waited_s = time.monotonic() - max(self._progress_at, turn.began)
+            is_timed = self._recorded or turn.runner.blocks
+            seconds = max(self.patience_s - waited_s, self.patience_s / 10) if is_timed else None
+            if not await self._attempt.wait(turn.signal, turn.runner, seconds) and progress == self.progress:
+                with self._attempt.changes:
+                    self._lose_patience(turn)
+        self._check()
+
+    async def _settle(self, turn: Turn) -> None:
+        if not turn.runner.blocks:
+            await settle()
+        elif self._last_thread not in (0, threading.get_ident()):
+            await self._attempt.wait(Signal(), turn.runner, _THREAD_S)
+
+    def _check(self) -> None:
+        self._attempt.check_running()
+        if self._store.error:
+            raise unstored(Failed(self._store.error))
+
+    # the order
+
+    def _first(self) -> Entry | None:
+        return next(iter(self._recorded or self._new), None)
+
+    def _first_found(self) -> Turn | None:
+        while self._found and self._found[0][2].rank is None:
+            heapq.heappop(self._found)
+        return self._found[0][2] if self._found else None
+
+    def _rank(self, turn: Turn, outcome: Entry, index: int | None) -> None:
+        """Give an outcome of an earlier attempt its preferred position. A new outcome has none."""
+        history = self._store.history
+        if outcome.kind == OK:
+            position = None if index is None else history.rank(turn.name)
+        else:
+            position = kept[0] if (kept := history.kept_failure(turn.key)) else None
+        turn.rank = (0, position) if position is not None else None if index is None else (1, index)
+        if turn.rank is not None:
+            heapq.heappush(self._found, (turn.rank, next(self._numbers), turn))
+        self._looking.discard(turn)
+        self._wake_next()
+
+    def _is_derivable(self, turn: Turn, outcome: Entry) -> bool:
+        """Return True if a replay would deliver this outcome at the same point without its entry."""
+        is_alone = len(self._open) == sum(turn.key[: length + 1] in self._open for length in range(len(turn.key)))
+        is_ranked = turn.rank is not None and turn.rank[0] == 0
+        has_handlers = bool(self._store.history.handlers)  # a cleanup must know how far to replay
+        return (
+            outcome.kind == OK
+            and not (outcome.paths or outcome.cancellations or has_handlers)
+            and (is_alone or is_ranked)
+        )
+
+    def _leave(self, turn: Turn) -> None:
+        """Remove a turn's outcome from the order, and let the next one continue."""
+        if turn.recorded is not None or turn.rank is not None:
+            self._note_progress()
+        if turn.recorded is not None:
+            self._recorded.pop(turn.recorded, None)
+        if turn.new is not None:
+            del self._new[turn.new]
+        turn.recorded = turn.new = turn.rank = None
+        self._last_thread = threading.get_ident()
+        self._wake_next()
+
+    def _note_progress(self) -> None:
+        self.progress += 1
+        self._progress_at = time.monotonic()
+
+    def _wake_next(self) -> None:
+        if (first := self._first()) is not None and (owner := self._open.get(first.key)) is not None:
+            owner.signal.set()
+        if self._recorded or self._looking:
+            return
+        if (found := self._first_found()) is not None:
+            found.signal.set()
+            return
+        held, self._held = self._held, []
+        for turn in held:
+            turn.signal.set()
+
+    def _lose_patience(self, turn: Turn) -> None:
+        """Handle a step that has waited for a while, during which the replay has made no progress."""
+        first = self._first()
+        if self._recorded and first is not None and first.key not in self._open:
+            self._skip_recorded()
+        elif turn.runner.blocks and self._requests.is_idle and (first is None or first.kind != CANCELLED):
+            turn.cannot_wait = True  # the step before it belongs to an event loop that is waiting for this thread
+
+    def _skip_recorded(self) -> None:
+        """Stop following the history, because edited code no longer asks for its next step."""
+        entries, self._recorded = self._recorded, OrderedDict()
+        for key in dict.fromkeys(entry.key for entry in entries):
+            self._store.add(Entry(SKIPPED, key), is_derivable=True)
+        for entry in entries:
+            if entry.kind != STARTED and (turn := self._open.get(entry.key)) is not None:
+                self._unrecord(turn)
+        self._note_progress()
+        self._wake_next()
+
+    def _unrecord(self, turn: Turn) -> None:
+        if turn.recorded is not None and turn.is_delivering:
+            self._looking.add(turn)  # until it has a rank
+        turn.recorded = None
+        turn.signal.set()

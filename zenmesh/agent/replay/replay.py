@@ -1,0 +1,416 @@
+"""Gives a task's function the outcomes that it has seen before, and records new ones.
+
+Steps, calls, questions and named sleeps all go through `Replay.run`. `history.py` defines what is recorded, and
+`turns.py` when the function receives it.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple, NoReturn
+
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.attempt.step_requests import Answer, StepRequests
+from zenmesh.agent.common.variables import setting
+from zenmesh.agent.common.waiting import Runner, Signal, blocks_loop, count_cancellations, is_cancellation
+from zenmesh.agent.errors import Failed, Interrupted, is_storable, unwrap_group
+from zenmesh.agent.replay import history
+from zenmesh.agent.replay.causes import FailureCauses
+from zenmesh.agent.replay.delivery import Turn, Turns
+from zenmesh.agent.replay.history import Entry, History, Key
+from zenmesh.agent.replay.history_store import HistoryStore
+
+_STRICT_PATIENCE = 6
+_NAMED = 3  # steps in one message
+_WAS_CANCELLED = (
+    "an earlier task with this key was cancelled, and its `on_cancel` handlers undo its steps, so it cannot be"
+    " resumed: submit the task with a new key"
+)
+
+IN_HANDLER: ContextVar[bool] = ContextVar("zenmesh_in_handler", default=False)  # its steps have no history
+
+
+def requires_history(what: str) -> Failed:
+    nodes = "the borrower and the lender, at the borrower's backups, and for a shared task at most of the voters"
+    return Failed(f"{what} requires zenmesh 0.10 or newer at {nodes}: upgrade them", retry=False)
+
+
+@dataclass(kw_only=True)
+class Work:
+    """How to obtain the outcome of one step."""
+
+    look_up: Callable[[], Awaitable[Answer | None]]  # returns the stored step, and never starts anything
+    perform: Callable[[], Awaitable[Answer]]
+    check: Callable[[Answer], None] = lambda stored: None  # raises if the stored step is a failure
+    is_once: bool = False
+    paths: str = ""  # see `Entry`
+    # Describe and repeat what a failed step has left behind in its attempt, since a replay does not run it.
+    describe_traces: Callable[[], dict[str, Any]] = dict
+    restore_traces: Callable[[dict[str, Any]], None] = lambda traces: None
+
+
+class _Scope(NamedTuple):
+    """The step that encloses the current code."""
+
+    replay: Replay
+    key: Key
+    handling: list[str]  # the steps in whose `except` blocks it was started
+
+
+_SCOPE: ContextVar[_Scope | None] = ContextVar("zenmesh_scope", default=None)
+
+
+class Replay:
+    """The history of one attempt."""
+
+    def __init__(
+        self, attempt: Attempt, requests: StepRequests, patience_s: float, *, has_state: bool, is_cleanup: bool
+    ) -> None:
+        self.is_strict = False
+        self.is_cleanup = is_cleanup  # the attempt starts nothing new, except in cancellation handlers
+        self.is_closed = False  # only cancellation handlers may use steps
+        self.parked: list[Key] = []  # the steps that would start something new; () for `Task.once`
+        self.function_thread = 0  # the thread that runs a synchronous function
+        self.outcomes = 0  # how many the function has received, outside of steps
+        self.warnings: list[str] = []
+        self.skipped: list[str] = []  # the once-only steps that this attempt has been found to skip
+        self.causes = FailureCauses()
+        self.store = HistoryStore(requests, attempt.task_id, self._on_store_changed)
+        self.turns = Turns(attempt, requests, self.store, patience_s)
+        self._attempt = attempt
+        self._has_state = has_state  # the attempt has started from saved state
+        # `attempt.changes` guards the fields below.
+        self._uses: Counter[tuple[Key, str]] = Counter()
+        self._when_loaded: list[Callable[[], None]] | None = []
+        self._has_new_error = False
+        self._asked: set[str] = set()
+        self._unasked: set[str] = set()  # the started once-only steps that this attempt has not asked for
+        self._unasked_earlier: set[str] = set()  # the same for those of failed tries
+
+    @property
+    def history(self) -> History:
+        return self.store.history
+
+    @property
+    def may_start(self) -> bool:
+        """Whether the current code may start new work."""
+        return not self.is_cleanup or IN_HANDLER.get()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a step is in progress that is not parked."""
+        return self.turns.count_open() > sum(map(bool, list(self.parked)))
+
+    @property
+    def current_key(self) -> Key:
+        """The key of the innermost step that encloses the current code."""
+        scope = _SCOPE.get()
+        return scope.key if scope is not None and scope.replay is self else ()
+
+    def when_loaded(self, callback: Callable[[], None]) -> None:
+        """Start loading the history, and call `callback` with the task's lock once that is done."""
+        with self._attempt.changes:
+            if self._when_loaded is None:
+                callback()
+            else:
+                self._when_loaded.append(callback)
+                self.store.load()
+
+    async def await_loaded(self, runner: Runner) -> None:
+        """Wait until the history has been read, it cannot be read, or the attempt must stop."""
+        self.when_loaded(lambda: None)
+        store, attempt = self.store, self._attempt
+        await runner.wait(attempt.changes, lambda: store.is_loaded or store.error or attempt.is_interrupted)
+
+    async def prepare_action(self, key: str, runner: Runner) -> None:
+        """Before `Task.once`, store the failures that have led to it, so that no later attempt forgets them."""
+        with self._attempt.changes:
+            self._asked.add(key)
+            if self.history.has_unfollowed_failure and not self.is_cleanup:
+                self.store.add(Entry(history.ACTED, (*self.current_key, (key, 0)), self._list_handled()))
+        await runner.wait(self._attempt.changes, lambda: self.store.flush() or self._attempt.is_stopping)
+
+    async def run(self, name: str, runner: Runner, work: Work) -> Answer:
+        """Return the stored step `name` or raise its failure, when it is that outcome's turn."""
+        self._attempt.check_running()
+        if self.is_closed and not IN_HANDLER.get():
+            raise Interrupted
+        key, handling = self.current_key, self._list_handled()
+        with self._attempt.changes:
+            turn = Turn((*key, (name, self._uses[key, name])), runner, blocks_loop(runner))
+            self._uses[key, name] += 1
+        with setting(_SCOPE, _Scope(self, turn.key, handling)):
+            if self.is_closed:
+                work.check(stored := await work.look_up() or await work.perform())
+                return stored
+            return await self._take_turn(turn, work, handling)
+
+    async def park(self, runner: Runner) -> NoReturn:
+        """Wait until the attempt is stopped, instead of starting new work."""
+        self.parked.append(key := self.current_key)
+        try:
+            while True:
+                await self._attempt.wait(Signal(), runner)
+        finally:
+            self.parked.remove(key)
+
+    def _list_handled(self) -> list[str]:
+        """Return the steps in whose `except` blocks the current code is running."""
+        outer = _SCOPE.get()
+        return [*(outer.handling if outer and self.current_key else ()), *self.causes.being_handled()]
+
+    async def _take_turn(self, turn: Turn, work: Work, handling: list[str]) -> Answer:
+        with self._attempt.changes:
+            # A thread does not inherit the context, which names the enclosing step.
+            is_in_thread = (
+                turn.runner.blocks and not turn.cannot_wait and threading.get_ident() != self.function_thread
+            )
+            may_be_nested = is_in_thread and len(turn.key) == 1 and self.turns.count_open() > 0
+            self.turns.open(turn)
+        try:
+            self.when_loaded(lambda: self._attach(turn))
+            await self.turns.await_store(turn, lambda: self._when_loaded is None)
+            start = Entry(history.STARTED, turn.key, handling, may_be_nested=may_be_nested) if work.is_once else None
+            caught = turn.recorded.cancellations if turn.recorded else 0
+            while True:
+                try:
+                    await self._replay_failure(turn, work, start)
+                    return await self._obtain(turn, work, start)
+                except BaseException as error:  # the step's function would have caught this cancellation
+                    if (caught := caught - 1) < 0 or self._attempt.is_stopping or not is_cancellation(error):
+                        raise
+        except BaseException as error:
+            if not self._attempt.is_stopping and any(map(is_cancellation, unwrap_group(error))):
+                self._record_cancellation(turn, work, error)
+            raise
+        finally:
+            with self._attempt.changes:
+                self.turns.close(turn)
+                self.outcomes += len(turn.key) == 1
+
+    def _attach(self, turn: Turn) -> None:
+        self._asked.add(turn.name)
+        self._unasked.discard(turn.name)
+        self._unasked_earlier.discard(turn.name)
+        self.turns.attach(turn)
+
+    async def _replay_failure(self, turn: Turn, work: Work, start: Entry | None) -> None:
+        """Raise the exception that this use of the step has raised before, if there is one."""
+        kept = self.history.kept_failure(turn.key)
+        if (failure := turn.recorded or (kept and kept[1])) is None or not failure.is_failure:
+            return
+        self._add_start(start, is_derivable=True)
+        if failure.kind == history.CANCELLED:
+            work.restore_traces(failure.traces or {})
+            await self.turns.await_cancellation(turn, failure.seconds)
+            return
+        from zenmesh.agent.replay.stored_errors import find_missing_class, raise_again, rebuild_error
+
+        await self.turns.deliver(turn, replace(failure, key=turn.key))
+        work.restore_traces(failure.traces or {})
+        error = rebuild_error(failure.error or {}, turn.name, self._attempt.abort)
+        if missing := find_missing_class(failure.error or {}):
+            self.warn(
+                f"step {turn.name!r} raised {missing}, which is not imported, so the replay raises its base class"
+            )
+        self.causes.note(error, [*failure.raised, turn.name])
+        raise_again(error)
+
+    async def _obtain(self, turn: Turn, work: Work, start: Entry | None) -> Answer:
+        """Return the step's stored result, or perform the step."""
+        index, outside, cancellations = None, sys.exc_info()[1], count_cancellations()
+        try:
+            if (stored := await work.look_up()) is not None:
+                index = stored.get("index", 0)
+                self._note_found(turn, start)
+            else:
+                await self._begin(turn, start)
+                stored = await work.perform()
+            work.check(stored)
+        except Exception as error:
+            attempt = self._attempt
+            # While a task is stopping, an exception may be a consequence of that. An action cannot be repeated.
+            if not attempt.is_stopping or (work.is_once and not (attempt.is_unwinding or attempt.has_ended)):
+                entry = self._describe_error(turn, work, error, outside)
+                entry.cancellations = count_cancellations() - cancellations
+                await self.turns.deliver(turn, entry, index)
+            raise
+        entry = Entry(history.OK, turn.key, paths=work.paths, cancellations=count_cancellations() - cancellations)
+        await self.turns.deliver(turn, entry, index)
+        return stored
+
+    def _note_found(self, turn: Turn, start: Entry | None) -> None:
+        with self._attempt.changes:
+            for inner in self.turns.drop_inside(turn):
+                self._unasked.discard(inner.name)
+            self._add_start(start, is_derivable=True)
+
+    async def _begin(self, turn: Turn, start: Entry | None) -> None:
+        """Wait until a step may start. A once-only step is first recorded as started."""
+        await self.turns.hold(turn)
+        is_new = turn.name not in self.history.started
+        if self.is_cleanup and (start is None or is_new):  # otherwise, it only finds out what has happened
+            await self.park(turn.runner)
+        if start is not None:
+            with self._attempt.changes:
+                if is_new:
+                    self.check_path(f"before it starts {turn.name!r}")
+                self._attempt.check()
+                self._add_start(start, is_derivable=False)
+                self._warn_of_repeats()
+                required = self.store.required
+            await self.turns.await_store(turn, lambda: self.store.stored >= required)
+
+    def _add_start(self, start: Entry | None, *, is_derivable: bool) -> None:
+        with self._attempt.changes:
+            if start is not None and (start.key, True) not in self.history.ordered:
+                self.store.add(start, is_derivable=is_derivable)
+
+    def _describe_error(self, turn: Turn, work: Work, error: Exception, outside: BaseException | None) -> Entry:
+        if not all(map(is_storable, unwrap_group(error))):
+            self.causes.note(error, [*self.causes.of(error, outside).certain, turn.name])
+            return Entry(history.UNSTORED, turn.key)
+        from zenmesh.agent.replay.stored_errors import describe_error
+
+        with self._attempt.changes:
+            self._has_new_error = True
+            entry = self._describe_end(history.ERROR, turn.key, error, outside)
+        self.causes.note(error, [*entry.raised, turn.name])
+        return replace(entry, error=describe_error(error, outside), traces=work.describe_traces())
+
+    def _describe_end(self, kind: str, key: Key, error: BaseException, outside: BaseException | None) -> Entry:
+        """Return the entry for the exception of a step or of the function."""
+        likely, certain = self.causes.of(error, outside)
+        entry = Entry(kind, key, likely, raised=certain)
+        if self.history.has_entries_in(key):
+            entry.is_strict = self.is_strict
+            entry.is_cautious = self.is_strict or isinstance(error, TimeoutError)
+            entry.unreached = [] if self._has_state else sorted(set(self.history.followers.values()) - self._asked)
+        return entry
+
+    def _record_cancellation(self, turn: Turn, work: Work, error: BaseException) -> None:
+        self.causes.note(error, [turn.name])
+        if turn.recorded is None or turn.recorded.kind != history.CANCELLED:
+            seconds = round(time.monotonic() - turn.began, 3)
+            entry = Entry(history.CANCELLED, turn.key, traces=work.describe_traces(), seconds=seconds)
+            self.when_loaded(lambda: self.store.add(entry))
+
+    # the whole attempt
+
+    def _on_store_changed(self) -> None:
+        if self.store.is_loaded and (callbacks := self._when_loaded) is not None:
+            self._begin_replay()
+            self._when_loaded = None
+            for callback in callbacks:
+                callback()
+        self.turns.on_store_changed()
+
+    def _begin_replay(self) -> None:
+        if self.store.was_cancelled and not self.is_cleanup:
+            self.store.is_durable = False  # the history belongs to the task that runs the handlers
+            self._attempt.abort(Failed(_WAS_CANCELLED, retry=False))
+        elif self.is_strict and not self.store.is_durable:
+            self._attempt.abort(requires_history("a strict agent"))
+        elif self._has_state:
+            self.store.add(Entry(history.RESUMED, is_cautious=self.is_strict), is_derivable=True)
+        # A cleanup runs no step's function.
+        self.turns.begin([one for one in self.history.ordered.values() if not (self.is_cleanup and one.key[1:])])
+        self._unasked = {name for name, key in self.history.started.items() if not (self.is_cleanup and key[1:])}
+        if self.is_strict and self._unasked:  # giving up on a slow branch would fail the task
+            self.turns.patience_s *= _STRICT_PATIENCE
+        self._unasked_earlier = set() if self._has_state else set(self.history.completed_earlier)
+
+    def note_save(self) -> None:
+        """Record a call of `Task.save`, whose state may make a later attempt skip the failures so far."""
+        with self._attempt.changes:
+            if self.history.has_unsaved_failure:
+                self.store.add(Entry(history.SAVED))
+
+    def check_path(self, when: str) -> None:
+        """Report the once-only steps that an earlier attempt has started, and that this attempt has skipped."""
+        if not self._unasked:
+            return
+        self.skipped += (skipped := sorted(self._unasked))
+        self._unasked.clear()
+        problem = (
+            f"the task has taken a different path: it skipped {_list(skipped)}, which an earlier attempt started"
+        )
+        if self.is_strict:
+            advice = "Restore the code that leads there and retry the task, or submit it with a new key"
+            self._attempt.abort(Failed(f"{problem}. It was stopped {when}. {advice}", retry=False))
+        else:
+            self.warn(problem)
+
+    def check_result(self) -> None:
+        """Check the path of a function that has returned."""
+        with self._attempt.changes:
+            if self.is_cleanup:
+                return
+            self.check_path("before its result")
+            self._warn_of_repeats()
+            if skipped := sorted(self._unasked_earlier):
+                self.warn(f"this retry has skipped {_list(skipped)}, which an earlier attempt completed")
+
+    def _warn_of_repeats(self) -> None:
+        for step, action in self.history.repeated.items():
+            self.warn(
+                f"a retry has run the once-only step {step!r} again, although its failure had started {action!r}:"
+                " if one replaces the other, both may have taken effect"
+            )
+
+    def record_end(self, error: BaseException) -> BaseException:
+        """Record why the function has no result, and return the exception that fails the task.
+
+        If the task is going to be retried, its failed steps run again.
+        """
+        attempt, leaves = self._attempt, unwrap_group(error)
+        with attempt.changes:
+            if self.is_cleanup or not (self.store.is_loaded and self.store.has_pages):
+                return error
+            # A framework may have replaced `Interrupted` with an exception of its own.
+            was_interrupted = attempt.is_unwinding or any(isinstance(one, Interrupted) for one in leaves)
+            if self.is_strict and self.skipped:
+                self.store.add(Entry(history.DIVERGED))
+            elif not attempt.is_dismissed or (attempt.is_failed_by_node and not was_interrupted):
+                entry = self._describe_end(history.FAILED, (), error, None)
+                if any(isinstance(one, Failed) and not one.retry for one in leaves):  # it may follow a rollback
+                    entry.raised, entry.is_cautious = [], True
+                if self.is_strict and (fallback := self.history.fallback_before(entry)):
+                    error = _refuse_retry(fallback, error)
+                self.store.add(entry)
+            elif attempt.is_failed_by_node and self._has_new_error:
+                # A lender stops a task whose model is failing, and that error must not end the retry.
+                self.store.add(Entry(history.STOPPED))
+        return error
+
+    def warn(self, text: str) -> None:
+        """Add a warning to the task's output, and to the task itself when it succeeds."""
+        if text in self.warnings:
+            return
+        self.warnings.append(text)
+        with suppress(Exception):  # the function may have closed or replaced sys.stderr
+            sys.stderr.write(f"warning: {text}\n")
+
+
+def _refuse_retry(fallback: history.Fallback, error: BaseException) -> Failed:
+    step, action = fallback.failed, fallback.action
+    failure = Failed(
+        f"the once-only step {step!r} failed with {type(error).__name__}, and a strict agent does not run it again"
+        f" because {action!r} may have replaced it. If so, do not raise that error again. If {action!r} only reports"
+        " the failure, make it an ordinary step. Then retry the task",
+        retry=False,
+    )
+    failure.__cause__ = error
+    return failure
+
+
+def _list(names: list[str]) -> str:
+    more = f" and {len(names) - _NAMED} more" if names[_NAMED:] else ""
+    return f"the once-only step{'s' if names[1:] else ''} {', '.join(map(repr, names[:_NAMED]))}{more}"

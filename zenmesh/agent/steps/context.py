@@ -1,0 +1,44 @@
+"""The objects that implement the methods of one `Task`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from zenmesh.agent.attempt.hooks import Hooks
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.attempt.step_requests import MAX_RESULT, MAX_SMALL, StepRequests
+from zenmesh.agent.attempt.stream import Recording, Stream
+from zenmesh.agent.attempt.suspension import Suspension
+from zenmesh.agent.replay.replay import Replay
+from zenmesh.agent.steps.name_claims import StepNames
+from zenmesh.agent.steps.once import OnceActions
+
+
+class TaskContext:
+    """What the steps, calls, questions and sleeps of one attempt share. `message` is the node's `task` message."""
+
+    def __init__(self, attempt: Attempt, message: dict[str, Any], hooks: Hooks, *, has_state: bool) -> None:
+        self.attempt = attempt
+        self.hooks = hooks
+        self.directories = {name: Path(message[name]) for name in ("dir", "out", "state")}
+        self.has_steps: bool = message.get("steps", False)  # a node that supports steps also supports streams
+        max_result = MAX_RESULT if message.get("large_steps") else MAX_SMALL
+        self.requests = StepRequests(attempt, is_supported=self.has_steps, max_result=max_result)
+        is_cleanup = message.get("cleanup", False)
+        self.replay = Replay(attempt, self.requests, hooks.patience_s, has_state=has_state, is_cleanup=is_cleanup)
+        self.is_hosted: bool = message.get("hosted", False)
+        self.is_request: bool = message.get("request", False)  # of another swarm, to a hosted agent
+        self.replay.is_strict |= self.is_hosted
+        self.has_history: bool = message.get("has_history", False)  # if false, it may still have one
+        self.once = OnceActions(attempt, hooks)
+        self.names = StepNames(attempt.changes)
+        self.suspension = Suspension(attempt, hooks.idle_s, self._may_suspend)
+        self.stream = Stream(attempt.send, can_restart=message.get("restarts_stream", False))
+        self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised
+        self.has_unordered_result = False  # the function has received a result that its history lacks
+        self.show_session_state: Callable[[], str] = str
+
+    def _may_suspend(self) -> bool:
+        return not self.once.in_progress and self.replay.store.flush()

@@ -1,0 +1,153 @@
+"""Obtains the borrower's permission for once-only actions, for `Task.once` and for once-only steps."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from zenmesh.agent.attempt.hooks import Hooks
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.common.waiting import Runner, Signal
+from zenmesh.agent.errors import Interrupted, UnknownOutcome
+
+_POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
+
+
+def refuse_generator(key: str, action: object) -> None:
+    if inspect.isgeneratorfunction(action) or inspect.isasyncgenfunction(action):
+        raise TypeError(f"the action of {key!r} is a generator function, so calling it would not run its code")
+
+
+class OnceActions:
+    """The once-only actions of one attempt."""
+
+    def __init__(self, attempt: Attempt, hooks: Hooks) -> None:
+        self._attempt = attempt
+        self._hooks = hooks
+        # `attempt.changes` guards the fields below.
+        self.in_progress: dict[str, Signal] = {}  # by key; the signal announces the node's answer
+        self.unknown: set[str] = set()  # the keys for which `UnknownOutcome` has been raised
+        self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
+        attempt.on_stop.append(self._wake_all)
+
+    async def run(
+        self,
+        key: str,
+        action: Callable[[], object] | None,
+        happened: Callable[[], object] | None,
+        limit: float | None,
+        runner: Runner,
+        report_done: Callable[[], None] | None = None,
+    ) -> bool | None:
+        """Return True if this call has run `action`, and False if it had already happened.
+
+        Without an `action`, return None instead of running it. A step reports its result in `report_done`.
+        """
+        attempt = self._attempt
+        report_done = report_done or partial(self.report, "done", key)
+        await runner.wait(attempt.changes, lambda: self._claim(key))
+        try:
+            while True:
+                self._request(key, limit)
+                while not (self._answers[key] or attempt.is_stopping):
+                    await self.in_progress[key].wait(runner)
+                before = self._take_answer(key)
+                if before == "done":
+                    return False
+                with self._hooks.enforce(limit if key in attempt.granted else None):
+                    if before and happened is not None and await runner.resolve(happened()):
+                        report_done()
+                        return False
+                    if not before or (before == "unknown" and happened is not None):
+                        if action is None:
+                            return None
+                        await runner.resolve(self._hooks.call_action(key, action))
+                        report_done()
+                        return True
+                if before != "running":
+                    self.unknown.add(key)
+                    raise UnknownOutcome(_explain_unknown(key, before))
+                await attempt.pause(runner, _POLL_S)
+        finally:
+            self._unclaim(key)
+
+    def report(self, op: str, key: str) -> None:
+        with self._attempt.changes:
+            self._attempt.node.send(op, key=key)
+            self.end_action(key)
+
+    def end_action(self, key: str) -> None:
+        with self._attempt.changes:
+            self._attempt.granted.discard(key)
+            self._attempt.cancel_soon()
+
+    def on_answer(self, answer: dict[str, Any]) -> None:
+        """Handle the node's `effect` message."""
+        attempt, key = self._attempt, answer["key"]
+        with attempt.changes:
+            if answer["granted"] or answer.get("before") == "unknown":
+                attempt.granted.add(key)
+            if key in self.in_progress and not attempt.is_stopping:
+                self._answers[key] = answer
+                self.in_progress[key].set()
+                return
+            if key not in self.in_progress:
+                self._answers.pop(key, None)
+            if key in attempt.granted:
+                self.report("release", key)
+
+    def _wake_all(self) -> None:
+        for signal in self.in_progress.values():
+            signal.set()
+
+    def _claim(self, key: str) -> bool:
+        """Mark a call with this key as in progress. Return False if such a call is already in progress."""
+        is_free = key not in self.in_progress
+        self.in_progress.setdefault(key, Signal())
+        return is_free
+
+    def _unclaim(self, key: str) -> None:
+        with self._attempt.changes:
+            del self.in_progress[key]
+            if self._answers.get(key):
+                del self._answers[key]
+            if key in self._attempt.granted:
+                self.report("release", key)
+
+    def _request(self, key: str, timeout: float | None) -> None:
+        """Ask the node for permission to run the once-only action `key`.
+
+        If an earlier call sent this request and was interrupted before it read the response, the request is not sent
+        again.
+        """
+        attempt = self._attempt
+        with attempt.changes:
+            attempt.check()
+            if key not in self._answers and not attempt.has_ended:
+                attempt.node.send("effect", key=key, poll=True, timeout_s=None if timeout is None else float(timeout))
+            self._answers.setdefault(key, None)
+
+    def _take_answer(self, key: str) -> str:
+        """Consume the node's response to a request to run a once-only action.
+
+        Return the state in which an earlier attempt left the action, or "" if no attempt has started it.
+        """
+        with self._attempt.changes:
+            if (answer := self._answers.pop(key)) is None:
+                self._attempt.check()
+                raise Interrupted  # the task has ended, and this call is left over from it
+        return "" if answer["granted"] else answer.get("before", "unconfirmed")
+
+
+def _explain_unknown(key: str, before: str) -> str:
+    if before == "unknown":
+        return (
+            f"either an earlier attempt started {key!r}, or the task was restored from a copy that may predate it,"
+            " and its outcome is unknown: pass a `happened` callback to check whether it completed"
+        )
+    return (
+        f"an earlier attempt started {key!r}, and may still be running it: that attempt's lender is unreachable, or"
+        " the borrower's node is too old to confirm that the attempt stopped"
+    )

@@ -1,0 +1,99 @@
+"""The stored form of a step's result."""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import suppress
+from typing import Any
+
+from zenmesh.agent.attempt.step_requests import MAX_RESULT, Answer, size_of
+from zenmesh.agent.conversion.typed_json import InvalidValue, from_json, to_json
+from zenmesh.agent.errors import Failed
+
+WITH_WRITES = "streamed"  # the kind of a step whose stored value is the pair of its result and its writes
+# The kind of a once-only step whose result does not survive its conversion to JSON and back. The stored value is like
+# that of `WITH_WRITES`, but its first item is an object with the `problem` and, if there is one, the result's `json`.
+INEXACT = "inexact"
+
+
+def check_same(name: str, stored: Answer, kind: str, arguments: str) -> None:
+    """Raise `Failed` if a stored step is the result of a different call."""
+    if (stored.get("kind", "step"), split_arguments(stored)[0]) != (kind, arguments):
+        raise Failed(
+            f"an earlier attempt stored the step {name!r} with different arguments. A step's arguments must be the"
+            " same in every attempt: compute times and random values in a step of their own. If a new release has"
+            " changed their fields or default values, restore those and retry the task"
+        )
+
+
+def split_arguments(stored: Answer) -> tuple[str, str]:
+    """Return the two hashes of a stored step's `Fingerprint`. Before 0.10, a step had only the first."""
+    data, _, paths = stored.get("arguments", "").partition(":")
+    return data, paths
+
+
+def split_value(stored: Answer) -> tuple[Any, list[object]]:
+    """Return a stored step's result, and the values that the step passed to `Task.write`."""
+    result, writes = stored["value"] if stored.get("kind") in (WITH_WRITES, INEXACT) else (stored["value"], [])
+    return result, writes
+
+
+def _check_size(name: str, value: object) -> None:
+    """Raise `Failed` if JSON data is too large to be stored as a step."""
+    if (size := size_of(value)) > MAX_RESULT:
+        raise Failed(
+            f"the result of step {name!r} has {size:,} bytes as JSON, which exceeds the limit of"
+            f" {MAX_RESULT >> 20} MiB: store the data elsewhere and return a reference to it"
+        )
+
+
+def load_result(name: str, value: object, result_type: Any) -> Any:
+    """Convert a step's JSON data to `result_type`."""
+    try:
+        return from_json(value, result_type)
+    except InvalidValue as error:
+        raise InvalidValue(f"the stored result of step {name!r} does not match its type: {error}") from None
+
+
+def describe_result(
+    name: str, result_type: Any, arguments: str, writes: list[object], result: object, began: float
+) -> Answer:
+    """Return the fields of the `put_step` message for a function's result."""
+    try:
+        _check_size(name, value := to_json(result, result_type))
+    except (TypeError, ValueError) as error:
+        kind = InvalidValue if isinstance(error, ValueError) else TypeError
+        raise kind(f"cannot store the result of step {name!r}: {error}") from None
+    fields = {"value": value, "arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
+    if not writes:
+        return fields
+    if (size := size_of(value := [value, list(writes)])) > MAX_RESULT:
+        raise Failed(
+            f"the result and the writes of step {name!r} have {size:,} bytes as JSON, which exceeds the limit of"
+            f" {MAX_RESULT >> 20} MiB: split the step, or write outside it"
+        )
+    return {**fields, "value": value, "kind": WITH_WRITES}
+
+
+def describe_action(
+    name: str, result_type: Any, arguments: str, writes: list[object], result: object, began: float
+) -> Answer:
+    """Like `describe_result`, but record an unconvertible result instead of raising, since the action has run."""
+    try:
+        return describe_result(name, result_type, arguments, writes, result, began)
+    except Failed as error:
+        raise Failed(f"{error}. The step's action has completed, and will not run again") from None
+    except Exception as error:  # a validator or a serializer may raise anything
+        record = {"problem": str(error).encode(errors="replace")[:1000].decode(errors="ignore")}
+    with suppress(Exception):  # the function may have closed or replaced sys.stderr
+        sys.stderr.write(
+            f"warning: {record['problem']}. The action has completed, and this attempt continues with its result. A"
+            " later attempt needs `happened` to obtain the result\n"
+        )
+    candidates: list[list[object]] = [[record, list(writes)], [record, []]]
+    with suppress(Exception):
+        size_of(data := to_json(result))  # raises for invalid Unicode
+        candidates.insert(0, [{**record, "json": data}, list(writes)])
+    value = next(one for one in candidates if size_of(one) <= MAX_RESULT)
+    return {**describe_result(name, Any, arguments, [], None, began), "value": value, "kind": INEXACT}

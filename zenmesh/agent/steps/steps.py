@@ -1,0 +1,378 @@
+"""Durable steps: results that the borrower stores, so that later attempts at a task do not compute them again."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+from zenmesh.agent.attempt.step_requests import Answer, Reply, size_of
+from zenmesh.agent.attempt.stream import Recording, recording_writes
+from zenmesh.agent.common.introspection import read_signature
+from zenmesh.agent.common.waiting import Runner, running_trio
+from zenmesh.agent.conversion.round_trip import find_certain_change
+from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, is_storable, unstored, unwrap_group
+from zenmesh.agent.replay.replay import Work
+from zenmesh.agent.steps.context import TaskContext
+from zenmesh.agent.steps.once import refuse_generator
+from zenmesh.agent.steps.step_inspection import Fingerprint, fingerprint_arguments, hash_arguments, result_type_of
+from zenmesh.agent.steps.step_results import (
+    INEXACT,
+    WITH_WRITES,
+    check_same,
+    describe_action,
+    describe_result,
+    load_result,
+    split_arguments,
+    split_value,
+)
+from zenmesh.agent.steps.timers import wait_durably
+
+_FIRST_BACKOFF_S = 1.0
+_LONGEST_BACKOFF_S = 60.0
+_LONGEST_RETRY_AFTER_S = 24 * 3600.0
+_DURABLE_BACKOFF_S = 10.0  # a longer wait frees the task's slot
+_MAX_TRACES = 512 << 10  # bytes of JSON that are stored with a failure
+
+
+class Step(NamedTuple):
+    """A call of `Task.step` or `Task.step_async`."""
+
+    name: str
+    function: Callable[..., object]
+    args: tuple[object, ...]
+    once: bool = False
+    happened: Callable[..., object] | None = None
+    timeout: float | None = None
+    result_type: Any = Any
+    retries: int = 0
+    keeps_result: bool = True  # otherwise, only its completion is stored
+
+
+async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
+    """Return the step's stored result. If it has none, run its function and store the outcome first."""
+    if step.happened is not None and not step.once:
+        raise ValueError("`happened` requires once=True")
+    if step.once and step.retries and step.happened is None:
+        raise ValueError(
+            "`retries` with once=True requires `happened`, because an action can fail after it has acted"
+        )
+    if step.once:
+        refuse_generator(step.name, step.function)
+    step = step._replace(result_type=result_type_of(step.function, step.result_type))
+    fingerprint = fingerprint_arguments(step.args, context.directories)
+    for value in fingerprint.opaque:
+        context.hooks.note_opaque_argument(step.name, value)
+    delay_s = 0.0
+    for retry in itertools.count():
+        use = _Use(context, step, fingerprint, runner, delay_s)
+        try:
+            stored = await use.run()
+            break
+        except Exception as error:
+            is_retryable = all(map(_is_retryable, unwrap_group(error)))
+            if retry >= step.retries or not (is_retryable and context.replay.causes.is_failure_of(error, step.name)):
+                raise
+            delay_s = _backoff_s(retry, error)
+    return await use.load(stored)
+
+
+def _is_retryable(error: BaseException) -> bool:
+    return is_storable(error) and (not isinstance(error, Failed) or error.retry)
+
+
+def _backoff_s(retry: int, error: Exception) -> float:
+    """Return the delay before a retry: exponential with jitter, and at least the error's `retry_after_s`."""
+    import random
+
+    longest = min(_FIRST_BACKOFF_S * 2 ** min(retry, 16), _LONGEST_BACKOFF_S)
+    delay_s = random.SystemRandom().uniform(longest / 2, longest)
+    for one in unwrap_group(error):
+        with suppress(TypeError, ValueError):  # it may be the text of a header
+            delay_s = max(delay_s, min(float(getattr(one, "retry_after_s", 0)), _LONGEST_RETRY_AFTER_S))
+    return delay_s
+
+
+class _Use:
+    """One use of a step's name, which ends with a result or an exception."""
+
+    def __init__(
+        self, context: TaskContext, step: Step, fingerprint: Fingerprint, runner: Runner, delay_s: float
+    ) -> None:
+        self._context = context
+        self._step = step
+        self._fingerprint = fingerprint
+        self._runner = runner
+        self._delay_s = delay_s
+        self._stored_as = step.name
+        self._recording = Recording()
+        self._work = Work(
+            look_up=self._look_up_action if step.once else self._look_up,
+            perform=self._act if step.once else self._compute,
+            is_once=step.once,
+            describe_traces=self._describe_traces,
+            restore_traces=self._restore_traces,
+        )
+        self._began = 0.0
+        self._outcomes = context.replay.outcomes
+        self._has_changed_state = False
+        # For a once-only step:
+        self._shield = ExitStack()
+        self._results: list[object] = []  # its result, if this attempt has obtained it
+        self._sent: tuple[Reply, Answer] | None = None
+
+    async def run(self) -> Answer:
+        """Return the step as the borrower has it, or raise its exception."""
+        context, name = self._context, self._step.name
+        context.attempt.check_running()
+        with (
+            self._refusing_state_changes(),
+            context.names.claim(name),
+            context.suspension.working(name),
+            self._shield,
+            self._recorded(),
+        ):
+            try:
+                return await context.replay.run(name, self._runner, self._work)
+            except Interrupted:
+                if self._sent is None or not context.attempt.is_cancelled:
+                    raise
+                # The function receives the result of an action that outlasted the task's cancellation, so that it can
+                # still register a handler that undoes it. It is interrupted again at its next step or `await`.
+                context.attempt.postpone_cancellation()
+                context.has_unordered_result = True
+                return self._sent[1]
+
+    async def load(self, stored: Answer) -> Any:
+        """Return the result in a stored step."""
+        step, kind = self._step, stored.get("kind", "step")
+        check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", self._fingerprint.data)
+        if (paths := split_arguments(stored)[1]) and paths != self._fingerprint.paths:
+            self._context.replay.warn(
+                f"step {step.name!r} has returned the result that an earlier attempt stored for a different path."
+                " Choose the path in a step of its own, so that it is the same in every attempt"
+            )
+        result, writes = split_value(stored)
+        if not self._recording.writes:  # each attempt's stream starts empty
+            for value in writes:
+                self._context.stream.write(value)
+        if kind == INEXACT:
+            return self._results[0] if self._results else await _recover(step, self._runner, step.result_type, result)
+        return load_result(step.name, result, step.result_type)
+
+    @contextmanager
+    def _recorded(self) -> Iterator[None]:
+        """Record what the step writes. If it fails, the next use of its name removes that from the stream."""
+        context = self._context
+        if (failed := context.failed_writes.pop(self._step.name, None)) is not None:
+            context.stream.withdraw(failed)
+        with recording_writes() as self._recording:
+            try:
+                yield
+            except BaseException:
+                context.failed_writes[self._step.name] = self._recording
+                raise
+
+    @contextmanager
+    def _refusing_state_changes(self) -> Iterator[None]:
+        """Fail the task if the step has changed the session's state. A once-only step first stores its result."""
+        try:
+            yield
+        finally:
+            if self._has_changed_state:
+                problem = f"the session's state changed during step {self._step.name!r}, which a replay would skip"
+                self._context.attempt.abort(Failed(f"{problem}: change it after the step has returned", retry=False))
+
+    def _describe_traces(self) -> dict[str, Any]:
+        traces = {"names": self._context.names.generated_in(self._step.name), "writes": self._recording.values}
+        return {name: items for name, items in traces.items() if items and size_of(items) <= _MAX_TRACES // 2}
+
+    def _restore_traces(self, traces: dict[str, Any]) -> None:
+        self._context.names.reserve_generated(traces.get("names", ()))
+        for value in traces.get("writes", ()):
+            self._context.stream.write(value)
+
+    async def _back_off(self) -> None:
+        context = self._context
+        if self._delay_s > _DURABLE_BACKOFF_S and context.replay.store.is_durable:
+            with suppress(Failed):  # the task has too many timers
+                await wait_durably(context, self._delay_s, self._runner, is_backoff=True)
+                return
+        if self._delay_s:
+            await context.hooks.sleep(context.attempt, self._delay_s, self._runner)
+
+    async def _call(self, function: Callable[..., object]) -> object:
+        context, step = self._context, self._step
+        state = context.show_session_state()
+        try:
+            async with context.hooks.running_step(step.name, self._runner, once=step.once):
+                result = await _within(step, self._runner.resolve(function(*step.args)))
+        finally:
+            # A concurrent branch may change the state after one of its own steps.
+            is_alone = context.replay.outcomes == self._outcomes
+            self._has_changed_state = is_alone and context.show_session_state() != state
+        return context.suspension.accept_result(result if step.keeps_result else None)
+
+    def _describe(self, describe: Callable[..., Answer], result: object) -> Answer:
+        data, paths, _ = self._fingerprint
+        if paths and self._context.replay.store.is_durable:  # an older worker could not compare the second hash
+            data, self._work.paths = f"{data}:{paths}", paths
+        try:
+            return describe(
+                self._step.name, self._step.result_type, data, self._recording.values, result, self._began
+            )
+        except Exception as error:
+            if self._step.once or isinstance(error, Failed):  # the action has happened, or a limit is exceeded
+                unstored(error)
+            raise
+
+    # a repeatable step
+
+    async def _look_up(self) -> Answer | None:
+        """Find the step's result. If a retry passes other paths, the step has a second result under another name."""
+        context, name = self._context, self._step.name
+        stored = await context.requests.find(name, self._runner)
+        if stored is None or not (paths := split_arguments(stored)[1]):
+            return stored
+        self._work.paths = context.replay.history.paths.get(name, self._fingerprint.paths)
+        if self._work.paths == paths or split_arguments(stored)[0] != self._fingerprint.data:
+            return stored
+        self._stored_as = f"{name[:200]}:{hash_arguments((name, self._work.paths))[:16]}"
+        return await context.requests.find(self._stored_as, self._runner)
+
+    async def _compute(self) -> Answer:
+        context, runner = self._context, self._runner
+        await self._back_off()
+        self._began = time.monotonic()
+        result = await self._call(runner.adapt(self._step.function))
+        if context.attempt.is_unwinding:  # the function may have caught its interruption, and returned a fallback
+            raise Interrupted
+        if self._has_changed_state:  # if the result were stored, a retry would succeed without the change
+            raise Interrupted
+        return await context.requests.put(self._stored_as, self._describe(describe_result, result), runner)
+
+    # a once-only step
+
+    async def _look_up_action(self) -> Answer | None:
+        """This lookup also confirms, before the action starts, that the borrower can store its result."""
+        step = self._step
+        try:
+            _bind_happened(step, self._runner)
+            answer = await self._context.requests.request("get_step", step.name, self._runner, once=True)
+            if not answer["found"] and (change := find_certain_change(step.result_type)):
+                raise TypeError(
+                    f"step {step.name!r} was not started, because its result could not be stored: {change}"
+                )
+        except TypeError as error:
+            unstored(error)
+            raise
+        return answer if answer["found"] else None
+
+    async def _act(self) -> Answer:
+        context, step, runner = self._context, self._step, self._runner
+        await self._back_off()
+        self._began = time.monotonic()
+        action = self._run_action if context.replay.may_start else None
+        happened = step.happened and self._has_happened
+        if (
+            await context.once.run(step.name, action, happened, step.timeout, Runner(runner.blocks), self._store)
+            is None
+        ):
+            await context.replay.park(runner)
+        if self._sent is None:  # an earlier attempt has completed the action
+            if (stored := await self._look_up_action()) is not None:
+                return stored
+            if not await self._has_happened():
+                raise UnknownOutcome(
+                    f"an earlier attempt completed {step.name!r} without storing a result: pass a `happened` callback"
+                    " that returns the result"
+                )
+            self._store()
+        assert self._sent is not None, "`_store` has sent the result"
+        try:
+            answer = await context.requests.receive(step.name, self._sent[0], runner)
+        except Failed:
+            context.once.report("done", step.name)
+            raise
+        return answer if answer["found"] else self._sent[1]
+
+    async def _run_action(self) -> None:
+        # The permission to act must not be released while a thread is still acting.
+        self._shield.enter_context(self._context.attempt.shielded())
+        function = self._runner.adapt(self._step.function, self._store_despite_cancellation)
+        self._results.append(await self._call(function))
+
+    async def _has_happened(self) -> bool:
+        happened = _bind_happened(self._step, self._runner)
+        found = None if happened is None else await self._runner.resolve(happened())
+        if found is not None and found is not False:
+            self._results.append(found)
+        return bool(self._results)
+
+    def _store_despite_cancellation(self, result: object) -> None:
+        if not inspect.isawaitable(result):
+            self._results.append(result)
+            self._store()
+
+    def _store(self) -> None:
+        context, name = self._context, self._step.name
+        try:
+            fields = self._describe(describe_action, self._results[0])
+        except BaseException:
+            context.once.report("done", name)
+            raise
+        self._sent = context.requests.start("put_step", name, once=True, **fields), fields
+        context.once.end_action(name)
+
+
+async def _recover(step: Step, runner: Runner, result_type: Any, record: Answer) -> object:
+    """Return the result of an action that an earlier attempt has completed, but could not store exactly."""
+    if (happened := _bind_happened(step, runner)) is not None:
+        found = await runner.resolve(happened())
+        if found is not None and found is not False:
+            return found
+    if result_type is Any and "json" in record:
+        return record["json"]
+    as_json = ", or result_type=Any to receive its JSON form" if "json" in record else ""
+    raise Failed(
+        f"the action of step {step.name!r} has completed and will not run again, but its result is not available"
+        f" ({record['problem']}). Pass a `happened` callback that returns the result{as_json}"
+    )
+
+
+def _bind_happened(step: Step, runner: Runner) -> Callable[[], object] | None:
+    """Bind the step's arguments to `happened`, unless it takes none.
+
+    A mismatch is reported now. Otherwise it would go unnoticed until a crash made the callback necessary.
+    """
+    if step.happened is None:
+        return None
+    signature = read_signature(step.happened)
+    for args in (step.args, ()):
+        with suppress(TypeError):
+            signature.bind(*args)
+            return partial(runner.adapt(step.happened), *args)
+    raise TypeError(f"`happened` must accept the arguments of step {step.name!r}, or no arguments")
+
+
+async def _within(step: Step, awaitable: Awaitable[object]) -> object:
+    """Await a step's function. Cancel it and raise `TimeoutError` when the step's timeout expires."""
+    if step.timeout is None or step.once:  # the node enforces the timeout of an action
+        return await awaitable
+    if trio := running_trio():
+        with trio.move_on_after(step.timeout):
+            return await awaitable
+    else:
+        import asyncio
+
+        began = asyncio.get_running_loop().time()
+        try:
+            return await asyncio.wait_for(awaitable, step.timeout)
+        except asyncio.TimeoutError:  # noqa: UP041  it differs from TimeoutError before Python 3.11
+            if asyncio.get_running_loop().time() - began < step.timeout:
+                raise  # the function's own exception
+    raise TimeoutError(f"step {step.name!r} exceeded its timeout of {step.timeout:g} s")
