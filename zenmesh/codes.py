@@ -140,6 +140,8 @@ class Code(StrEnum):
     COPIES_REMAIN = auto()
     POOL_TROUBLE = auto()
     POOL_NAMES_NOBODY = auto()
+    POOL_REFUSED = auto()
+    SOURCE_CHANGED = auto()
     GUEST_DISTRUSTED = auto()
     DRAINING = auto()
     HOOK_FAILED = auto()

@@ -30,6 +30,7 @@ from lending.gateway.own_settings import INDEXES
 from lending.gateway.private.tokens import IndexToken
 from lending.protocol.common.schedule import parse_schedule
 from lending.protocol.effects.agent_io import (
+    FINISH_ACTIONS_S,
     HOSTED_DEPTH,
     IMAGES_MIB,
     KEEP_MIB,
@@ -78,7 +79,7 @@ _PROJECT_RULE = f"expected letters, digits and . _ -, starting with a letter or 
 # These fields are written as comments unless they are set, because older versions reject them.
 _NEWER = (
     *("gossip_writes", "relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
-    *("secret_file", "expect", "seed_hosts", "federation"),
+    *("secret_file", "expect", "seed_hosts", "federation", "pools_file", "stop_timeout_s"),
     *("autopilot", "replace_voter_after_s", "expire_worker_after_s", "limits.agents_per_borrower"),
 )
 _SHOWN = 80  # characters of an invalid line to include in the error
@@ -161,6 +162,8 @@ class Config:
     seed_hosts: tuple[str, ...] = ()  # as multiaddrs
     federation: str = ""
     gossip_writes: bool = False
+    pools_file: str = ""
+    stop_timeout_s: int = FINISH_ACTIONS_S
 
     @property
     def only_loopback(self) -> bool:
@@ -888,6 +891,12 @@ FIELDS: dict[str, _Field] = {
     ),
     "price_table": _Field(
         _optional(_paths, "expected a path"), "", "The table of model prices, as downloaded by `zenmesh lent update`."
+    ),
+    "pools_file": _Field(
+        _optional(_paths, "expected a path"), "", "A file with more [[agents]] tables, deployed at each start."
+    ),
+    "stop_timeout_s": _Field(
+        _number(1, 3600), FINISH_ACTIONS_S, "How many seconds a stopping node waits for once-only actions."
     ),
     "govern": _Field(
         _switch,

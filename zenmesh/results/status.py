@@ -380,6 +380,8 @@ class Status(Swarm):
     """The swarms that were seen with duplicate nodes in the last three minutes."""
     slow_sync_s: NotRequired[float | None]
     """The duration of the slowest recent disk write, in seconds; null unless the disk is slow."""
+    pools_problem: NotRequired[str]
+    """Why a pool of the pools file is not serving, which fails `/readyz/pools`. Omitted if all of them are."""
     features: NotRequired[list[str]]
     """The optional protocol features that the node supports."""
     work: NotRequired[Work]

@@ -45,7 +45,7 @@ MAX_CHECK_OUTPUT = 8000  # characters kept from the end of a check's output
 MAX_CHECK_ROUNDS = 20
 MAX_RECORDED = 500  # maximum number of commands, and of changed files, that the lender records per run
 MAX_ANSWER_SCHEMA = 32 * 1024  # bytes
-FINISH_ACTIONS_S = 10  # how long a clean stop waits for running once-only actions
+FINISH_ACTIONS_S = 10  # by default, how long a clean stop waits for running once-only actions
 MAX_STEP_VALUE = 1024 * 1024  # bytes of JSON in one STEP: a call's input, or a result that is sent whole
 MAX_LARGE_STEP = 8 * 1024 * 1024  # bytes of JSON in the result of one step (see `large_steps.py`)
 MAX_CALL_OPTIONS = 4096  # bytes
@@ -67,6 +67,13 @@ class Mode(StrEnum):
     ONCE = "once"  # a plain program, started for each task
     LINES = "lines"  # a long-running process that exchanges JSON lines
     ACP = "acp"  # a coding agent behind the adapter, which translates between ACP and JSON lines
+
+
+class Hold(StrEnum):
+    """Why a pool of the pools file is not serving. The value is shown as the problem of its agents."""
+
+    UNCHECKED = "its pool is being checked"
+    REFUSED = "its pool failed its checks"
 
 
 class Engine(StrEnum):
@@ -148,6 +155,7 @@ class Pool:
     release: str = ""  # the directory of the release that a Python function runs
     released: tuple[str, ...] = ()  # the paths at which a closed sandbox shows the release's copies
     libraries: tuple[str, ...] = ()  # other paths that the function imports from, readable in a closed sandbox
+    hold: Hold | None = None  # why its agents are not started; it is still offered, so that its tasks wait
 
     @property
     def confined(self) -> bool:
@@ -772,7 +780,9 @@ class LocalTime(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PrepareStop(msgspec.Struct, frozen=True, kw_only=True):
-    """Reports that the node is about to stop. The daemon waits up to `FINISH_ACTIONS_S` for `ReadyToStop`."""
+    """Reports that the node is about to stop. The daemon waits up to `timeout_s` for `ReadyToStop`."""
+
+    timeout_s: int = FINISH_ACTIONS_S
 
 
 class DependenciesChecked(msgspec.Struct, frozen=True, kw_only=True):

@@ -3,7 +3,7 @@
     PrepareStop ──no action is running, and every outcome is recorded──► ReadyToStop
 
 The node keeps running in between, so it still enforces the actions' timeouts. The daemon limits the wait to
-`FINISH_ACTIONS_S`. Nothing here is stored, because the process always exits afterwards.
+`stop_timeout_s`. Nothing here is stored, because the process always exits afterwards.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from lending.protocol.effects.agent_io import FINISH_ACTIONS_S, PrepareStop, ReadyToStop
+from lending.protocol.effects.agent_io import PrepareStop, ReadyToStop
 from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.state import LenderState
 from mesh.protocol.core.context import Context
@@ -38,7 +38,7 @@ class Stopping(Service):
     def _prepare(self, notice: PrepareStop, now: Instant, out: Outbox) -> None:
         self._questions.prepare_stop(self._lender.roster.runs, now, out)
         if self._questions.has_unfinished_effects(now):
-            self._lender.availability.stops_ms = self._context.wall_ms(now) + FINISH_ACTIONS_S * 1000
+            self._lender.availability.stops_ms = self._context.wall_ms(now) + notice.timeout_s * 1000
             self._lender.offers.publish(now, out)
         self._check(now, out)
 
