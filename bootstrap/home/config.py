@@ -749,7 +749,7 @@ def concurrency_conflict(pool: Pool) -> str:
 
 def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     """Check a pool for conflicting settings, and yield a (field name, error message) pair for each conflict."""
-    confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows or pool.works_on
+    confined = pool.mode is Mode.ACP or pool.allow_hosts or pool.knows or pool.works_on
     if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
         yield (
             "standby",
@@ -782,12 +782,14 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
         yield "works_on", 'cannot be used with a process that serves several tasks: use mode = "once"'
     if pool.works_on and pool.move_to:
         yield "move_to", "cannot be used with works_on: tasks on your repository are never migrated to another swarm"
-    if pool.standby and confined:
+    if pool.standby and (confined or pool.model_api):
         yield "standby", "cannot be used in a pool that sets a model, allow_hosts or knows"
     if (pool.runs_code or pool.mode is Mode.ACP) and ANY_SWARM in pool.lend_to:
         yield "lend_to", 'agents that execute code from borrowers cannot be lent to "*": list the swarms by name'
     if confined and not pool.closed:
-        yield "closed", "coding agents and agents with a model, allow_hosts, knows or works_on need a closed sandbox"
+        yield "closed", "coding agents and agents with allow_hosts, knows or works_on need a closed sandbox"
+    if pool.model_api and (pool.runs_code or pool.indexes) and not pool.closed:
+        yield "closed", "agents that have a model and either runs_code or indexes need a closed sandbox"
     if pool.images and not (pool.closed and pool.runs_commands and pool.engine is Engine.LOCAL):
         yield "images", "requires a closed sandbox on this machine, and either a coding agent or runs_code"
     if ANY in pool.images and pool.lend_to:  # a borrower could make skopeo connect to any host on the LAN

@@ -1,4 +1,4 @@
-"""The model gateway: the only network egress from a closed sandbox.
+"""The model gateway: the only network egress from a closed sandbox, and the meter for an open pool's model.
 
     agent → bridge (in the sandbox) → Unix socket → server (a process beside the node) → model server
 

@@ -1,6 +1,7 @@
 """Runs inside the sandbox: forwards a loopback port to the gateway's Unix socket, then execs the agent.
 
     python -I -S bridge.py PORT[,HOST:PORT…] SOCKET COMMAND…
+    python -I -S bridge.py --open URL KEY_VARIABLE SOCKET_NAME COMMAND…
 
 The bridge exists because few HTTP clients can use a Unix socket. Each HOST:PORT is an allowed server on the lender's
 loopback. Clients bypass the proxy for loopback addresses, so the bridge also listens on each of these and asks the
@@ -9,6 +10,9 @@ gateway for a tunnel.
 A project's tests may start a server and connect to it at an address such as 127.0.0.2 or the machine's hostname.
 NO_PROXY cannot list all such addresses, so these requests are sent to the proxy. If a server inside the sandbox is
 listening at that address, the bridge handles the proxy request itself.
+
+With `--open`, the agent has no closed sandbox, and every local user can connect to its loopback ports. The bridge
+then picks a free port, gives the agent a random token as its API key, and refuses requests that lack the token.
 
 This script runs before every plain program, so it keeps its imports minimal and does not use asyncio. It does not use
 threads either, because they count toward the sandbox's process limit. Each connection is served by generators that
@@ -22,15 +26,23 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from selectors import EVENT_READ, EVENT_WRITE
 
 _CHUNK = 256 * 1024
 _OPEN_FILES = 65_536  # each connection needs two
+_MAX_HEAD = 64 * 1024  # bytes that are read from a client before it has shown its token
+_KEY_HEADERS = (b"authorization", b"x-api-key", b"x-goog-api-key")
+_UNAUTHORIZED = (
+    b"HTTP/1.1 401 Unauthorized\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n"
+    b'{"type":"error","error":{"type":"authentication_error","code":401,'
+    b'"message":"zenmesh: the gateway requires the value of the environment variable %s as the API key"}}'
+)
 
 _Wait = tuple[socket.socket, int]
 _Job = Generator[_Wait, None, None]
+_Handler = Callable[["_Loop", socket.socket], _Job]  # serves one connection
 
 
 class _Loop:
@@ -66,17 +78,46 @@ class _Loop:
 
 def main(port: str, path: str, *command: str) -> None:
     """Listen on the ports, detach the forwarding process, and exec the agent. Forwarding ends with the sandbox."""
+
+    def handler(host: str) -> _Handler:
+        return lambda loop, agent: _connect(loop, agent, path, host)
+
     own, *hosts = port.split(",")
-    listeners = {socket.create_server(("127.0.0.1", int(own)), backlog=socket.SOMAXCONN): ""}
+    listeners = {socket.create_server(("127.0.0.1", int(own)), backlog=socket.SOMAXCONN): handler("")}
     for host in hosts:
         name, _, number = host.rpartition(":")
         for address in ("127.0.0.1", "::1") if name.lower() == "localhost" else (name.strip("[]"),):
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             with suppress(OSError):  # the machine has no IPv6, or two entries name one address
-                listeners[socket.create_server((address, int(number)), family=family)] = host
+                listeners[socket.create_server((address, int(number)), family=family)] = handler(host)
+    _start(listeners, command, os.setsid)
+
+
+def main_open(url: str, key_variable: str, name: str, *command: str) -> None:
+    """Like `main`, outside a closed sandbox. The gateway's socket `name` is beside the agent's task socket.
+
+    In environment variables, the bridge's own URL replaces `url`.
+    """
+    listener, token = socket.create_server(("127.0.0.1", 0), backlog=socket.SOMAXCONN), os.urandom(24).hex()
+    own = f"http://127.0.0.1:{listener.getsockname()[1]}"
+    os.environ.update({key: own + text[len(url) :] for key, text in os.environ.items() if text in (url, f"{url}/v1")})
+    os.environ[key_variable] = token
+    path = os.path.join(os.path.dirname(os.environ["ZENMESH_SOCKET"]), name)
+    refusal = _UNAUTHORIZED % key_variable.encode()
+    # The bridge stays in the agent's process group, which is killed when the agent ends. It must keep the port until
+    # then, or another user could listen there and receive the agent's requests.
+    _start(
+        {listener: lambda loop, client: _authenticate(loop, client, path, token.encode(), refusal)},
+        command,
+        lambda: signal.signal(signal.SIGTERM, signal.SIG_IGN),
+    )
+
+
+def _start(listeners: dict[socket.socket, _Handler], command: tuple[str, ...], detach: Callable[[], object]) -> None:
     if os.fork() == 0:
         if os.fork() == 0:
-            _serve(listeners, path)
+            detach()
+            _serve(listeners)
         os._exit(0)
     os.wait()
     for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the agent would inherit that
@@ -87,8 +128,7 @@ def main(port: str, path: str, *command: str) -> None:
         sys.exit(f"{command[0]} cannot start in the sandbox: {error.strerror}")
 
 
-def _serve(listeners: dict[socket.socket, str], path: str) -> None:
-    os.setsid()
+def _serve(listeners: dict[socket.socket, _Handler]) -> None:
     os.chdir("/")
     nothing = os.open(os.devnull, os.O_RDWR)
     for standard in range(3):  # release the standard pipes, because the node waits until they close
@@ -97,18 +137,18 @@ def _serve(listeners: dict[socket.socket, str], path: str) -> None:
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, _OPEN_FILES)), hard))
     loop = _Loop()
-    for listener, host in listeners.items():
-        loop.advance(_accept(loop, listener, path, host))
+    for listener, handler in listeners.items():
+        loop.advance(_accept(loop, listener, handler))
     loop.run()
 
 
-def _accept(loop: _Loop, listener: socket.socket, path: str, host: str) -> _Job:
+def _accept(loop: _Loop, listener: socket.socket, handler: _Handler) -> _Job:
     listener.setblocking(False)
     while True:
         yield listener, EVENT_READ
         try:
             while True:
-                loop.advance(_connect(loop, listener.accept()[0], path, host))
+                loop.advance(handler(loop, listener.accept()[0]))
         except (BlockingIOError, ConnectionError):
             pass
         except OSError:  # too many open files
@@ -131,6 +171,34 @@ def _connect(loop: _Loop, agent: socket.socket, path: str, host: str) -> _Job:
             gateway.setblocking(False)
             if not host or (yield from _tunnel(gateway, host)):
                 _join(loop, agent, gateway, begun)
+
+
+def _authenticate(loop: _Loop, client: socket.socket, path: str, token: bytes, refusal: bytes) -> _Job:
+    """Connect the client to the gateway if its request has the token. A connection carries only one request."""
+    with client:
+        client.setblocking(False)
+        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        begun = b""
+        while b"\r\n\r\n" not in begun and len(begun) < _MAX_HEAD and (part := (yield from _receive(client))):
+            begun += part
+        if not _has_token(begun, token):
+            yield from _send(client, refusal)
+            client.shutdown(socket.SHUT_WR)
+            while (yield from _receive(client)):  # closing with unread input would lose the response
+                pass
+            return
+        with socket.socket(socket.AF_UNIX) as gateway:
+            os.chdir(os.path.dirname(path))  # socket paths are limited to 107 bytes
+            gateway.connect(os.path.basename(path))
+            _join(loop, client, gateway, begun)
+
+
+def _has_token(request: bytes, token: bytes) -> bool:
+    from hmac import compare_digest  # only an open bridge pays for loading OpenSSL
+
+    headers = (line.partition(b":") for line in request.partition(b"\r\n\r\n")[0].split(b"\r\n")[1:])
+    keys = (value.strip().rpartition(b" ")[2] for name, _, value in headers if name.lower() in _KEY_HEADERS)
+    return any(compare_digest(key, token) for key in keys)
 
 
 def _own_server(request: bytes) -> Generator[_Wait, None, socket.socket | None]:
@@ -228,4 +296,7 @@ def _send(sink: socket.socket, data: bytes) -> _Job:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    if sys.argv[1] == "--open":
+        main_open(*sys.argv[2:])
+    else:
+        main(*sys.argv[1:])

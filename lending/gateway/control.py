@@ -48,7 +48,16 @@ from lending.protocol.effects.agent_io import Mode, Pool, RunUsage
 from zenmesh.common import launch
 from zenmesh.common.own_files import FilesChanged
 
-__all__ = ["Gateway", "UpstreamError", "json_lines", "key_problem", "uses_gateway"]
+__all__ = [
+    "Gateway",
+    "UpstreamError",
+    "has_open_gateway",
+    "json_lines",
+    "key_problem",
+    "open_gateway_warning",
+    "uses_gateway",
+    "uses_proxy",
+]
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
@@ -62,6 +71,24 @@ _STOPPED = UpstreamError(reason="the lender's model gateway stopped")
 def uses_gateway(pool: Pool) -> bool:
     """Return True if the agents of `pool` need access to a model, allowed hosts or mirrors."""
     return bool(pool.model_api or pool.allow_hosts or pool.indexes)
+
+
+def has_open_gateway(pool: Pool) -> bool:
+    """Return True if the agents of `pool` use a model through the gateway, without a closed sandbox."""
+    return bool(pool.model_api) and not pool.confined
+
+
+def uses_proxy(pool: Pool) -> bool:
+    """Return True if the gateway is also the HTTP proxy of the pool's agents. An open pool has its own network."""
+    return uses_gateway(pool) and not has_open_gateway(pool)
+
+
+def open_gateway_warning(pool: Pool) -> str:
+    """Return the warning for the lender of a pool that has an open gateway."""
+    return (
+        f"agents of type {pool.type} use the model gateway without a closed sandbox. A hostile worker could read the"
+        " model's API key and the node's keys, and bypass spending limits: run only code that you trust"
+    )
 
 
 def key_problem(pool: Pool) -> str:

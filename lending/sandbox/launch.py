@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from lending.coding.presets import variables_of
 from lending.gateway.addresses import is_loopback
 from lending.gateway.apis import APIS
-from lending.gateway.control import uses_gateway
+from lending.gateway.control import has_open_gateway, uses_gateway, uses_proxy
 from lending.gateway.messages import SOCKET
 from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.images import lender
@@ -64,12 +64,18 @@ def launch_of(pool: Pool, *, on_image: bool = False) -> Launch:
         command = (*python, "-c", adapter, *_options(pool), *(lender.agent(command) if on_image else command))
         readable += [*libraries, str(_LENDING), str(_LENDING.parent / "zenmesh")]
     if uses_gateway(pool):
-        ports = ",".join([str(GATEWAY_PORT), *filter(is_bridged, filter(is_loopback, pool.allow_hosts))])
-        command = (*python, seen(str(_BRIDGE)), ports, f"{GATEWAY_DIR}/{SOCKET}", *command)
+        command = (*python, seen(str(_BRIDGE)), *_bridge_arguments(pool), *command)
         readable.append(str(_BRIDGE))
     if readable:
         readable = [*_python_files(), *readable]
     return Launch(command=command, environment=environment, readable=tuple(dict.fromkeys(readable)))
+
+
+def _bridge_arguments(pool: Pool) -> tuple[str, ...]:
+    if has_open_gateway(pool):
+        return "--open", GATEWAY_URL, APIS[pool.model_api].key_variable, SOCKET
+    ports = ",".join([str(GATEWAY_PORT), *filter(is_bridged, filter(is_loopback, pool.allow_hosts))])
+    return ports, f"{GATEWAY_DIR}/{SOCKET}"
 
 
 def is_bridged(loopback: str) -> bool:
@@ -86,11 +92,19 @@ def proxy_options(pool: Pool, environment: Mapping[str, str]) -> dict[str, str]:
 
     Maven and Gradle ignore the standard proxy environment variables.
     """
-    if not uses_gateway(pool):
+    if not uses_proxy(pool):
         return {}
     options = [f"-D{scheme}.proxyHost=127.0.0.1 -D{scheme}.proxyPort={GATEWAY_PORT}" for scheme in ("http", "https")]
     options.append("-Daether.connector.http.useSystemProperties=true")  # since Maven 3.9
     return {name: " ".join([environment.get(name, ""), *options]).strip() for name in ("MAVEN_OPTS", "GRADLE_OPTS")}
+
+
+def proxy_exemption(pool: Pool, environment: Mapping[str, str]) -> dict[str, str]:
+    """Return NO_PROXY with an open gateway's address added, if the pool passes a proxy to its agents."""
+    if not has_open_gateway(pool) or not any(name.lower() in ("http_proxy", "all_proxy") for name in environment):
+        return {}
+    exempt = environment.get("no_proxy") or environment.get("NO_PROXY", "")
+    return dict.fromkeys(("no_proxy", "NO_PROXY"), exempt if exempt == "*" else f"{exempt},127.0.0.1".lstrip(","))
 
 
 def _options(pool: Pool) -> list[str]:
@@ -128,7 +142,7 @@ def _environment(pool: Pool) -> dict[str, str]:
         templates |= {"ZENMESH_MODEL_URL": "$url", "ZENMESH_MODEL": "$model", **APIS[pool.model_api].environment}
     if pool.preset:
         templates |= variables_of(PRESETS[pool.preset], pool)
-    if uses_gateway(pool):  # even with no allowed hosts, so that the gateway can report which host was requested
+    if uses_proxy(pool):  # even with no allowed hosts, so that the gateway can report which host was requested
         proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1,0.0.0.0"}
         templates |= proxy | {name.upper(): value for name, value in proxy.items()}
         templates |= {"YARN_HTTP_PROXY": "$url", "YARN_HTTPS_PROXY": "$url"}  # Yarn 2 and later read only these

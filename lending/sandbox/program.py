@@ -29,13 +29,13 @@ from typing import Any
 
 import zenmesh
 from lending.gateway.authorities import SYSTEM_BUNDLES
-from lending.gateway.control import uses_gateway
+from lending.gateway.control import uses_proxy
 from lending.gateway.private.tokens import BUNDLE
 from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.accounts import account_files
 from lending.sandbox.images import installed, lender
 from lending.sandbox.images.root import PATH, Root
-from lending.sandbox.launch import GATEWAY_DIR, KNOWS_DIR, Launch, launch_of, proxy_options
+from lending.sandbox.launch import GATEWAY_DIR, KNOWS_DIR, Launch, launch_of, proxy_exemption, proxy_options
 from lending.sandbox.packages import index_variables, install_variables, installed_programs
 from lending.sandbox.processes import Program, obstacle
 from lending.sandbox.sandbox import Isolation, Mount, Sandbox, is_below, read_only
@@ -328,8 +328,9 @@ class Setup:
         search = [*(installed_programs(view.state) if installs else ()), *self._search_path]
         environment = install_variables(view.state) if installs else {}
         environment |= {} if self.image else self._tools.variables
-        environment |= settings_variables(GATEWAY_DIR) if uses_gateway(self.pool) else {}
+        environment |= settings_variables(GATEWAY_DIR) if uses_proxy(self.pool) else {}
         environment |= proxy_options(self.pool, environment) | self._inherited() | index_variables(self.pool.indexes)
+        environment |= proxy_exemption(self.pool, environment)
         environment["PATH"] = os.pathsep.join(dict.fromkeys(search))
         package = "/run/python" if self._closed else str(self.shared / "python")
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, (environment.get("PYTHONPATH"), package)))

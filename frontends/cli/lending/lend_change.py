@@ -31,7 +31,7 @@ from frontends.cli.lending.lend_trial import try_pool
 from frontends.cli.lending.reloading import reload_pools
 from lending.gateway.addresses import is_loopback
 from lending.gateway.apis import APIS
-from lending.gateway.control import key_problem
+from lending.gateway.control import has_open_gateway, key_problem, open_gateway_warning
 from lending.gateway.mirrors.names import mirror_problem
 from lending.gateway.private.tokens import token_problem
 from lending.protocol.effects.agent_io import Engine, Lack, Pool
@@ -346,6 +346,8 @@ def _sandbox_warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
 
 
 def _warnings(pool: Pool, sandbox: Sandbox, *, shares_environment: bool = False) -> Iterator[str]:
+    if has_open_gateway(pool):
+        yield open_gateway_warning(pool)
     if pool.knows:
         yield from knows_warnings(pool, sandbox)
     if pool.works_on:

@@ -25,7 +25,7 @@ from bootstrap.system.service_variables import FILE, variables_differing_in_serv
 from lending.agents.context import LOGGER
 from lending.agents.pool import Agents
 from lending.common.threads import joining_threads
-from lending.gateway.apis import smallest_request
+from lending.gateway.apis import APIS, smallest_request
 from lending.gateway.control import key_problem
 from lending.gateway.failures import LARGER_CONTEXT, is_too_long
 from lending.gateway.scripted.answers import Raw, Request, Say, encoded, shell_call, token_count
@@ -50,7 +50,7 @@ _PATHS = {
 }
 _ASK = """
 import os, sys, urllib.error, urllib.request
-headers = {"anthropic-version": "2023-06-01"}
+headers = {"anthropic-version": "2023-06-01", "authorization": "Bearer " + os.environ[sys.argv[3]]}
 request = urllib.request.Request(os.environ["ZENMESH_MODEL_URL"] + sys.argv[1], sys.argv[2].encode(), headers)
 try:
     urllib.request.urlopen(request).read()
@@ -147,7 +147,8 @@ def _try(pool: Pool, sandbox: Sandbox, model: str = "") -> Tried:
 
 def _one_request(pool: Pool) -> tuple[str, ...]:
     path = _PATHS[pool.model_api].format(pool.models[0])
-    return (sys.executable, "-I", "-S", "-c", _ASK, path, json.dumps(smallest_request(path, pool.models[0])))
+    body = json.dumps(smallest_request(path, pool.models[0]))
+    return (sys.executable, "-I", "-S", "-c", _ASK, path, body, APIS[pool.model_api].key_variable)
 
 
 async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path, model: str) -> Tried:

@@ -17,6 +17,7 @@ from lending.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
 from tests.support.outcomes import mentions
+from tests.support.scripted_model import ScriptedModel
 from tests.support.trees import sh, write
 from wire.errors import UsageError
 from zenmesh.client.session import bytes_of
@@ -70,6 +71,16 @@ def test_new_pool_is_closed_and_later_commands_change_only_given_options(home):
     assert lend("count", "--to", "")["pool"]["lend_to"] == []
     assert "all your files" in lend("count", "--open")["warnings"][0]
     assert (lend("count", "--stop")["pool"], home.config().agents) == (None, ())
+
+
+@pytest.mark.long
+def test_an_open_pool_can_use_a_model_after_a_warning(home):
+    with ScriptedModel() as model:
+        options = "--model-url", model.url, "--key-file", "key", "--model", "small", "--try"
+        lent = lend("ask", "--open", *options, "--", "cat")
+    assert lent["trial"].startswith("the model responded")
+    assert [text for text in lent["warnings"] if "hostile worker could read the model's API key" in text]
+    assert not home.config().agents[0].closed
 
 
 @pytest.mark.long
