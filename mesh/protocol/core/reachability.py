@@ -31,6 +31,7 @@ FEW = 3  # the average number of nodes for which `is_randomly_selected` is True
 MUTE = "not currently voting"
 REMEDY = "start their nodes or fix the network connection (see `zenmesh peers`)"
 REMEDY_FOR_ONE = "start its node or fix the network connection (see `zenmesh peers`)"
+ASK_VOTER = "run `zenmesh status` on each voter that is not voting, and follow its advice"
 SUSPENDED = (
     "A suspended member regains its vote only after it has been online at the same time as a quorum of the other"
     " voters"
@@ -150,7 +151,7 @@ def reach(context: Context, now: Instant) -> Reach:
             *(f"{context.name_of(swarm)} ({why})" for swarm, why in mute.items()),
             *(f"{m.name} ({m.state.name.lower()})" for m in counted),
         ),
-        fix=_remedy(context),
+        fix=_remedy(context, is_connected=bool(mute) and not silent),
         able=tuple(heard),
         has_vote=not context.chain.against_vote(context.me.swarm),
     )
@@ -170,7 +171,9 @@ def common_reach(context: Context, now: Instant) -> Reach:
         return seen
     if any(voters.is_quorum([context.me.swarm, swarm]) for swarm in apart):  # that swarm and ours would be a quorum
         away = tuple(f"{context.name_of(swarm)} ({MUTE})" for swarm in apart)
-        return replace(seen, state=_state(voters, others), weight=voters.weight(others), votes_away=away)
+        return replace(
+            seen, state=_state(voters, others), weight=voters.weight(others), votes_away=away, fix=ASK_VOTER
+        )
     return replace(seen, state=QuorumState.DEGRADED, apart=tuple(map(context.name_of, apart)), fix=CARRY)
 
 
@@ -271,7 +274,19 @@ def remain_a_quorum(context: Context, changes: Mapping[SwarmId, MemberState], no
     return voters.is_quorum(v.swarm for v in voters.validators if v.swarm in able or v.swarm not in known)
 
 
-def _remedy(context: Context) -> str:
+def how_to_vote_again(context: Context) -> str:
+    """Return the remedy for a voter that abstains until the next epoch, which a stable federation never begins."""
+    voters, home = context.chain.validators(), context.config.home_option
+    others = [voter.swarm for voter in voters.validators if voter.swarm != context.me.swarm]
+    if voters.is_quorum(others):
+        return f"To begin one, run `zenmesh renew{home}` with the root key"
+    if len(others) > 1:
+        return f"The other voters cannot begin one without this node: run `zenmesh doctor{home}` for recovery steps"
+    alone = "" if others else " --alone"
+    return f"To begin one, stop this node and run `zenmesh recover --new-term{alone}{home}` with the root key"
+
+
+def _remedy(context: Context, *, is_connected: bool) -> str:
     if not context.chain.governed:
         return await_creator(context)
     if context.chain.decides_alone(context.me.swarm):
@@ -279,6 +294,8 @@ def _remedy(context: Context) -> str:
     suspended = any(member.state is MemberState.SUSPENDED for member in context.chain.members())
     if suspended:
         return f"{REMEDY}. {SUSPENDED}"
+    if is_connected:
+        return ASK_VOTER
     return REMEDY_FOR_ONE if len(context.chain.validators()) == 1 else REMEDY
 
 

@@ -11,7 +11,7 @@ from consensus.governance.state import AUTOPILOT
 from consensus.quorum import SMALL_FEDERATION, QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import common_reach, failure_tolerance, relayed_voters
+from mesh.protocol.core.reachability import ASK_VOTER, common_reach, failure_tolerance, relayed_voters
 from mesh.protocol.core.service import Service
 from mesh.protocol.governance.expiry import WARNING_MS
 from wire.ids import SwarmId
@@ -61,6 +61,8 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
                 f"{_STOPS} once the certificates of {', '.join(sorted(ending.values()))} expire: run `zenmesh renew`"
                 " on those nodes",
             )
+    elif seen.away and context.abstains and not seen.silent:
+        yield Coded(Code.NO_MARGIN, f"{takes}, without {', '.join(seen.away)}: {ASK_VOTER}")
     elif seen.away:
         config, remedy = context.config, "add a voting member"
         if config.autopilot and config.expect and context.chain.standing.protocol_version >= AUTOPILOT:

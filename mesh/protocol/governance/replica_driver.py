@@ -27,6 +27,7 @@ from consensus.blocks import MAX_BLOCK, Block, QuarantineTx, TermBumpTx, decode_
 from mesh.protocol.core.claims import ahead, height_of_many
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import ClockSet, VotingChanged
+from mesh.protocol.core.reachability import how_to_vote_again
 from mesh.protocol.core.revocations import REVOKED, is_revoked_join
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
@@ -110,7 +111,9 @@ class ReplicaDriver(Service):
         }
 
     def warnings(self, now: Instant) -> list[str]:
-        return [Coded(Code.VOTES_FORGOTTEN, FORGOTTEN)] if self._own_log.forgetful and self.abstaining else []
+        if not (self._own_log.forgetful and self.abstaining):
+            return []
+        return [Coded(Code.VOTES_FORGOTTEN, f"{FORGOTTEN}. {how_to_vote_again(self._context)}")]
 
     # state
 

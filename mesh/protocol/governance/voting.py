@@ -56,7 +56,7 @@ from mesh.protocol.config import DEFAULT_DURATION_S
 from mesh.protocol.core.agent_limit import max_agents_of
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import VotesWait, VotingChanged
-from mesh.protocol.core.reachability import quorum_loss, reach, remain_a_quorum
+from mesh.protocol.core.reachability import how_to_vote_again, quorum_loss, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.core.shared_leader import LEAD
@@ -363,7 +363,7 @@ class Voting(Service):
         said = self._own_choice(proposal.id)
         reason = self._no_vote()
         if not reason and self._driver.abstaining:
-            reason = FORGOTTEN
+            reason = f"{FORGOTTEN}. {how_to_vote_again(self._context)}"
         if said not in (None, choice):
             reason = f"this swarm has already voted {said.name} on this proposal, and votes cannot be changed"
         if proposal.body.deadline_ms <= self._context.chain_ms(now):

@@ -13,7 +13,7 @@ from mesh.protocol.effects import Effect, Persist, RecordKind, Send
 from mesh.protocol.events import MessageReceived, PeerDown, PeerUp
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
-from mesh.protocol.replication.own_log_check import FORGOTTEN, OwnLogCheck
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from tests.support.governed import put_to_vote, result, sim_of
 from tests.support.small_swarms import SimFederation, formed
 from wire import cbor, cose
@@ -126,7 +126,7 @@ def test_an_unknown_own_vote_makes_a_queen_abstain_and_is_reported_once(
     said = [str(effect) for _ in range(2) for effect in hears(sims, voter, header) if "FORGOT" in str(effect)]
     assert (node.services.find(ReplicaDriver).abstaining, len(said)) == (True, 1)
     status = result(sims.world.ask(sims[voter], GetStatus()))
-    assert status["warnings"].count(FORGOTTEN) == 1
+    assert status["warning_codes"].count("votes_forgotten") == 1
     assert status["consensus"]["voting"] is False
 
 

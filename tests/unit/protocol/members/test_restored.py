@@ -15,7 +15,7 @@ from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.node.node import Node
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from tests.support.governed import propose, result, sim_of
-from tests.support.outcomes import mentions
+from tests.support.outcomes import mentions, warns
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.time import SECOND
 
@@ -150,3 +150,18 @@ def test_a_member_with_a_wrong_clock_does_not_count_towards_the_reachable_quorum
     for name, other in (("alpha", "beta"), ("beta", "alpha")):
         seen = result(sim.world.ask(sim[name], GetStatus()))["quorum"]
         assert seen["reason"].endswith(f"{other} (its clock differs from this node's)")
+        assert "`zenmesh status`" in seen["remedy"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("size", "command"),
+    [(1, "`zenmesh recover --new-term --alone`"), (2, "`zenmesh recover --new-term`"), (3, "`zenmesh renew`")],
+)
+def test_a_voter_that_may_have_lost_votes_names_the_remedy(size: int, command: str) -> None:
+    sim = sim_of(size)
+    sim.node("alpha").services.find(OwnLogCheck).forgot()
+    sim.world.run(5 * SECOND)
+    status = result(sim.world.ask(sim["alpha"], GetStatus()))
+    assert warns(status, "votes_forgotten", command)
+    assert not any("online" in warning for warning in status["warnings"])
