@@ -612,7 +612,14 @@ NAMES = {
     },
     "lending.protocol.borrower.scheduling.queue": {"want_of": "requirements_of"},
     "lending.protocol.lender.conversations": {"Absent": "Unavailable"},
-    "lending.protocol.lender.runs": {"TROUBLE_PAUSE_S": "UPSTREAM_PAUSE_S"},
+    "lending.protocol.lender.runs": {
+        **dict.fromkeys(
+            ("TROUBLE_PAUSE_S", "UPSTREAM_PAUSE_S"), "lending.protocol.lender.run_outcomes.UPSTREAM_PAUSE_S"
+        ),
+        "MAX_RETRY_AFTER_S": "lending.protocol.lender.run_outcomes.MAX_RETRY_AFTER_S",
+        "MAX_STOPPED": "lending.protocol.lender.run_stops.MAX_STOPPED",
+        "OFFERED_CHECKPOINTS": "lending.protocol.lender.run_progress.OFFERED_CHECKPOINTS",
+    },
     "lending.protocol.lender.state": {"Parts": "LenderState"},
     "lending.protocol.messages.task_messages": {
         "ONLY_WORDS": "TEXT_ONLY",

@@ -110,7 +110,7 @@ def work_services(
     parts = LenderState(context, direct, files, ledger)
     runs = Runs(context, direct, parts)
     quota = DiskQuota(context, parts)
-    runs.over_quota = quota.refusal
+    runs.refusals.over_quota = quota.refusal
     deletions = Deletions(context, direct, parts, runs, quota)
     lending = Lending(context, direct, parts, runs)
     to_lenders = ToLenders(context, direct)

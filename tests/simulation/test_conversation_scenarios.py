@@ -12,7 +12,7 @@ from chaos.workloads.coding import Workspaces
 from lending.protocol.borrower.api import submission
 from lending.protocol.borrower.coding.steering import Steering
 from lending.protocol.borrower.scheduling.tasks import Tasks
-from lending.protocol.lender import runs
+from lending.protocol.lender import run_outcomes, runs
 from wire.time import SECOND
 
 TALK = Scenario(
@@ -51,9 +51,9 @@ def test_turn_missing_the_cancelled_turns_work_is_detected(monkeypatch: pytest.M
 
 
 def test_private_history_at_the_borrower_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    honest = runs._with_checkpoint
+    honest = runs.with_checkpoint
     monkeypatch.setattr(
-        runs, "_with_checkpoint", lambda one, turn, end: honest(one, replace(turn, private=False), end)
+        runs, "with_checkpoint", lambda one, turn, end: honest(one, replace(turn, private=False), end)
     )
     assert "s2's private history" in str(run(replace(TALK, private=("s2",))).violation)
 
@@ -87,5 +87,5 @@ def test_messages_dropped_at_the_end_of_a_turn_are_detected(monkeypatch: pytest.
 
 
 def test_messages_both_delivered_and_passed_on_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runs, "_heard", lambda ended: ())
+    monkeypatch.setattr(run_outcomes, "_heard", lambda ended: ())
     assert "twice" in str(run(STEERED).violation)

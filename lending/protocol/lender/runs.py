@@ -5,12 +5,13 @@
 During a run, this service relays progress, live output, token usage, effects, calls and steering messages between
 agent and borrower. A coding agent first receives ExpectRun, and starts its processes while the directories are
 transferred.
+
+`run_refusals.py` checks the order, `run_instructions.py` builds RunTask, `run_progress.py` reports on the run, and
+`run_outcomes.py` builds its result. `run_stops.py` lets this node's owner stop it.
 """
 
 from __future__ import annotations
 
-import math
-import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -22,91 +23,72 @@ from msgspec.structs import replace
 from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
-    Chat,
     EffectAsked,
     EffectDone,
     EffectReleased,
-    ExpectRun,
-    Mode,
-    Pool,
-    Project,
     RunCall,
     RunEnded,
     RunOutput,
     RunProgress,
     RunSaved,
-    RunTask,
     RunUsage,
     StepAsked,
     StopRun,
     StreamsWritten,
-    changes_of,
-    owner_of,
 )
 from lending.protocol.lender.audit.history import LentStop
 from lending.protocol.lender.backlog import Backlogs, unstarted
-from lending.protocol.lender.conversations import ANOTHER_TURN
 from lending.protocol.lender.notices import FilesCame
-from lending.protocol.lender.offers import unmet_by
 from lending.protocol.lender.output import LiveOutput
 from lending.protocol.lender.project.drafts import Draft
 from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.roster import Covers, LentLease, Run, run_name, task_in
+from lending.protocol.lender.run_instructions import (
+    RunInstructions,
+    input_roots,
+    is_private,
+    origin_of,
+    progress_for,
+)
+from lending.protocol.lender.run_outcomes import RunOutcomes, fit_result, with_checkpoint
+from lending.protocol.lender.run_progress import ProgressReports
+from lending.protocol.lender.run_refusals import Refusals
+from lending.protocol.lender.run_stops import StoppedTasks
 from lending.protocol.lender.state import LenderState
 from lending.protocol.lender.steering import Steering
 from lending.protocol.lender.stopping import Stopping
 from lending.protocol.lender.streams import hear_acks
 from lending.protocol.lender.unfinished import RESTARTED, Turn, Unfinished
-from lending.protocol.messages.saved_progress import LINES_AGENT, PROGRAM, is_progress, lines_agent
 from lending.protocol.messages.senders import Sender, guarded
 from lending.protocol.messages.step_messages import StepAnswer
 from lending.protocol.messages.task_messages import (
     CONVERSATION_S,
     MAX_ATTACHMENT,
-    MAX_REMARKS,
-    MAX_VALUE,
     CallAnswer,
-    Checkpoint,
-    Choices,
     EffectAnswer,
     OutputAck,
     TaskAck,
     TaskCancel,
     TaskOrder,
-    TaskProgress,
     TaskResult,
     TaskSteer,
 )
-from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
-from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
-from mesh.protocol.core.sendable import Unsendable, sendable
+from mesh.protocol.core.sendable import Unsendable
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import Instruct, RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.trace import TraceKind
-from wire.ids import PeerId, SwarmId, sha256
+from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import MessageType
 from zenmesh import results
-from zenmesh.codes import Code, Coded, code_in
-from zenmesh.common.old_sentences import frozen, recognise
+from zenmesh.codes import Code, Coded
 
-UPSTREAM_PAUSE_S = 15  # unless the model server specifies a delay
-MAX_RETRY_AFTER_S = 24 * 3600
 RECENT = 200  # runs that `agents` lists
-MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are refused
-OFFERED_CHECKPOINTS = 3  # per run: the borrower may still be fetching an older one
 LEASE_ENDED = "the lease for this task has ended"
-NOT_ALLOWED = (
-    "the task has spent the budget granted so far, and the lender could not reach your node to request more budget"
-)
-
-_TASK_ID = re.compile(r"\w[\w.-]*", re.ASCII)  # the lender must be able to type it, to stop the task
-_REMARK_ID = re.compile(r"[\w.:-]{1,64}", re.ASCII)
 
 
 class Runs(Service):
@@ -130,10 +112,13 @@ class Runs(Service):
         self.stopping = Stopping(context, parts, self._questions)
         parts.roster.shared.is_calling = self._questions.is_calling
         self._steering = Steering(context, parts.files)
+        self._instructions = RunInstructions(context, direct, parts, self._steering)
+        self._progress = ProgressReports(context, direct, parts)
+        self._outcomes = RunOutcomes(context, direct, parts, self._backlogs)
         self._fetching: list[Run] = []  # one entry per directory being fetched, even after the run has ended
         self._recent: deque[results.RecentRun] = deque(maxlen=RECENT)
-        self._stopped: dict[tuple[bytes | None, str], str] = {}  # the error, by swarm and task
-        self.over_quota: Callable[[PeerId, TaskOrder, Pool], TaskResult | None] = lambda peer, order, pool: None
+        self._stopped = StoppedTasks(context, parts, self._on_cancel)
+        self.refusals = Refusals(parts, self._stopped)
         parts.files.keep_found(self.name, self._needed)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -152,11 +137,11 @@ class Runs(Service):
         return self._direct.table({**heard, MessageType.STREAM_ACKS: hear_acks(heard[MessageType.OUTPUT_ACK].handle)})
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {LentStop: reply_immediately(self._stop)}
+        return {LentStop: reply_immediately(self._stopped.stop)}
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {
-            RunProgress: self._of_run(self._run_progress),
+            RunProgress: self._of_run(self._progress.on_progress),
             RunOutput: self._of_run(self._run_output),
             StreamsWritten: self._streams_written,
             RunCall: self._of_run(self._questions.call),
@@ -182,7 +167,7 @@ class Runs(Service):
         return [*self._results.records(), *self._unfinished.records()]
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        self._stopped = {(one.swarm, one.task): one.error for one in self._lender.history.stopped()[-MAX_STOPPED:]}
+        self._stopped.load()
         self._results.begin(now, out)
         for turn in self._unfinished.stopping():
             if self._results.has(turn.name):  # the node was killed between two records
@@ -228,7 +213,7 @@ class Runs(Service):
             self._grants.repeat_done(name, now, out)
         self._questions.linked(peer, now, out)
         for run in runs:
-            self._tell_progress(run, now, out)
+            self._progress.send(run, now, out)
         for name in results:
             self._results.repeat(name, now, out)
 
@@ -291,13 +276,13 @@ class Runs(Service):
         if run.moved is not None:
             self._direct.send(run.borrower, MessageType.TASK_MOVED, run.moved, now, out)
             if run.order.allowance is not None:  # the last allowance increase may have been sent to the source
-                self._tell_progress(run, now, out)
+                self._progress.send(run, now, out)
         self.start(run, now, out)
-        self._expect(run, out, comes=True)
+        self._instructions.expect(run, out, comes=True)
 
     def start(self, run: Run, now: Instant, out: Outbox) -> None:
         """Start the run once its directories have arrived and its agent has cleaned up after the last task."""
-        order, lent, agent = run.order, run.lent, run.lent.agent
+        order, agent = run.order, run.lent.agent
         if run.started or run.awaited or not agent.ready:
             return
         is_own, is_hosted = run.borrower == self._context.me.peer, self._roster.is_hosted(agent.pool)
@@ -322,113 +307,16 @@ class Runs(Service):
         agent.worked = True
         run.release = agent.release
         if run.release:  # a short task needs no extra message, because its result names the release
-            self._context.timers.set(("release", run.name), now + SECOND, partial(self._tell_progress, run))
+            self._context.timers.set(("release", run.name), now + SECOND, partial(self._progress.send, run))
         run.confined |= bool(run.pool.knows or agent.pool.knows or order.works_on)
-        run.saves_progress = self._saves_progress(run)
-        progress = _progress_for(run)
-        state = progress.state if order.repo and progress.state else self._state_for(run)
+        run.saves_progress = self._instructions.saves_progress(run)
+        progress = progress_for(run)
+        state = progress.state if order.repo and progress.state else self._instructions.state_for(run)
         turn = self._open_turn(run, now, out)
-        choices = order.choices or Choices()
-        duration_s = min(order.duration_s, run.pool.max_duration_s, lent.left_s(now))
-        words, attended = self._steering.start(run, duration_s, now)
-        draft = self._lender.drafts.of_run(run)
-        swarm = self._context.swarm_behind(run.borrower) or b""
-        payer = self._context.swarm_behind(run.payer) or b""
-        caller, key = _origin(lent, order)
-        task = RunTask(
-            agent=agent.name,
-            run=run.name,
-            task=order.task,
-            key=run.key,
-            input=order.input,
-            files=order.files,
-            want_files=order.want_files,
-            epoch=lent.lease.epoch,
-            checkpoint=run.checkpoint,
-            duration_s=duration_s,
-            borrower=swarm.hex(),
-            caller=unique_name(self._context.chain, SwarmId(payer if caller == run.payer else swarm)),
-            hosted=is_hosted or caller != run.borrower,
-            payer="" if lent.caller is None else payer.hex() or lent.caller,
-            raw=order.raw,
-            input_files=order.input_files,
-            repo=order.repo,
-            conversation=order.conversation,
-            state=state,
-            max_tokens=run.limits.tokens,
-            max_micro_usd=run.limits.micro_usd,
-            allowed=run.allowed,
-            quota=self._lender.metering.open(run, now, out),
-            exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
-            calls=order.calls,
-            subtask_depth=order.subtask_depth,
-            saves=turn is not None,
-            saves_meanwhile=run.saves_progress or (turn is not None and not turn.private),
-            progress=progress.state,
-            was_here=progress.number > 0,
-            changes=progress.changes or _changes_for(order),
-            after=order.after,
-            project=_project_for(run, draft),
-            model=choices.model,
-            effort=choices.effort or next(iter(run.pool.efforts), ""),
-            plan=choices.plan,
-            attachments=choices.attachments,
-            attended=attended,
-            words=words,
-            works_on=order.works_on,
-            builds_on=draft.start.builds_on if draft else (),
-            personal=order.personal,
-            options=order.options,
-            chat=_chat_for(run),
-            read_only=order.read_only,
-            trace=order.trace,
-            user=order.user,
-            session=order.session,
-            is_request=bool(order.request_key),
-            cleanup=order.cleanup,
-            has_history=order.has_history,
-            restarts_stream=self._direct.knows(run.borrower, Feature.STREAM_RESTARTS),
-            idempotency_key=sha256(self._roster.namespace_of(caller) + key.encode()).hex()[:32],  # not `run.key`
-        )
+        task = self._instructions.build(run, turn, progress, state, now, out)
         out.add(Instruct(order=task))
         if progress.state or state:
             out.trace(TraceKind.CHECKPOINT, run=order.run, step="restored")
-
-    def _state_for(self, run: Run) -> bytes | None:
-        """Return the root hash of the agent history that a run starts with, or None.
-
-        The result is None for a run that migrated to this node, because the migrated state already includes the
-        history.
-        """
-        order = run.order
-        if run.checkpoint is not None:
-            return None
-        if (start := _coding_checkpoint(order)) and start.state:
-            return start.state
-        if order.state is not None and not run.pool.coding_agent:
-            return order.state
-        if order.resumes and (before := self._lender.conversations.held(run.borrower, order.conversation)):
-            return before.state
-        return None
-
-    def _saves_progress(self, run: Run) -> bool:
-        """Return True if this run's saved progress is sent to the borrower, so that another lender can resume from
-        it.
-
-        Only agents in `lines` mode save progress in this way.
-        """
-        may_leave = run.pool.mode is Mode.LINES and not (run.pool.coding_agent or _is_private(run))
-        return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
-
-    def _saved_state(self, run: Run) -> Checkpoint | None:
-        """Return the state that a program's next turn starts from, if the borrower may have a copy of it.
-
-        It may if it also receives the agent's saved progress. A plain program's state never reaches the borrower.
-        """
-        if not self._saves_progress(run) or not self._direct.knows(run.borrower, Feature.SAVED_STATE):
-            return None
-        conversation = self._lender.conversations.held(run.borrower, run.order.conversation)
-        return None if conversation is None else Checkpoint(PROGRAM, state=conversation.state)
 
     def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
         """Persist a record of a coding agent's run, so that its checkpoint can be delivered even after a crash.
@@ -442,7 +330,7 @@ class Runs(Service):
             conversation=self._lender.conversations.after(run, None, now),
             lease=run.order.lease,
             coding_agent=pool.coding_agent,
-            private=_is_private(run),
+            private=is_private(run),
             moved=run.moved,
         )
         self._unfinished.open(turn, out)
@@ -485,36 +373,6 @@ class Runs(Service):
         stopping = self._roster.stopping.items()
         return not (found or any(covers(peer, task_in(name), id_) for name, (peer, id_) in stopping))
 
-    # lender commands
-
-    def _stop(self, asked: LentStop, now: Instant, out: Outbox) -> Outcome:
-        runs = [run for run in self._roster.runs.values() if run.order.task.startswith(asked.task)]
-        if asked.swarm is not None:
-            if (unclear := ambiguity(self._context.chain, asked.swarm)) is not None:
-                return unclear
-            swarm = swarm_named(self._context.chain, asked.swarm)
-            runs = [run for run in runs if self._context.swarm_behind(run.payer) == swarm]
-        runs = [run for run in runs if run.order.task == asked.task] or runs
-        if not runs:
-            return Failure(
-                kind=FailureKind.USAGE,
-                message=f"task {asked.task} is not running on this node: see `zenmesh lent list`",
-            )
-        if len({(run.borrower, run.order.task) for run in runs}) > 1:
-            why = f"task ID {asked.task} is ambiguous: specify more characters, or select the borrower with --swarm"
-            return Failure(kind=FailureKind.USAGE, message=why)
-        shown = self._lender.history.shown(runs[0], now)
-        error = "the lender stopped the task" + (f": {asked.reason}" if asked.reason else "")
-        self._stopped[self._lender.entitlement.swarm_of(runs[0].borrower), runs[0].order.task] = error
-        if len(self._stopped) > MAX_STOPPED:
-            del self._stopped[next(iter(self._stopped))]
-        for run in runs:
-            self._on_cancel(run.borrower, TaskCancel(run.order.run), now, out)
-        return Success(result=shown)
-
-    def _why_stopped(self, peer: PeerId, task: str) -> str:
-        return self._stopped.get((self._lender.entitlement.swarm_of(peer), task), "")
-
     # messages from borrowers
 
     def _has_lease(self, peer: PeerId, order: Any) -> bool:
@@ -541,41 +399,31 @@ class Runs(Service):
 
     def _begin(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
         peer = lent.borrower = self._context.successor_of(lent.borrower)
-        if (refusal := self._refusal(lent, order, now)) is not None:
+        if (refusal := self.refusals.refusal(lent, order, now)) is not None:
             self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
             return
         self._open_run(lent, order, now, out)
-
-    def revision_refusal(self, peer: PeerId, order: TaskOrder, pool: Pool, now: Instant) -> TaskResult | None:
-        """Return a result that explains why a revision cannot start now, or None if it can start.
-
-        If the result's `lost` flag is set, the refusal is temporary.
-        """
-        if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
-            return refusal
-        pause = self._lender.availability.pause(peer, pool, now)
-        return pause and _for_later(order, pause.reason)
 
     def revise(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
         """Start a run that revises a change.
 
         The borrower does not track this run, so no progress, output or result is sent to it.
         """
-        self._stopped.pop((self._lender.entitlement.swarm_of(lent.borrower), order.task), None)
+        self._stopped.forget(lent.borrower, order.task)
         self._open_run(lent, order, now, out)
 
     def _is_revision(self, run: Run) -> bool:
         return self._requests.is_revision(run.borrower, run.order.conversation, run.order.run)
 
     def _open_run(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
-        peer, pool, roots = lent.borrower, lent.agent.pool, _directories(order)
+        peer, pool, roots = lent.borrower, lent.agent.pool, input_roots(order)
         input_size = len(order.input)
         if order.works_on:
             if not self._requests.is_revision(peer, order.conversation, order.run):
                 self._lender.reviews.ordered(lent, order, now, out)
             needed = self._lender.reviews.needed_by(peer, order, pool)
             order = self._lender.drafts.prepare(peer, order, pool, now, out, needed)
-        caller, key = _origin(lent, order)
+        caller, key = origin_of(lent, order)
         run = Run(order, lent, pool, self._lender.keys.for_agent(caller, pool.type, key, now), awaited=len(roots))
         run.preface = len(order.input) - input_size
         run.schema = order.began or None
@@ -590,58 +438,9 @@ class Runs(Service):
             limit = MAX_ATTACHMENT if is_small else self._roster.disk_limit(pool.type)
             self._lender.files.fetch(root, peer, partial(self._fetched, run, root), now, out, limit)
         if roots:  # report the transfer only if it takes more than a second
-            self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
-
-    def _tell_fetching(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Report the progress of fetching a run's input files to the borrower, checking once a second.
-
-        The report gives the percentage for the least complete directory, and is sent only when it changes. The
-        percentage goes in the text of the progress note, because the numeric progress field is reserved for the
-        agent's work.
-        """
-        percent = min(map(self._lender.files.permille, _directories(run.order)), default=0) // 10
-        note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))  # older chats read it too
-        if run.note != note:
-            self._run_progress(run, RunProgress(run=run.name, permille=0, note=note), now, out)
-        self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
-
-    def _refusal(self, lent: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
-        """Return a result that refuses the order, or None if the order may run.
-
-        The checks made when the lease was granted are repeated, because that may have been hours ago.
-        """
-        peer, pool = lent.borrower, lent.agent.pool
-        if not _TASK_ID.fullmatch(order.task):
-            return TaskResult(order.run, None, "a task ID may contain only letters, digits, '_', '.' and '-'")
-        if stopped := self._why_stopped(peer, order.task):
-            return TaskResult(order.run, None, stopped)
-        if not self._lender.entitlement.may_keep(lent):
-            return _for_later(order, "the lender no longer offers this agent to your swarm")
-        if (instead := self._lender.reviews.refusal_or_stored_result(peer, order, pool)) is not None:
-            return _fitting(instead)
-        if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
-            return refusal
-        if (full := self.over_quota(peer, order, pool)) is not None:
-            return full
-        if (pause := self._lender.availability.pause(lent.payer, pool, now)) is not None:
-            return _for_later(order, pause.reason, UPSTREAM_PAUSE_S)
-        return None
-
-    def _turn_refusal(self, peer: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
-        """Return a refusal if the order's conversation cannot continue here now."""
-        one_at_a_time = pool.coding_agent or pool.works_on
-        if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
-            # Otherwise the running turn could end last and overwrite the newer history.
-            return _for_later(order, ANOTHER_TURN)
-        start = _coding_checkpoint(order)
-        brings_state = start is not None and start.state is not None
-        if brings_state or not order.resumes:
-            return None
-        if (absent := self._lender.conversations.absent(peer, order.conversation, pool.type)) is None:
-            return None
-        if absent.gone:
-            return TaskResult(order.run, None, absent.reason)
-        return _for_later(order, absent.reason)
+            self._context.timers.set(
+                ("on its way", run.name), now + SECOND, partial(self._progress.send_fetching, run)
+            )
 
     def _fetched(self, run: Run, root: bytes, error: str, now: Instant, out: Outbox) -> None:
         self._fetching.remove(run)
@@ -654,7 +453,7 @@ class Runs(Service):
         elif not run.awaited:
             self._context.timers.cancel(("on its way", run.name))
             if run.note:
-                self._run_progress(run, RunProgress(run=run.name, permille=0), now, out)
+                self._progress.on_progress(run, RunProgress(run=run.name, permille=0), now, out)
             self.start(run, now, out)
 
     def _on_steer(self, peer: PeerId, steer: TaskSteer, now: Instant, out: Outbox) -> None:
@@ -683,17 +482,6 @@ class Runs(Service):
 
         return on_notice
 
-    def _run_progress(self, run: Run, notice: RunProgress, now: Instant, out: Outbox) -> None:
-        run.permille, run.note = max(0, min(1000, notice.permille)), notice.note
-        self._tell_progress(run, now, out)
-
-    def _tell_progress(self, run: Run, now: Instant, out: Outbox) -> None:
-        if self._is_revision(run):
-            return
-        progress = TaskProgress(run.order.run, run.permille, run.note, run.usage, release=run.release)
-        progress = replace(progress, checkpoint=run.saved[-1]) if run.saved else progress
-        self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
-
     def _streams_written(self, notice: StreamsWritten, now: Instant, out: Outbox) -> None:
         for name, written in notice.parts:
             if (run := self._roster.runs.get(name)) is not None:
@@ -715,19 +503,7 @@ class Runs(Service):
         turn = self._unfinished.get(run.name)
         if not run.saves_progress and (turn is None or turn.private):
             return
-        number = run.saved[-1].number + 1 if run.saved else 1
-        agent = run.pool.coding_agent or lines_agent(run.lent.agent.version)
-        run.saved.append(Checkpoint(agent, notice.files, notice.state, number))
-        out.trace(TraceKind.CHECKPOINT, run=run.order.run, step="saved", number=number)
-        for root in run.saved[-1].roots:
-            self._lender.files.offer(root, run.borrower)
-        self._withdraw_saved(run, OFFERED_CHECKPOINTS)
-        self._tell_progress(run, now, out)
-
-    def _withdraw_saved(self, run: Run, kept: int) -> None:
-        while len(run.saved) > kept:
-            for root in run.saved.pop(0).roots:
-                self._lender.files.withdraw(root, run.borrower)
+        self._progress.offer_checkpoint(run, notice, now, out)
 
     def _run_usage(self, notice: RunUsage, now: Instant, out: Outbox) -> None:
         if (counted := self._lender.metering.record_usage(notice, now, out)) is not None:
@@ -735,7 +511,7 @@ class Runs(Service):
             self._unfinished.count(counted.name, counted.usage)
             self._requests.count(counted, now, out)
         if (run := self._roster.runs.get(notice.run)) is not None:
-            self._tell_progress(run, now, out)
+            self._progress.send(run, now, out)
 
     def _effect_asked(self, run: Run, notice: EffectAsked, now: Instant, out: Outbox) -> None:
         try:
@@ -791,21 +567,13 @@ class Runs(Service):
     def _conclude_turn(self, turn: Turn, ended: RunEnded, now: Instant, out: Outbox) -> None:
         """Send the result and checkpoint of a run whose lease has ended. Include the agent's answer, if any."""
         borrower, run = turn.conversation.borrower, turn.conversation.run
-        result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage)
-        counted = turn.counted or self._lender.metering.has(turn.name)
-        is_booked = (turn.why_code or recognise("cause", turn.why)) == Code.AGENT_BOOKED
-        result = replace(result, uncounted=not counted, trouble=is_booked)
-        result = replace(result, ended_ms=self._context.wall_ms(now), written=ended.written)
-        if ended.value is not None or (turn.expired and ended.error and not ended.lost):
-            result = replace(result, value=ended.value, error=ended.error, lost=False, trouble=False)
-            result = replace(result, check=ended.check)
-            result = replace(result, files=ended.files, output_files=ended.output_files, heard=_heard(ended))
+        result = self._outcomes.result_after_lease(turn, ended, now)
         if self._lender.conversations.keep_state(turn.conversation, ended.state, ended.state_size, now, out):
             result = replace(result, conversation_s=CONVERSATION_S)
         if turn.moved is not None:
             self._direct.send(borrower, MessageType.TASK_MOVED, turn.moved, now, out)
         draft = self._lender.drafts.of_turn(turn.conversation)
-        result = self._reviewed(draft, ended, _fitting(_with_checkpoint(result, turn, ended)), now, out)
+        result = self._reviewed(draft, ended, fit_result(with_checkpoint(result, turn, ended)), now, out)
         if turn.lines is not None:
             self._output.take_up(borrower, turn.lines, now, out)
         lines = self._output.unacknowledged(turn.name)
@@ -820,21 +588,21 @@ class Runs(Service):
 
     def _finish(self, run: Run, ended: RunEnded, now: Instant, out: Outbox) -> None:
         """End a run: store its result until the borrower acknowledges it, and start the next task in the backlog."""
-        if stopped := self._why_stopped(run.borrower, run.order.task):
+        if stopped := self._stopped.why_stopped(run.borrower, run.order.task):
             ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
-        result = replace(self._result(run, ended, now), release=run.release, written=ended.written)
-        lent, result = run.lent, _fitting(result)
+        result = replace(self._outcomes.result(run, ended, now), release=run.release, written=ended.written)
+        lent, result = run.lent, fit_result(result)
         outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
         if result.suspended is not None:
             outcome = "suspended"
         self._roster.vacate(run, outcome, out)
         if (turn := self._unfinished.get(run.name)) is not None:
-            result = _with_checkpoint(result, turn, ended)
+            result = with_checkpoint(result, turn, ended)
         state = None if result.lost and turn is None else ended.state
         kept = self._lender.conversations.turn_ended(run, state, now, out, ended.state_size)
         if kept and (turn is None or state is not None):  # otherwise the borrower may have a newer history
             result = replace(result, conversation_s=CONVERSATION_S)
-        if kept and not result.lost and (saved := self._saved_state(run)):
+        if kept and not result.lost and (saved := self._instructions.saved_state(run)):
             result = replace(result, checkpoint=saved)
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
@@ -859,75 +627,18 @@ class Runs(Service):
         """If the run worked on this node's project, open a review of its change. Return the result to send."""
         if draft is not None:
             result = self._lender.reviews.turn_ended(draft, ended, result, now, out)
-        return result if result.proposal is None else _fitting(result)
-
-    def _result(self, run: Run, ended: RunEnded, now: Instant) -> TaskResult:
-        availability = self._lender.availability
-        wait_s = math.ceil(min(ended.retry_after_s, MAX_RETRY_AFTER_S)) if ended.retry_after_s > 0 else 0
-        error, pause = ended.error, None
-        if ended.out_of_tokens and run.allowed.reached_by(run.spent) and not run.limits.reached_by(run.spent):
-            return TaskResult(
-                run.order.run, None, NOT_ALLOWED, lost=True, trouble=True, log=ended.log, usage=run.usage
-            )
-        if ended.out_of_tokens:
-            error, pause = _own_limit(run), self._lender.metering.ran_out(run, now)
-        elif ended.never_passes:
-            pause = availability.pause_until_fixed(run.payer, run.pool, error)
-        elif ended.trouble:
-            pause = availability.pause_after_error(run.payer, run.pool, error, wait_s or UPSTREAM_PAUSE_S, now)
-        result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)
-        if pause is not None:
-            return replace(result, error=pause.reason, lost=True, trouble=True)
-        if ended.suspended is not None and ended.lost and not ended.out_of_tokens:
-            saved = run.saved[-1] if run.saved else None
-            result = replace(result, suspended=ended.suspended, trouble=True, checkpoint=saved)
-        return replace(
-            result,
-            value=ended.value,
-            error=str(error),
-            error_code=code_in(error) or _error_code(run, ended, self._direct.knows(run.borrower, Feature.REPLAY)),
-            error_type=ended.error_type,
-            failed_subtask=ended.failed_subtask,
-            shows_error=ended.shows_error and error == ended.error,
-            session_state=ended.session_state,
-            lost=ended.lost and not ended.out_of_tokens,
-            trouble=ended.interrupted and ended.lost,
-            files=ended.files,
-            others_wait=self._wanted_back(run.lent, now),
-            exit_status=ended.exit_status,
-            warning="; ".join(filter(None, (run.warning, ended.warning)))[:512],
-            output=ended.output,
-            output_files=ended.output_files,
-            check=ended.check,
-            unfit=ended.lack is not None,
-            ended_ms=self._context.wall_ms(now),
-            heard=_heard(ended),
-            room=self._backlogs.room_after(run, now),
-            commit=ended.commit or self._roster.commit_of(run.pool),
-        )
-
-    def _wanted_back(self, lent: LentLease, now: Instant) -> bool:
-        """Return True if this node needs the agent back, so the borrower should not send another task on this
-        lease.
-        """
-        lender, pool = self._lender, lent.agent.pool
-        return (
-            lender.offers.is_wanted_back(lent, now)
-            or lender.availability.draining
-            or lender.availability.pause(lent.payer, pool, now) is not None
-            or not lender.entitlement.may_keep(lent)
-        )
+        return result if result.proposal is None else fit_result(result)
 
     def _over(self, run: Run, outcome: str, now: Instant, out: Outbox, error: str = "") -> None:
         """Release a run's resources, regardless of how it ended on this node."""
         if run.row is not None:
             run.row.update({"ended_ms": self._context.wall_ms(now), "outcome": outcome})
         self._lender.history.ended(run, outcome, error, now, out)
-        self._expect(run, out, comes=False)
+        self._instructions.expect(run, out, comes=False)
         self._context.timers.cancel(("on its way", run.name))
         self._context.timers.cancel(("release", run.name))
         self._output.close(run, now, out)
-        self._withdraw_saved(run, 0)
+        self._progress.withdraw_saved(run, 0)
         self._questions.close(run)
         self._questions.steps.close(run.name, now)
         self._lender.drafts.told(run, self._steering.close(run, now), out)
@@ -935,140 +646,4 @@ class Runs(Service):
             arrived.ended(now, out)
 
     def _needed(self, now: Instant) -> list[bytes]:
-        return [root for run in self._roster.runs.values() for root in _directories(run.order)]
-
-    def _expect(self, run: Run, out: Outbox, *, comes: bool) -> None:
-        """Notify a coding agent of an upcoming run, so that it can prepare while the files are transferred."""
-        if run.pool.coding_agent and not run.started:
-            order, borrower = run.order, (self._context.swarm_behind(run.borrower) or b"").hex()
-            expected = ExpectRun(
-                agent=run.lent.agent.name,
-                run=run.name,
-                on_image=bool(order.image),
-                comes=comes,
-                repository=order.files if order.repo else None,
-                borrower=borrower,
-                owner=owner_of(borrower, order.conversation, order.task),
-            )
-            out.add(Instruct(order=expected))
-
-
-def _origin(lent: LentLease, order: TaskOrder) -> tuple[PeerId, str]:
-    """Return who submitted a task, and with which key. For a request to a hosted agent, that is its caller."""
-    return (lent.caller, order.request_key) if lent.caller and order.request_key else (lent.borrower, order.key)
-
-
-def _error_code(run: Run, ended: RunEnded, knows_permanent: bool) -> str:
-    if ended.is_permanent and knows_permanent:
-        return Code.FAILED_PERMANENTLY.value
-    if ended.invalid_input or ended.is_permanent:  # the only failure that an older borrower does not retry
-        return Code.INVALID_INPUT.value
-    return Code.CANCELLED.value if ended.error and run.is_stopping else ""
-
-
-def _changes_for(order: TaskOrder) -> bytes | None:
-    """Return the root hash of the changes that a run starts with.
-
-    These come from an earlier attempt's checkpoint if there is one, and otherwise from the task's dependencies.
-    """
-    if (start := _coding_checkpoint(order)) and start.changes:
-        return start.changes
-    return changes_of(order.after)
-
-
-def _project_for(run: Run, draft: Draft | None) -> Project | None:
-    if draft is not None and draft.start.image:
-        return Project(image=draft.start.image)
-    if run.pool.runs_commands and run.order.repo:  # otherwise omit even its environment variables, which can run code
-        return run.order.project
-    return None
-
-
-def _chat_for(run: Run) -> Chat:
-    order = run.order
-    if order.chat is None or order.works_on:  # a borrower must not be able to skip an owner's check
-        return Chat()
-    if run.checkpoint is not None:  # it has moved here, and its permit does not cover the other fields
-        return Chat(order.chat.checks)
-    return order.chat
-
-
-def _for_later(order: TaskOrder, why: str, retry_after_s: int = 0) -> TaskResult:
-    """Return a result that refuses the order temporarily, without counting as a failure of the task."""
-    return TaskResult(order.run, None, why, lost=True, trouble=True, retry_after_s=retry_after_s)
-
-
-def _unfit_refusal(order: TaskOrder, pool: Pool) -> TaskResult | None:
-    """Return a result that refuses the task order if the pool cannot meet its requirements, otherwise None."""
-    if (start := _coding_checkpoint(order)) and start.coding_agent != (pool.coding_agent or None):
-        return _for_later(order, "the task was started with a different coding agent")
-    if order.project and order.project.has_commands and not (pool.runs_commands and order.repo):
-        why = f"agents of type {pool.type} cannot run project commands: pass --setup '' and --check ''"
-        return TaskResult(order.run, None, why)
-    if lack := unmet_by(pool, order):  # another lender may allow its image
-        return TaskResult(order.run, None, lack, lost=bool(order.image))
-    return None
-
-
-def _own_limit(run: Run) -> str:
-    if run.limits.micro_usd is not None and run.spent.micro_usd >= run.limits.micro_usd:
-        return frozen("error", Code.OUT_OF_DOLLARS)  # an older borrower looks for it
-    return Coded(Code.OUT_OF_TOKENS, "the task reached its limit of tokens (--max-tokens)")
-
-
-def _directories(order: TaskOrder) -> list[bytes]:
-    saved = [] if order.checkpoint is None else order.checkpoint.roots
-    own = order.files, order.input_files, changes_of(order.after), order.personal, order.state
-    return [root for root in (*own, *saved, *order.attachments) if root is not None]
-
-
-def _is_private(run: Run) -> bool:
-    """Return True if the run's state is private, meaning that only the swarms listed in `move_to` may receive it."""
-    return run.confined or (run.pool.move_to is not None and "*" not in run.pool.move_to)
-
-
-def _progress_for(run: Run) -> Checkpoint:
-    """Return the checkpoint with the saved progress that a run starts from.
-
-    Return an empty checkpoint if the run does not use saved progress, or if the progress is incomplete or was saved
-    by another version of the agent.
-    """
-    given = run.order.checkpoint
-    if not run.saves_progress or given is None or given.coding_agent != lines_agent(run.lent.agent.version):
-        return Checkpoint(LINES_AGENT)
-    is_whole = given.state is not None and run.order.repo == (given.changes is not None)
-    return given if is_whole else Checkpoint(LINES_AGENT)
-
-
-def _coding_checkpoint(order: TaskOrder) -> Checkpoint | None:
-    return None if order.checkpoint is None or is_progress(order.checkpoint) else order.checkpoint
-
-
-def _heard(ended: RunEnded) -> tuple[str, ...]:
-    """Return the steering message IDs that an agent reported as delivered.
-
-    Invalid IDs are dropped, because they would make the result impossible to send.
-    """
-    return tuple(id_ for id_ in ended.heard if _REMARK_ID.fullmatch(id_))[-MAX_REMARKS:]
-
-
-def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskResult:
-    """Return the result. If the run saved any work, add a checkpoint of that work to the result."""
-    if ended.files is None and ended.state is None:
-        return result
-    return replace(
-        result, checkpoint=Checkpoint(turn.coding_agent, ended.files, None if turn.private else ended.state)
-    )
-
-
-def _fitting(result: TaskResult) -> TaskResult:
-    """Return the result if it can be sent, or otherwise a failed result that explains the problem."""
-    size = len(result.value or b"") + len(result.output or b"")
-    why = f"it is {size:,} bytes as JSON, which exceeds the limit of {MAX_VALUE:,}; send large results as files"
-    if size <= MAX_VALUE:
-        try:
-            return sendable(MessageType.TASK_RESULT, result)[0]
-        except Unsendable as error:
-            why = str(error)
-    failed = replace(result, value=None, output=None, exit_status=None, error=f"the result cannot be sent: {why}")
-    return sendable(MessageType.TASK_RESULT, failed)[0]
+        return [root for run in self._roster.runs.values() for root in input_roots(run.order)]

@@ -96,7 +96,7 @@ class Revisions(Service):
         """Start an attempt at a revision. Return why it must wait instead, or "" if it has started."""
         lender, peer = self._lender, request.borrower
         pool, order = lender.roster.pools[review.draft.type], self._order(request, review)
-        if (refusal := self._runs.revision_refusal(peer, order, pool, now)) is not None:
+        if (refusal := self._runs.refusals.revision_refusal(peer, order, pool, now)) is not None:
             if not refusal.lost:
                 self._reviews.reopen(review, refusal.error, now, out)
             return refusal.error
