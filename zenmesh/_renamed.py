@@ -706,6 +706,9 @@ NAMES = {
     },
     "lending.protocol.borrower.scheduling.tasks": {
         "KEEPER_GONE": "LENDER_GONE",
+        "CHECKPOINT_WITHIN": "lending.protocol.borrower.scheduling.continuations.CHECKPOINT_WITHIN",
+        "SKIPPED_TURNS": "lending.protocol.borrower.scheduling.continuations.SKIPPED_TURNS",
+        "LOOK_AGAIN": "lending.protocol.borrower.scheduling.dispatcher.LOOK_AGAIN",
         **{name: f"lending.protocol.borrower.records.attempt.{name}" for name in ("AGENT_LOST", "MAX_LOST")},
         **{
             name: f"lending.protocol.borrower.scheduling.outcomes.{name}"
@@ -919,11 +922,16 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "lending.protocol.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
     "lending.protocol.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
     "lending.protocol.borrower.scheduling.tasks": {
+        **{
+            f"Tasks.{name}": attrgetter(f"continuations.{name}")
+            for name in ("awaits_checkpoint", "origin", "relocate")
+        },
+        "Tasks.granted": attrgetter("dispatcher.granted"),
         "Tasks.finish": lambda tasks: (
             _load("lending.protocol.borrower.scheduling.outcomes.Outcomes")(
                 tasks._context, tasks._direct, tasks._store, tasks
             ).finish
-        )
+        ),
     },
     "lending.protocol.lender.metering": {"Metering.book": attrgetter("record_usage")},
     "lending.protocol.lender.project.reviews": {"Reviews.instead": attrgetter("refusal_or_stored_result")},
@@ -993,11 +1001,9 @@ PARAMETERS = {
         "Borrowing.start": ("loan", "borrowed"),
     },
     "lending.protocol.borrower.leases.offers": {"Requirements.__new__": ("keeper", "pinned_lender")},
-    "lending.protocol.borrower.scheduling.tasks": {
-        "Tasks.granted": ("loan", "borrowed"),
-        "Tasks.lost": ("loan", "borrowed"),
-        "Tasks.relocate": ("keeper", "lender"),
-    },
+    "lending.protocol.borrower.scheduling.continuations": {"Continuations.relocate": ("keeper", "lender")},
+    "lending.protocol.borrower.scheduling.dispatcher": {"Dispatcher.granted": ("loan", "borrowed")},
+    "lending.protocol.borrower.scheduling.tasks": {"Tasks.lost": ("loan", "borrowed")},
     "lending.protocol.lender.backlog": {
         "Backlogs.add": ("loan", "lent"),
         "Backlogs.give_back": ("loan", "lent"),

@@ -57,7 +57,7 @@ class OpenPermit(Rules):
 
     def booted(self, process: Running) -> None:
         tasks: Any = process.node.services.find(Tasks)
-        run = tasks._run
+        run = tasks.start
 
         def run_anywhere(task: Task, *rest: Any) -> Any:
             named, task.swarms = task.swarms, ()
@@ -65,4 +65,4 @@ class OpenPermit(Rules):
             task.swarms = task.swarms or named
             return started
 
-        tasks._run = run_anywhere
+        tasks.start = run_anywhere

@@ -61,6 +61,7 @@ from lending.protocol.directory.schemas import GetSchema, Schemas
 from lending.protocol.directory.unfinished_inputs import UnfinishedInputs
 from lending.protocol.effects.archive_io import TaskArchive
 from lending.protocol.hosted.admission import Admission
+from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.caller import HostedCalls
 from lending.protocol.hosted.mirror import Mirror
 from lending.protocol.hosted.owner import Hosting
@@ -196,9 +197,9 @@ def borrower_services(
     questions = DurableQuestions(context, store, tasks, answers, steps)
     mailboxes = Mailboxes(store, tasks, answers, steps, questions)
     steering.answer_durable = questions.answer
-    hosted: list[Service] = [
-        HostedCalls(context, direct, store, tasks, offers, Mirror(store, tasks, steps, reports), mailboxes)
-    ]
+    attempts = HostedAttempts(context, store, tasks)
+    mirror = Mirror(store, tasks, attempts, steps, reports)
+    hosted: list[Service] = [HostedCalls(context, direct, store, tasks, offers, attempts, mirror, mailboxes)]
     if context.me.peer != FLEET_PEER:  # anyone with the fleet's secret could answer a shared task's questions
         admission, tasks.hosted_pool = Admission(context, store, submission, lending), lending.hosted_pool
         hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending, mailboxes))

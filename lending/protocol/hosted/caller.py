@@ -22,6 +22,7 @@ from lending.protocol.borrower.scheduling.tasks import RESTORED, Tasks
 from lending.protocol.borrower.sessions.records import Head
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import Allowance
+from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.channel import Call, Channel
 from lending.protocol.hosted.choices import Choice, has_once_records, load_choice, save_choice
 from lending.protocol.hosted.forwarding import OutgoingMessages
@@ -91,6 +92,7 @@ class HostedCalls(Service):
         store: TaskStore,
         tasks: Tasks,
         offers: ReceivedOffers,
+        attempts: HostedAttempts,
         mirror: Mirror,
         mailboxes: Mailboxes,
     ) -> None:
@@ -99,6 +101,7 @@ class HostedCalls(Service):
         self._store = store
         self._tasks = tasks
         self._offers = offers
+        self._attempts = attempts
         self._mirror = mirror
         self._mailboxes = mailboxes
         self._channels: dict[SwarmId, Channel] = {}
@@ -188,7 +191,7 @@ class HostedCalls(Service):
         elif self._awaits_cancel(task) or now < self._busy_until.get((owner, task.type), 0):
             return False
         elif (channel := self._channel(owner)).has_room and (peer := channel.peer) is not None:
-            self._tasks.hand_to_owner(task, owner, peer, now, out)
+            self._attempts.hand_to_owner(task, owner, peer, now, out)
             self._bind(task, choice, now, out)
             self._store.commit(now, out)
             self._open(task.id, task.run, task.key, owner, now)
@@ -445,7 +448,7 @@ class HostedCalls(Service):
             channel.slow_down()
             self._offers.refused(peer, task.type, report.error[:512])
             self._context.timers.set("hosted refusals", now + BUSY_FOR, self._tasks.may_begin)
-            self._tasks.take_from_owner(task, now, out)
+            self._attempts.take_from_owner(task, now, out)
         else:
             call.reason = report.error[:512]
             channel.postpone(call, now)

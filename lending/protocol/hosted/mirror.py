@@ -16,6 +16,7 @@ from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.error_types import with_type
 from lending.protocol.effects.agent_io import StepQuestion
+from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.messages import HostedReport, Status, StreamPosition
 from lending.protocol.hosted.views import end_of
 from mesh.protocol.outbox import Outbox
@@ -37,9 +38,12 @@ _CODES = (  # that an owner may set
 class Mirror:
     """Changes the caller's tasks. It sends nothing."""
 
-    def __init__(self, store: TaskStore, tasks: Tasks, steps: Steps, reports: Reports) -> None:
+    def __init__(
+        self, store: TaskStore, tasks: Tasks, attempts: HostedAttempts, steps: Steps, reports: Reports
+    ) -> None:
         self._store = store
         self._tasks = tasks
+        self._attempts = attempts
         self._steps = steps
         self._reports = reports
 
@@ -68,7 +72,7 @@ class Mirror:
             return
         is_waiting = report.status is Status.WAITING
         state = TaskState.RUNNING if report.status is Status.RUNNING else TaskState.QUEUED
-        self._tasks.follow_owner(task, state, now, out, is_waiting=is_waiting)
+        self._attempts.follow_owner(task, state, now, out, is_waiting=is_waiting)
         asked = {_QUESTION + one.id: one.question for one in report.questions}
         if is_waiting:
             asked[_OWNER_WAITS] = StepQuestion(f"waiting for {task.at}")
@@ -112,7 +116,7 @@ class Mirror:
             return
         if report.stream is None:
             self._store.live(task).stream.complete(None, len(task.attempts) - 1, b"")
-        self._tasks.follow_owner(task, TaskState.RUNNING, now, out, is_waiting=False)
+        self._attempts.follow_owner(task, TaskState.RUNNING, now, out, is_waiting=False)
         self._ask_only(task, {}, now, out)
         task.attempts[-1].answered, task.attempts[-1].failed = True, report.status is Status.FAILED
         self._tasks.release(task, task.run, now, out)
@@ -121,7 +125,7 @@ class Mirror:
             self._tasks.end(task, TaskState.DONE, "", now, out)
         elif report.status is Status.FAILED and report.may_retry and task.retries and not task.budget.used_up:
             task.retries, task.retries_used = task.retries - 1, task.retries_used + 1
-            self._tasks.leave_owner(task, error_of(report), RETRY_AFTER << min(task.retries_used - 1, 6), now, out)
+            self._attempts.leave_owner(task, error_of(report), RETRY_AFTER << min(task.retries_used - 1, 6), now, out)
         else:
             state = TaskState.CANCELLED if report.status is Status.CANCELLED else TaskState.FAILED
             self._tasks.end(task, state, error_of(report), now, out)

@@ -167,7 +167,7 @@ class Answers:
             "parent": task.parent or None,
             "check": _check_row(task),
             "agent_history": _history_row(task, kept),
-            "checkpoint_due": self._tasks.awaits_checkpoint(task, now),
+            "checkpoint_due": self._tasks.continuations.awaits_checkpoint(task, now),
             **warning_fields([*task.warnings, Coded(Code.AGENT_BOOKED, live.warning), warning, *_of_check(task)]),
             "model": task.model or None,
             "effort": task.effort or None,

@@ -25,8 +25,9 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.task_settings import MAX_SUBTASKS, NO_TERMS, Terms
 from lending.protocol.borrower.records.views.conversation import no_history
 from lending.protocol.borrower.records.views.review import Proposed, judged_turn
+from lending.protocol.borrower.scheduling.continuations import CHECKPOINT_WITHIN
 from lending.protocol.borrower.scheduling.queue import requirements_of
-from lending.protocol.borrower.scheduling.tasks import CHECKPOINT_WITHIN, Tasks
+from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.admission import check_session, is_final, supersede
 from lending.protocol.borrower.steps.started_limits import payers, subtasks_left
 from lending.protocol.borrower.steps.starts import detach, lenders_above, may_use_open_agents
@@ -148,7 +149,7 @@ class Submission(Service):
         The new turn inherits the files and limits of `last`. The new turn also starts from the changes that the agent
         made in `last`. Those changes are not merged with the user's edits, because no client is involved.
         """
-        origin, short = self._tasks.origin(last), last.id[:8]
+        origin, short = self._tasks.continuations.origin(last), last.id[:8]
         saved = origin.result_files is None or (origin.checkpoint and origin.checkpoint.changes)
         if last.files is not None and not (saved and self._store.has_files(last, now)):
             how = f"run `zenmesh task submit --continue {short} --text …` to send them again"
@@ -593,12 +594,12 @@ class Submission(Service):
         _check_is_last(last, later)
         self._tasks.budgets.count_turns(task)
         add_request_outcomes(task, turns, self._store)
-        origin = self._tasks.origin(last)
+        origin = self._tasks.continuations.origin(last)
         newest = later[0] if later else last
         task.keeper = newest.keeper or origin.keeper
         if self._store.has_files(origin, now):
             task.turn.start_from(origin)
-        if self._tasks.awaits_checkpoint(origin, now):
+        if self._tasks.continuations.awaits_checkpoint(origin, now):
             task.not_before_ms = origin.ended_ms + CHECKPOINT_WITHIN // MILLISECOND
         if task.change.is_request:
             self.assign_request(task, turns[::-1] or [last])

@@ -58,7 +58,7 @@ class Rewinding(Service):
         if not target.turn.conversation_id:
             raise Refused(FailureKind.USAGE, f"task {target.id[:8]} is not part of a conversation")
         last = next(iter(self._store.search(Search(conversation=target.turn.conversation_id), 1)), target)
-        self._check(self._tasks.origin(target), last, now)
+        self._check(self._tasks.continuations.origin(target), last, now)
         turn = self._turn(target, last, now)
         self._store.add(turn, now)
         self._answers.reply(request_id, self._answers.row(turn, now), now, out)
@@ -85,7 +85,7 @@ class Rewinding(Service):
         turn.files, turn.want_files, turn.combination = target.files, target.want_files, target.combination
         turn.personal = last.personal if self._store.has_files(last, now) else None  # for `task say`
         turn.first_turn = (target.first_turn or target.id) if target.files else ""
-        turn.turn.start_from(self._tasks.origin(target))
+        turn.turn.start_from(self._tasks.continuations.origin(target))
         turn.result_files = target.result_files
         # A check result is valid only for the commands that produced it, and this turn inherits the last turn's
         # commands.

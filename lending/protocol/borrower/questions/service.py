@@ -252,7 +252,7 @@ class DurableQuestions(Service):
         if (held := self._held.pop(question.id, None)) is not None:
             self._context.timers.set(("held step", question.id), now + 1, partial(self._steps.handle, *held))
         for caller in filter(None, map(self._store.active, question.callers)):
-            self._tasks.limit_suspension(caller, now)
+            self._tasks.deadlines.limit_suspension(caller, now)
 
     def _settle(
         self,

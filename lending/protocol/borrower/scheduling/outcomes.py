@@ -133,7 +133,7 @@ class Outcomes:
     def _retry_elsewhere(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
         self._tasks.requeue(task, result.error, 0, now, out)
         if task.keeper and not task.ended:
-            self._tasks.leave_lender(task, "does not meet the project's requirements", now, out)
+            self._tasks.continuations.leave_lender(task, "does not meet the project's requirements", now, out)
 
     def _retry_failed(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
         task.retries -= 1
@@ -173,7 +173,7 @@ class Outcomes:
     ) -> None:
         """Free the lease of a run that has ended, then schedule any queued tasks that can now start."""
         if borrowed is not None:
-            self._tasks.free_lease(borrowed, run, result, now, out)
+            self._tasks.dispatcher.free_lease(borrowed, run, result, now, out)
             if borrowed.ahead and task.ended:  # no agent has become free, and no task was queued
                 return
         self._tasks.may_begin(now, out)

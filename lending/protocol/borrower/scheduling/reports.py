@@ -386,7 +386,11 @@ class Reports(Service):
             return
         if moved.agent and not self._is_current(permit.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=permit.run), now, out)
-            if permit.run == task.run and moved.epoch > task.epoch and self._tasks.awaits_checkpoint(task, now):
+            if (
+                permit.run == task.run
+                and moved.epoch > task.epoch
+                and self._tasks.continuations.awaits_checkpoint(task, now)
+            ):
                 self._expect_checkpoint(task, peer, moved, now)
         elif moved.agent and moved.epoch > task.epoch:
             task.epoch = moved.epoch
@@ -413,12 +417,12 @@ class Reports(Service):
         done.
         """
         was = turn.keeper
-        self._tasks.relocate(turn, to, now)
+        self._tasks.continuations.relocate(turn, to, now)
         for newest in filter(
             None, map(self._store.whole, self._store.search(Search(conversation=turn.conversation), 1))
         ):
             if newest.keeper == was and newest.state not in (TaskState.RUNNING, TaskState.DONE):
-                self._tasks.relocate(newest, to, now)
+                self._tasks.continuations.relocate(newest, to, now)
 
 
 def _without(missing: list[bytes], result: TaskResult) -> TaskResult:

@@ -14,7 +14,8 @@ it is not in the queue and its deadline is paused. It resumes when one of its qu
 
 A task that was sent to a hosted agent has no lease, is not in the queue, and has the state of the owner's task.
 
-`outcomes.py` chooses the transition that follows a run's result.
+This module performs the transitions. `dispatcher.py` decides when a queued task starts, `outcomes.py` what follows a
+run's result, and `deadlines.py` when a task has taken too long.
 """
 
 from __future__ import annotations
@@ -22,7 +23,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from lending.protocol.borrower.api.waiters import AttachedClients, Waiters
 from lending.protocol.borrower.leases.borrowing import Borrowing
@@ -46,15 +46,18 @@ from lending.protocol.borrower.notices import (
     TaskSuspended,
 )
 from lending.protocol.borrower.questions.index import OpenQuestions
-from lending.protocol.borrower.records.attempt import LAST, NODE_LOST, Attempt, task_of
+from lending.protocol.borrower.records.attempt import NODE_LOST, Attempt, task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
 from lending.protocol.borrower.scheduling.budgets import TaskBudgets
+from lending.protocol.borrower.scheduling.continuations import Continuations
+from lending.protocol.borrower.scheduling.deadlines import Deadlines
 from lending.protocol.borrower.scheduling.delays import Delays
+from lending.protocol.borrower.scheduling.dispatcher import Dispatcher
 from lending.protocol.borrower.scheduling.hosted_tasks import Owners, pin_to_pool
 from lending.protocol.borrower.scheduling.obstacles import LENDER_GONE, Obstacles
 from lending.protocol.borrower.scheduling.orders import TaskOrders
-from lending.protocol.borrower.scheduling.queue import Group, Queue, requirements_of
+from lending.protocol.borrower.scheduling.queue import Queue, requirements_of
 from lending.protocol.borrower.sessions.turns import SessionTurns
 from lending.protocol.borrower.steps.started_limits import divide_limits
 from lending.protocol.commands.task_commands import PRIORITIES, TaskState
@@ -62,12 +65,10 @@ from lending.protocol.common.task_events import Event
 from lending.protocol.costs.spending import NO_USAGE
 from lending.protocol.effects.agent_io import Pool
 from lending.protocol.effects.archive_io import Search
-from lending.protocol.effects.check_io import CHECKER
-from lending.protocol.messages.task_messages import MAX_AHEAD, LeaseRefusal, TaskCancel, TaskResult
+from lending.protocol.messages.task_messages import LeaseRefusal, TaskCancel
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.names import NOBODY
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
@@ -76,17 +77,14 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
 from wire.ids import PeerId
-from wire.time import MILLISECOND, SECOND, Instant, seconds
+from wire.time import MILLISECOND, Instant, seconds
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, code_in, coded
 
 __all__ = ["ENDED", "Effect", "Task", "TaskState", "Tasks"]
 
-LOOK_AGAIN = seconds(2)  # the polling interval while tasks are queued
 LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
-CHECKPOINT_WITHIN = seconds(120)  # how long clients and the next turn wait for a checkpoint after a cancellation
-SKIPPED_TURNS = 100  # the most turns in a row that `origin` skips because they never reached an agent
 # The log cannot be erased along with a task, so it omits agent output, which may quote the user's text or files.
 REPORTED = "the lender reported an error"
 SUSPENDED = Coded(Code.SUSPENDED, "suspended until an answer arrives")
@@ -97,7 +95,7 @@ RESTORED = Coded(
 
 
 class Tasks(Service):
-    """Performs all state transitions of the tasks that this node submitted."""
+    """Performs the state transitions of the tasks that this node submitted."""
 
     def __init__(
         self,
@@ -124,6 +122,11 @@ class Tasks(Service):
         self.sessions = SessionTurns(context, store, self._start_turn)
         self._obstacles = Obstacles(context, direct, borrowing, store, offers)
         self._orders = TaskOrders(context, direct, store, offers, self.attendance)
+        self.deadlines = Deadlines(context, borrowing, self.queue, self.questions, self)
+        self.continuations = Continuations(context, store, offers, self.queue, self)
+        self.dispatcher = Dispatcher(
+            context, store, offers, borrowing, self.queue, self._obstacles, self.waiters, self.continuations, self
+        )
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
         self.before_end: Callable[[Task], None] = lambda task: None  # may add warnings
         self.on_add: Callable[[Task], None] = lambda task: None  # runs before a new task is stored
@@ -134,7 +137,6 @@ class Tasks(Service):
         # The waits of tasks that were sent to a lender's backlog. They are not final, since the task may be returned.
         self._provisional_waits_ms: dict[str, int] = {}
         self._has_expired = context.has_expired()
-        self._unchecked: list[str] = []  # tasks that were submitted before this node had received all offers
         files.keep_found("tasks", store.roots)
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
@@ -160,12 +162,12 @@ class Tasks(Service):
                 self._adopt(task, now, out)
             elif task.on is not None:
                 self._cut_off[task.id] = task
-                self._enqueue(task, now, self._context.config.profile.contact_window)
+                self.enqueue(task, now, self._context.config.profile.contact_window)
             else:  # if the clock has been set back, the delay starts again instead of growing
                 since_ms = max(wall_ms, task.attempts[-1].ended_ms if task.attempts else 0)
-                self._enqueue(task, now, min((task.not_before_ms - since_ms) * MILLISECOND, LONGEST_RETRY_AFTER))
-            self._plan_deadline(task, now)
-        self._plan_look(now)
+                self.enqueue(task, now, min((task.not_before_ms - since_ms) * MILLISECOND, LONGEST_RETRY_AFTER))
+            self.deadlines.schedule(task, now)
+        self.dispatcher.start_polling(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """When a lender reconnects, resume its abandoned runs before their tasks are restarted at another lender."""
@@ -177,7 +179,7 @@ class Tasks(Service):
                 self._resume(task, now, out)
             # This node was offline, so wait for the other lenders to reconnect.
             elif self._context.links.established == 1:
-                self._enqueue(task, now, self._context.config.profile.contact_window)
+                self.enqueue(task, now, self._context.config.profile.contact_window)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Apply the task priorities that the queens have decided.
@@ -187,7 +189,7 @@ class Tasks(Service):
         if self._has_expired != self._context.has_expired():
             self._has_expired = not self._has_expired
             for abandoned in list(self._cut_off.values()):
-                self._enqueue(abandoned, now, self._context.config.profile.contact_window)
+                self.enqueue(abandoned, now, self._context.config.profile.contact_window)
         for (kind, id_), named in self._context.chain.standing.priorities.items():
             task = self._store.active(id_) if kind == "task" else None
             if task is not None and task.priority != PRIORITIES.index(named):
@@ -208,19 +210,12 @@ class Tasks(Service):
     def show(self, task: Task, event: Event | str, now: Instant, out: Outbox) -> None:
         """Add an event that this node generated, or a text notice, to the output of a task that has not ended."""
         self._store.save_event(task, event)
-        self._save(task, now, out)
+        self.save(task, now, out)
 
-    def _save(self, task: Task, now: Instant, out: Outbox) -> None:
+    def save(self, task: Task, now: Instant, out: Outbox) -> None:
+        """Store the task, and notify the requests that are waiting for it."""
         self._store.save(task, now)
         self.changed(task, now, out)
-
-    def awaits_checkpoint(self, task: Task, now: Instant) -> bool:
-        """Return True if this node recently terminated the task, and the run's final checkpoint may still arrive."""
-        if not (task.ended and task.attempts) or task.attempts[-1].answered:
-            return False
-        recent = 0 <= self._context.wall_ms(now) - task.ended_ms < CHECKPOINT_WITHIN // MILLISECOND
-        saves = self.offers.coding_agent(PeerId(task.lender), task.type)
-        return recent and bool(saves) and task.turn.takes(task.lender, task.run, LAST)
 
     def project_of(self, task: Task) -> str:
         """Return the name of the project that a task works on.
@@ -230,40 +225,17 @@ class Tasks(Service):
         offer = self.offers.of(PeerId(task.lender), task.type)
         return (offer and offer.project) or task.type
 
-    def origin(self, turn: Task) -> Task:
-        """Return the most recent turn that ran on an agent, searching backwards from the ended turn `turn`.
-
-        That turn holds the agent's latest work. It is `turn` itself, unless `turn` ended before it reached an agent.
-        """
-        for _ in range(SKIPPED_TURNS):
-            if turn.attempts or (before := self._store.get(turn.continues)) is None:
-                break
-            turn = before
-        return turn
-
     def checkpoint_came(self, task: Task, now: Instant, out: Outbox) -> None:
         """Save a task after one of its checkpoints has arrived.
 
         If a retry of the task or its next turn is queued, the queued run will start from the new checkpoint. The
         checkpoint may allow that run to use a different lender.
         """
-        self._save(task, now, out)
+        self.save(task, now, out)
         self.regroup(task, now)
         if task.ended:
-            for turn in self._store.all_active():
-                if turn.continues and not turn.attempts and self.origin(turn).id == task.id:
-                    self._pass_work(task, turn, now, out)
+            self.continuations.pass_checkpoint(task, now, out)
         self.may_begin(now, out)
-
-    def _pass_work(self, ended: Task, later: Task, now: Instant, out: Outbox) -> None:
-        """Make the unstarted turn `later` start from the checkpoint of the turn `ended`."""
-        later.turn.start_from(ended)
-        later.keeper = ended.keeper or later.keeper
-        if later.keeper or later.turn.has_history:
-            later.withdraw_warning(Code.NO_HISTORY)
-        if not self.awaits_checkpoint(ended, now):
-            self._enqueue(later, now)
-        self._save(later, now, out)
 
     # waiting
 
@@ -274,10 +246,9 @@ class Tasks(Service):
         self.on_add(task)
         self._store.add(task, now)
         self.budgets.charge(task, NO_USAGE, now, out)
-        if not task.keeper and task.type != CHECKER and not self.offers.are_complete(now):
-            self._unchecked.append(task.id)
-        self._enqueue(task, now, (task.not_before_ms - task.submitted_ms) * MILLISECOND)
-        self._plan_deadline(task, now)
+        self.dispatcher.check_type_later(task, now)
+        self.enqueue(task, now, (task.not_before_ms - task.submitted_ms) * MILLISECOND)
+        self.deadlines.schedule(task, now)
         if task.change.is_request:
             out.notify(ChangeRequested(task))
         if task.blocked:
@@ -292,18 +263,20 @@ class Tasks(Service):
         """
         if task.comparison:
             out.notify(TaskCompares(task))
-        self._enqueue(task, now)
-        self._save(task, now, out)
+        self.enqueue(task, now)
+        self.save(task, now, out)
 
     def _start_turn(self, task: Task, now: Instant, out: Outbox) -> None:
         self.unblock(task, now, out)
         self._context.timers.set("woken tasks", now + 1, self.may_begin)
 
-    def _enqueue(self, task: Task, now: Instant, delay: int = 0, *, picky: bool = True) -> None:
+    def enqueue(self, task: Task, now: Instant, delay: int = 0, *, picky: bool = True) -> None:
+        """Put a task in the queue after `delay`, unless it must first wait for something other than an agent."""
+
         def again(then: Instant, out: Outbox) -> None:
-            self._enqueue(task, then, picky=delay > 0)
+            self.enqueue(task, then, picky=delay > 0)
             if (group := self.queue.group_of(task)) is not None and (why := self._obstacles.why_elsewhere(group)):
-                self.leave_lender(task, why, then, out)
+                self.continuations.leave_lender(task, why, then, out)
             self.changed(task, then, out)
             self.may_begin(then, out)
 
@@ -335,16 +308,22 @@ class Tasks(Service):
         if want.failed or want.prefers:
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
 
+    def dequeue(self, task: Task) -> None:
+        """Take a task out of the queue, and forget any abandoned run that it could have resumed."""
+        self.queue.discard(task)
+        self._context.timers.cancel(("queue", task.id))
+        self._cut_off.pop(task.id, None)
+
     def _end_delay(self, task: Task, now: Instant, out: Outbox) -> None:
-        self._enqueue(task, now)
-        self._plan_deadline(task, now)
-        self._save(task, now, out)
+        self.enqueue(task, now)
+        self.deadlines.schedule(task, now)
+        self.save(task, now, out)
         self._context.timers.set("woken tasks", now + 1, self.may_begin)
 
     def regroup(self, task: Task, now: Instant) -> None:
         """Move a queued task to the appropriate queue group, because the task may now need a different lender."""
         if self.queue.group_of(task) is not None:
-            self._enqueue(task, now)
+            self.enqueue(task, now)
 
     def _await_count(self, task: Task, now: Instant) -> None:
         """Keep a task out of the queue while its entire remaining budget is reserved for an earlier run.
@@ -369,105 +348,12 @@ class Tasks(Service):
             self.budgets.count_attempt(task, NO_USAGE, now)
             self.budgets.charge(task, NO_USAGE, now, out)
             if waited:
-                self._enqueue(task, now)
-                self._plan_look(now)
+                self.enqueue(task, now)
+                self.dispatcher.start_polling(now)
 
     def may_begin(self, now: Instant, out: Outbox) -> None:
         """Find agents for queued tasks, most urgent first."""
-        asked = self.borrowing.requests.asked_for()
-        for group in self.queue.groups():
-            while (task := next((task for task in group.tasks if task.id not in asked), None)) is not None:
-                want = group.want._replace(name=task.id)
-                if not want.hosted and (borrowed := self.borrowing.idle(want)) is not None:
-                    self._run(task, borrowed, now, out)
-                elif not want.hosted and self.borrowing.ask(want, now, out):
-                    asked.add(task.id)
-                elif not (self.hosted and self.hosted.send(task, group.want, now, out)):
-                    self._explain(group, now, out)
-                    self.borrowing.requests.wait(want, now, out)
-                    break
-        self._plan_look(now)
-
-    def _explain(self, group: Group, now: Instant, out: Outbox) -> None:
-        reason = self.borrowing.why_waiting(group.want) + self._obstacles.remedy(group.want)
-        if reason != group.reason:
-            group.reason, group.revision = reason, group.revision + 1
-            self.waiters.many_changed(now, out)
-
-    def _plan_look(self, now: Instant) -> None:
-        if self.queue and self._context.timers.when("tasks") is None:
-            self._context.timers.set("tasks", now + LOOK_AGAIN, self._look)
-
-    def _look(self, now: Instant, out: Outbox) -> None:
-        """Fail queued tasks that can never start. Repeat the other tasks' lease requests, in case any were lost."""
-        # A node that is not on the chain yet cannot determine which members have left.
-        me = self._context.me
-        if me.peer == FLEET_PEER or self._context.chain.member_state(me.swarm) is not None:
-            for group in self.queue.groups():
-                self._look_at(group, now, out)
-        self._check_types(now, out)
-        self.borrowing.requests.look_again()
-        self.may_begin(now, out)
-
-    def _look_at(self, group: Group, now: Instant, out: Outbox) -> None:
-        if self._obstacles.lender_is_away(group.want):
-            group.absent += LOOK_AGAIN
-        else:
-            group.absent = 0
-        if group.tasks and (why := self._obstacles.why_elsewhere(group)):
-            for task in list(group.tasks):
-                self.leave_lender(task, why, now, out)
-        if group.tasks and (why := self._obstacles.why_impossible(group, now)):
-            for task in list(group.tasks):
-                self.terminate(task, TaskState.FAILED, coded(why, Code.NO_LENDER), now, out)
-
-    def _check_types(self, now: Instant, out: Outbox) -> None:
-        """Fail any task that was accepted provisionally at startup, if no lender turns out to offer a suitable agent.
-
-        The check waits until this node is connected to at least one peer, and has had time to receive the offers.
-        """
-        if self._unchecked and self._context.links.established and self.offers.are_complete(now):
-            unchecked, self._unchecked = self._unchecked, []
-            for task in filter(None, map(self._store.active, unchecked)):
-                if not task.attempts and (refusal := self.offers.refusal(requirements_of(task), now)):
-                    self.terminate(task, TaskState.FAILED, _as_error(refusal.message), now, out)
-
-    def leave_lender(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
-        name = self._context.name_of_peer(PeerId(task.keeper))
-        task.keeper = ""
-        task.warn(
-            Code.CONVERSATION_MOVED,
-            f"{name} {why}, so the conversation will resume from its checkpoint at another lender",
-        )
-        self._enqueue(task, now)
-        self._save(task, now, out)
-
-    def _plan_deadline(self, task: Task, now: Instant) -> None:
-        def passed(then: Instant, out: Outbox) -> None:
-            if (task.asked_ms or task.waited_ms) and (left_ms := task.left_ms(self._context.wall_ms(then))) > 0:
-                self._context.timers.set(("deadline", task.id), then + max(SECOND, left_ms * MILLISECOND), passed)
-                return
-            # The task's result may be in transit.
-            if task.state is TaskState.RUNNING and self.borrowing.just_woke(then):
-                self._context.timers.set(("deadline", task.id), then + SECOND, passed)
-                return
-            group = self.queue.group_of(task)
-            waited = f": {group.reason}" if group is not None and group.reason else ""
-            self.terminate(
-                task,
-                TaskState.FAILED,
-                Coded(Code.DEADLINE_PASSED, f"the task's deadline has passed{waited}"),
-                then,
-                out,
-            )
-
-        if task.is_suspended:
-            self.limit_suspension(task, now)
-        elif task.deadline_ms is not None and not task.is_delayed:
-            left = task.left_ms(self._context.wall_ms(now)) * MILLISECOND
-            if left <= 0 and task.state is TaskState.RUNNING:  # the deadline passed while this node was down
-                left = self._context.config.profile.contact_window
-            self._context.timers.set(("deadline", task.id), now + max(1, left), passed)
+        self.dispatcher.dispatch(now, out)
 
     # notices about leases
 
@@ -485,59 +371,15 @@ class Tasks(Service):
         if not notice.request.for_task:
             return
         for borrowed in notice.leases:
-            self.granted(borrowed, notice.request.want, now, out)
+            self.dispatcher.granted(borrowed, notice.request.want, now, out)
 
     def _on_declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
         if notice.request.for_task:
             self.declined(notice.request.want, notice.refusal, now, out)
 
-    def granted(self, borrowed: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None:
-        """Start a task on a newly granted lease.
-
-        The task for which the lease was requested is preferred. Otherwise the next queued task that can use the lease
-        is started. If there is no such task, the lease is released.
-        """
-        if not self._run_next(borrowed, self._store.active(want.name), now, out) and borrowed.held is None:
-            self.borrowing.release(borrowed, now, out)
-
-    def _run_next(self, borrowed: BorrowedLease, first: Task | None, now: Instant, out: Outbox) -> bool:
-        for task in (*filter(None, [first]), *(group.tasks[0] for group in self.queue.groups())):
-            group = self.queue.group_of(task)
-            if group is not None and self.borrowing.fits(borrowed, group.want, asked=task is first):
-                return self._run(task, borrowed, now, out)
-        return False
-
     def declined(self, want: Requirements, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
-        task = self._store.active(want.name)
-        is_from_conversation_lender = (
-            task is not None and bool(want.pinned_lender) and want.pinned_lender == task.keeper
-        )
-        if (
-            task is not None
-            and refusal is not None
-            and is_from_conversation_lender
-            and task.state is TaskState.QUEUED
-        ):
-            self._follow_conversation(task, refusal, now, out)
+        self.continuations.declined(want, refusal, now, out)
         self.may_begin(now, out)
-
-    def _follow_conversation(self, task: Task, refusal: LeaseRefusal, now: Instant, out: Outbox) -> None:
-        """Handle a refusal from a lender that no longer has the task's conversation."""
-        if refusal.moved_to:
-            self.relocate(task, PeerId(refusal.moved_to), now)
-        elif refusal.gone and task.turn.has_history:
-            self.leave_lender(task, "no longer has this conversation", now, out)
-        elif refusal.gone:
-            name = self._context.name_of_peer(PeerId(task.keeper))
-            why = f"the conversation is no longer available at {name}: start a new one by omitting --continue"
-            self.terminate(task, TaskState.FAILED, Coded(Code.CONVERSATION_LOST, why), now, out)
-
-    def relocate(self, task: Task, lender: PeerId, now: Instant) -> None:
-        """Record that a conversation migrated while no turn was running. `task` must be fully loaded."""
-        task.keeper = lender
-        self._store.save(task, now)
-        if self.queue.group_of(task) is not None:
-            self._enqueue(task, now, 50 * MILLISECOND)  # delayed, since two lenders may redirect in a loop
 
     def lost(self, borrowed: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
         for task in filter(None, map(self._running, borrowed.runs)):
@@ -555,20 +397,18 @@ class Tasks(Service):
 
     # running
 
-    def _step(self, task: Task, state: TaskState, out: Outbox, **fields: str | int) -> None:
+    def transition(self, task: Task, state: TaskState, out: Outbox, **fields: str | int) -> None:
         """Move the task to `state`, and release the resources of its old state."""
         if task.state is TaskState.RUNNING:
             self._store.live(task).warning = ""
             arrived = state is TaskState.DONE or (state is TaskState.FAILED and task.check is not None)
             for root in task.sent_roots:
                 self._files.withdraw(root, PeerId(task.lender), arrived=arrived)
-        self.queue.discard(task)
-        self._context.timers.cancel(("queue", task.id))
-        self._cut_off.pop(task.id, None)
+        self.dequeue(task)
         task.state = TASKS.step(task.id, task.state, state, out, **fields, **identify_task(task, self._store))
         task.not_before_ms = 0
 
-    def _run(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> bool:
+    def start(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> bool:
         """Send the task to the lender to run on the lease `borrowed`. Return True if it was sent.
 
         If the lease's agent is busy, the run waits in the lender's backlog. A task that is not eligible for a backlog
@@ -607,7 +447,7 @@ class Tasks(Service):
     def _begin_attempt(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
         context, lease = self._context, borrowed.lease
         swarm = context.name_of_peer(borrowed.lender)
-        self._step(task, TaskState.RUNNING, out, swarm=swarm, agent=lease.agent, attempt=task.attempt + 1)
+        self.transition(task, TaskState.RUNNING, out, swarm=swarm, agent=lease.agent, attempt=task.attempt + 1)
         task.attempt += 1
         task.on = lease.id
         task.epoch = 0
@@ -641,13 +481,13 @@ class Tasks(Service):
         The abandoned run no longer counts towards MAX_LOST. The run counts again if the lender then reports that it
         was lost.
         """
-        self._step(task, TaskState.RUNNING, out, swarm=task.at, why="the lender reconnected")
+        self.transition(task, TaskState.RUNNING, out, swarm=task.at, why="the lender reconnected")
         task.lost = max(0, task.lost - NODE_LOST)
         task.attempts[-1].ended_ms, task.attempts[-1].cause = 0, ""
         task.attempts[-1].cause_code = ""
         task.set_waiting(self._store.live(task).question is not None, self._context.wall_ms(now))
         self._adopt(task, now, out)
-        self._save(task, now, out)
+        self.save(task, now, out)
 
     def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
         """Record that the task's run has moved to the lender `to`.
@@ -663,14 +503,14 @@ class Tasks(Service):
             self._refuse_move(task, to, now, out)
             return
         if to != task.lender or task.state is TaskState.QUEUED:
-            self._step(task, TaskState.RUNNING, out, swarm=swarm, why=f"moved from {task.at}")
+            self.transition(task, TaskState.RUNNING, out, swarm=swarm, why=f"moved from {task.at}")
             task.leave(Coded(Code.MOVED, f"moved to {swarm}"), wall_ms)
             task.arrive(to, swarm, agent, wall_ms)
             task.keeper = task.keeper and to
             self._adopt(task, now, out)
         task.agent = task.attempts[-1].agent = agent
         out.notify(RunMoved(task))
-        self._save(task, now, out)
+        self.save(task, now, out)
 
     def _lacks_schema(self, task: Task, to: PeerId) -> bool:
         offer, schema = self.offers.of(to, task.type), bytes.fromhex(task.terms.schema)
@@ -693,49 +533,6 @@ class Tasks(Service):
         borrowed = self.borrowing.find(task.on)
         return borrowed if borrowed is not None and task.run in borrowed.runs else None
 
-    # at the owner of a hosted agent
-
-    def hand_to_owner(self, task: Task, owner: bytes, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Take a task out of the queue, and begin an attempt that has no lease."""
-        context, wall_ms = self._context, self._context.wall_ms(now)
-        self.metrics.record_wait(task, wall_ms - self.queue.since_ms.get(task.id, wall_ms))
-        self.queue.discard(task)
-        context.timers.cancel(("queue", task.id))
-        self._cut_off.pop(task.id, None)
-        task.attempt, task.on, task.terms = task.attempt + 1, None, replace(task.terms, owner=owner)
-        task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(8).hex()}"
-        task.arrive(peer, context.name_of_peer(peer), task.type, wall_ms)
-        self.budgets.reserve(task, in_parts=False)
-        self._save(task, now, out)
-
-    def follow_owner(self, task: Task, state: TaskState, now: Instant, out: Outbox, *, is_waiting: bool) -> None:
-        """Give a task the state that the owner's task has. While that is waiting, the deadline is paused."""
-        if (task.state, task.is_suspended) == (state, is_waiting):
-            return
-        wall_ms, attempt = self._context.wall_ms(now), task.attempts[-1]
-        task.set_waiting(False, wall_ms)
-        if task.state is not state:
-            self._step(task, state, out, swarm=task.at)
-        attempt.ended_ms, attempt.cause, attempt.cause_code = 0, "", ""
-        if is_waiting:
-            task.leave(SUSPENDED, wall_ms)
-            task.set_waiting(True, wall_ms)
-        self._plan_deadline(task, now)
-        self._store.save(task, now)
-
-    def take_from_owner(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Requeue a task that its owner has refused. That does not count as an attempt."""
-        task.budget.release(task.run)
-        task.attempt, task.attempts, task.terms = task.attempt - 1, task.attempts[:-1], replace(task.terms, owner=b"")
-        task.run = task.lender = task.at = task.agent = ""
-        self._enqueue(task, now)
-        self._save(task, now, out)
-
-    def leave_owner(self, task: Task, error: str, delay: int, now: Instant, out: Outbox) -> None:
-        """Queue a task for a retry, after its request has failed."""
-        task.terms = replace(task.terms, owner=b"")
-        self.requeue(task, error, delay, now, out, error=error)
-
     # the end of an attempt
 
     def give_up(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
@@ -753,85 +550,32 @@ class Tasks(Service):
             self._context.timers.cancel(("queue", task.id))
             task.not_before_ms = 0
             task.set_waiting(True, self._context.wall_ms(now))
-            self.limit_suspension(task, now)
-            self._save(task, now, out)
+            self.deadlines.limit_suspension(task, now)
+            self.save(task, now, out)
             out.notify(TaskSuspended(task, questions))
-
-    def limit_suspension(self, task: Task, now: Instant) -> None:
-        """Give a suspended task's subtasks its remaining time, once none of them is waiting for an answer.
-
-        The deadline is paused, so the task would otherwise wait forever for a subtask that never ends.
-        """
-
-        def passed(then: Instant, out: Outbox) -> None:
-            if not self.questions.under(task.id):
-                why = Coded(Code.DEADLINE_PASSED, "the task's deadline has passed: it was waiting for a subtask")
-                self.terminate(task, TaskState.FAILED, why, then, out)
-
-        if task.is_suspended and task.deadline_ms is not None:
-            left = max(SECOND, task.left_ms(self._context.wall_ms(now)) * MILLISECOND)
-            self._context.timers.set(("deadline", task.id), now + left, passed)
 
     def wake(self, task: Task, now: Instant, out: Outbox) -> None:
         """Return a suspended task to the queue. Does nothing for any other task."""
         if task.is_suspended and not task.terms.owner:
             task.set_waiting(False, self._context.wall_ms(now))
-            self._enqueue(task, now)
-            self._plan_deadline(task, now)
-            self._save(task, now, out)
+            self.enqueue(task, now)
+            self.deadlines.schedule(task, now)
+            self.save(task, now, out)
             self._context.timers.set("woken tasks", now + 1, self.may_begin)
-
-    def free_lease(
-        self, borrowed: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox
-    ) -> None:
-        """After a run ends, reuse its lease for the next task, or release the lease.
-
-        `result` is None if the run was cancelled and its agent is still stopping.
-        """
-        others_wait = result is None or result.others_wait
-        reuse = result is not None and not (result.lost or others_wait)
-        if not self.borrowing.done(borrowed, reuse, now, out, run):
-            if not borrowed.run:
-                self.borrowing.release(borrowed, now, out, others_wait)
-            return
-        if borrowed.held is not None and result is not None and result.lost:  # the lease may have ended with the run
-            self.borrowing.confirm(borrowed, now, out)
-        if not borrowed.run:
-            self._run_next(borrowed, None, now, out)
-        if result is None or borrowed.held is not None:
-            return
-        if borrowed.run:
-            if not result.error:
-                self._send_ahead(borrowed, min(result.room, MAX_AHEAD), now, out)
-        elif result.error:
-            self.borrowing.release(borrowed, now, out)
-        else:
-            self.borrowing.linger(borrowed, now, out)
-
-    def _send_ahead(self, borrowed: BorrowedLease, room: int, now: Instant, out: Outbox) -> None:
-        """Send up to `room` queued tasks to the lender's backlog (`lender/backlog.py`).
-
-        Stops at the first task that is not allowed to wait in a backlog.
-        """
-        while len(borrowed.ahead) < room:
-            groups = (group for group in self.queue.groups() if self.borrowing.fits(borrowed, group.want))
-            task = next((group.tasks[0] for group in groups), None)
-            if task is None or task.attempt or not self._run(task, borrowed, now, out):
-                return
 
     def take_back(self, task: Task, now: Instant, out: Outbox) -> None:
         """Requeue a task that the lender returned from its backlog unstarted.
 
         The run does not count as an attempt.
         """
-        self._step(task, TaskState.QUEUED, out, why="returned to the queue without being started")
+        self.transition(task, TaskState.QUEUED, out, why="returned to the queue without being started")
         self._provisional_waits_ms.pop(task.id, None)
         task.attempt = 0
         task.attempts = ()
         task.on = None
         task.run = task.lender = task.at = task.agent = ""
-        self._enqueue(task, now)
-        self._save(task, now, out)
+        self.enqueue(task, now)
+        self.save(task, now, out)
 
     def requeue(
         self,
@@ -859,7 +603,7 @@ class Tasks(Service):
         if self._may_be_running(task) and not cut_off:
             self._measure_attempt(task)
         if task.state is TaskState.RUNNING:
-            self._step(task, TaskState.QUEUED, out, why=logged[:SUMMARY], **identify_error(error))
+            self.transition(task, TaskState.QUEUED, out, why=logged[:SUMMARY], **identify_error(error))
         if cut_off:
             self._cut_off[task.id] = task
         else:
@@ -869,9 +613,9 @@ class Tasks(Service):
         live.permille = 0
         live.note = ""
         task.not_before_ms = wall_ms + delay // MILLISECOND
-        self._enqueue(task, now, delay)
+        self.enqueue(task, now, delay)
         if saves:
-            self._save(task, now, out)
+            self.save(task, now, out)
 
     def _may_be_running(self, task: Task) -> bool:
         return task.state is TaskState.RUNNING or task.id in self._cut_off
@@ -893,7 +637,7 @@ class Tasks(Service):
         if borrowed is not None:
             self._store.commit(now, out)
             self._direct.send(borrowed.lender, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-            self.free_lease(borrowed, task.run, None, now, out)
+            self.dispatcher.free_lease(borrowed, task.run, None, now, out)
             self.may_begin(now, out)
 
     def end(
@@ -907,11 +651,11 @@ class Tasks(Service):
         self._keep_progress(task, state)
         self.before_end(task)
         if error:
-            self._step(task, state, out, why=logged[:SUMMARY], **identify_error(error))
+            self.transition(task, state, out, why=logged[:SUMMARY], **identify_error(error))
         else:
-            self._step(task, state, out)
+            self.transition(task, state, out)
         task.close(error, self._context.wall_ms(now))
-        self._context.timers.cancel(("deadline", task.id))
+        self.deadlines.cancel(task)
         self._context.counters[f"tasks_{state.lower()}"] += 1
         self.metrics.record_outcome(task)
         if had_open_attempt:
@@ -943,10 +687,6 @@ class Tasks(Service):
         # Queued tasks first, so none takes a freed agent.
         for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):
             self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)
-
-
-def _as_error(refusal: str) -> str:
-    return refusal if code_in(refusal) == Code.SCHEMA_MISMATCH else Coded(Code.NO_LENDER, refusal)
 
 
 def _needs_steps(attempt: Attempt) -> bool:

@@ -81,7 +81,9 @@ class Repeats:
             return bool(question.attempts) or not question.read
         requester, previous = self._store.get(question.parent), self._store.get(turn.continues)
         was_rewound = (
-            requester is not None and previous is not None and requester.number > self._tasks.origin(previous).number
+            requester is not None
+            and previous is not None
+            and requester.number > self._tasks.continuations.origin(previous).number
         )
         is_exact = question.commit.isalnum()  # it is neither unknown nor "-dirty"
         return was_rewound and is_exact and self._is_current(question, call)

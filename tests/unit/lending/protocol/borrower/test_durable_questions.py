@@ -244,7 +244,7 @@ def test_a_task_does_not_fail_because_its_abandoned_run_was_cancelled(world, mon
     sim, agents = world
     task, run = running(sim, agents, swarms=("beta",))
     tasks = sim["alpha"].machine.services.find(Tasks)
-    monkeypatch.setattr(tasks, "may_begin", lambda now, out: None)  # as if the queue were long
+    monkeypatch.setattr(tasks.dispatcher, "dispatch", lambda now, out: None)  # as if the queue were long
     tasks.give_up(tasks._store.active(task["id"]), "the lender stopped responding", sim.world.now, Outbox())
     if is_old:
         forget_feature(sim, "beta", Feature.STEPS)
