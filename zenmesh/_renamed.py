@@ -612,6 +612,7 @@ NAMES = {
     },
     "lending.protocol.borrower.scheduling.queue": {"want_of": "requirements_of"},
     "lending.protocol.lender.conversations": {"Absent": "Unavailable"},
+    "lending.protocol.services": {"borrower_services": "lending.protocol._earlier.borrower_services"},
     "lending.protocol.lender.runs": {
         **dict.fromkeys(
             ("TROUBLE_PAUSE_S", "UPSTREAM_PAUSE_S"), "lending.protocol.lender.run_outcomes.UPSTREAM_PAUSE_S"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from lending.protocol.backups.borrowed import BorrowedWork
 from lending.protocol.backups.copier import Copier, MayBeReplaced
@@ -34,6 +34,7 @@ from lending.protocol.borrower.leases.negotiation.waiting import WaitingTasks
 from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.leases.reservations import Reservations
 from lending.protocol.borrower.mailbox.service import Mailboxes
+from lending.protocol.borrower.monitoring.metrics import TaskMetrics
 from lending.protocol.borrower.monitoring.notifications import Notifications
 from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.borrower.records.store import TaskStore
@@ -93,6 +94,17 @@ from wire.time import Instant
 Found = TypeVar("Found", bound=Service)
 
 
+class BorrowerServices(NamedTuple):
+    """The borrower's services in startup order, and the ones that other services depend on."""
+
+    services: list[Service]
+    borrowing: Borrowing
+    store: TaskStore
+    tasks: Tasks
+    known_pools: KnownPools
+    removals: Removals
+
+
 def work_services(
     context: Context,
     memory: Mapping[type, OnCommand],
@@ -109,14 +121,12 @@ def work_services(
     direct, files = direct or Direct(context), Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)
-    runs = Runs(context, direct, parts)
     quota = DiskQuota(context, parts)
-    runs.refusals.over_quota = quota.refusal
-    deletions = Deletions(context, direct, parts, runs, quota)
+    runs = Runs(context, direct, parts, quota.refusal)
     lending = Lending(context, direct, parts, runs)
     to_lenders = ToLenders(context, direct)
-    borrowing, *borrower = borrower_services(context, to_lenders, lending, files, ledger, memory, archive, paused)
-    moves = Moves(context, direct, parts, lending, borrowing)
+    borrower = build_borrower(context, to_lenders, lending, files, ledger, memory, archive, TaskMetrics(), paused)
+    moves = Moves(context, direct, parts, lending, borrower.borrowing)
     retries = MoveRetries(context, moves, Departures(context, direct, parts))
     arrivals = Arrivals(context, direct, parts, lending, moves)
     draining = Draining(context, parts, runs, lending, moves)
@@ -134,33 +144,30 @@ def work_services(
         Standby(context, direct, parts),
         OwnAgents(context, parts),
         OwnSchemas(context, direct, parts),
-        UnfinishedInputs(context, find_service(TaskStore, borrower), parts.roster),
+        UnfinishedInputs(context, borrower.store, parts.roster),
     )
     revisions = Revisions(context, parts, lending, runs)
     reporting = RequestReporting(context, direct, parts, runs, revisions)
     reviews = parts.drafts, parts.reviews.requests, parts.reviews, revisions, reporting
-    known = find_service(KnownPools, borrower)  # each node tracks the others' pools itself, so this is not replicated
-    copied = [one for one in (parts.entitlement.blocks, borrowing, *borrower) if one is not known]
-    work = BorrowedWork(copied, find_service(TaskStore, borrower))
+    # Each node tracks the others' pools itself, so they are not replicated.
+    copied = [one for one in (parts.entitlement.blocks, *borrower.services) if one is not borrower.known_pools]
+    work = BorrowedWork(copied, borrower.store)
     copy = Copy(work.store, files)
-    takeovers = Takeovers(context, direct, (*lender, *reviews), work, find_service(Tasks, borrower), copy)
-    extras, handover = (
-        Extras(context, work.store, find_service(Tasks, borrower)),
-        TaskTransfer(context, work.store, files),
-    )
-    receiver = Receiver(context, copy, work.store, files, find_service(Removals, borrower), extras, handover)
-    deletions.has_erased = receiver.has_erased
-    deletions.remove_too = find_service(Removals, borrower).remove_too
+    takeovers = Takeovers(context, direct, (*lender, *reviews), work, borrower.tasks, copy)
+    extras = Extras(context, work.store, borrower.tasks)
+    handover = TaskTransfer(context, work.store, files)
+    receiver = Receiver(context, copy, work.store, files, borrower.removals, extras, handover)
+    deletions = Deletions(context, direct, parts, runs, quota, receiver.has_erased, borrower.removals.remove_too)
     backups = copy, receiver, handover, Copier(context, work, files, to_lenders, may_be_replaced, handover)
     moving = retries, moves, arrivals, draining
-    return [takeovers, files, ledger, *lender, *reviews, borrowing, *borrower, *moving, deletions, *backups]
+    return [takeovers, files, ledger, *lender, *reviews, *borrower.services, *moving, deletions, *backups]
 
 
 def find_service(kind: type[Found], services: Iterable[Service]) -> Found:
     return next(service for service in services if isinstance(service, kind))
 
 
-def borrower_services(
+def build_borrower(
     context: Context,
     direct: Direct,
     lending: Lending,
@@ -168,8 +175,9 @@ def borrower_services(
     ledger: Ledger,
     memory: Mapping[type, OnCommand],
     archive: TaskArchive | None,
+    metrics: TaskMetrics,
     paused: Callable[[Instant], bool] = lambda now: False,
-) -> tuple[Borrowing, *tuple[Service, ...]]:
+) -> BorrowerServices:
     """Build the borrower's services, and the status service that lists both borrowed and lent leases.
 
     The records of these services are copied to a queen's backups.
@@ -181,27 +189,28 @@ def borrower_services(
     requests = LeaseRequests(context, direct, offers)
     borrowing = Borrowing(context, direct, lending.problem, offers, requests)
     reservations = Reservations(context, offers, borrowing)
-    tasks = Tasks(context, direct, borrowing, files, store, offers)
-    answers = Answers(store, tasks)
     # The fleet has no agents of its own: it borrows those of its leader like any other lender's.
-    would_expose = (lambda peer, type_: False) if context.me.peer == FLEET_PEER else lending.entitlement.would_expose
+    is_fleet = context.me.peer == FLEET_PEER
+    hosted_pool = (lambda type_: None) if is_fleet else lending.hosted_pool
+    tasks = Tasks(context, direct, borrowing, files, store, offers, hosted_pool, metrics)
+    answers = Answers(store, tasks)
+    would_expose = (lambda peer, type_: False) if is_fleet else lending.entitlement.would_expose
     submission = Submission(context, store, offers, tasks, answers, would_expose)
     sent = SentRequests(context, direct, store, tasks, answers)
     submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
     consents = Consents(context, store, tasks)
-    steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents)
     operations = TaskOperations(context, store, tasks, answers, sent.cancel)
     reports = Reports(context, direct, files, ledger, store, tasks)
     stream_groups = StreamGroups(context, store, tasks.waiters, StreamPages(store, tasks, answers))
     steps = Steps(context, direct, store)
     questions = DurableQuestions(context, store, tasks, answers, steps)
     mailboxes = Mailboxes(store, tasks, answers, steps, questions)
-    steering.answer_durable = questions.answer
+    steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)
     attempts = HostedAttempts(context, store, tasks)
     mirror = Mirror(store, tasks, attempts, steps, reports)
     hosted: list[Service] = [HostedCalls(context, direct, store, tasks, offers, attempts, mirror, mailboxes)]
-    if context.me.peer != FLEET_PEER:  # anyone with the fleet's secret could answer a shared task's questions
-        admission, tasks.hosted_pool = Admission(context, store, submission, lending), lending.hosted_pool
+    if not is_fleet:  # anyone with the fleet's secret could answer a shared task's questions
+        admission = Admission(context, store, submission, lending)
         hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending, mailboxes))
     deadlocks = Deadlocks(context, offers, tasks)
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
@@ -241,6 +250,7 @@ def borrower_services(
     of_agents = requests, reservations, borrowing.bookings, orders, WaitingTasks(context, store, tasks)
     of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
     services: list[Service] = [
+        borrowing,
         *of_agents,
         *of_tasks,
         reports.streams,
@@ -265,4 +275,4 @@ def borrower_services(
         removals,
         notifications,
     ]
-    return borrowing, *services
+    return BorrowerServices(services, borrowing, store, tasks, known, removals)

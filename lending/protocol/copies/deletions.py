@@ -64,7 +64,16 @@ class Deletions(Service):
 
     name = "deletions"
 
-    def __init__(self, context: Context, direct: Direct, lender: LenderState, runs: Runs, quota: DiskQuota) -> None:
+    def __init__(
+        self,
+        context: Context,
+        direct: Direct,
+        lender: LenderState,
+        runs: Runs,
+        quota: DiskQuota,
+        has_erased: Callable[[PeerId, DeleteCopies, Call, Instant, Outbox], bool],
+        remove_too: Callable[[Sequence[str], Call, Instant, Outbox], None],
+    ) -> None:
         self._context = context
         self._direct = direct
         self._lender = lender
@@ -76,9 +85,9 @@ class Deletions(Service):
         self._busy = False
         self._pause = AGAIN
         # A backup first erases its copy of the tasks, and then calls back.
-        self.has_erased: Callable[[PeerId, DeleteCopies, Call, Instant, Outbox], bool] = lambda *_: True
+        self._has_erased = has_erased
         # A queen removes the tasks that its predecessor has removed, and then calls back.
-        self.remove_too: Callable[[Sequence[str], Call, Instant, Outbox], None] = lambda *_: None
+        self._remove_too = remove_too
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {MessageType.DELETE_COPIES: Heard(DeleteCopies, self._on_request)}
@@ -106,7 +115,7 @@ class Deletions(Service):
         if peer in self._context.successors():  # a replaced queen has nothing at a lender
             self._follow_predecessor(peer, asked, now, out)
             return
-        if not self.has_erased(peer, asked, partial(self._on_request, peer, asked), now, out):
+        if not self._has_erased(peer, asked, partial(self._on_request, peer, asked), now, out):
             return
         swarm = self._context.me.swarm if peer == self._context.me.peer else self._context.swarm_of(peer)
         # If the request is ignored because another deletion is pending, the borrower resends it.
@@ -118,7 +127,7 @@ class Deletions(Service):
             self._direct.send(peer, MessageType.COPIES_DELETED, CopiesDeleted(asked.request, ()), then, late)
 
         if any(backup.peer == peer for backup in self._context.own_backups()):
-            self.remove_too(asked.tasks, confirm, now, out)
+            self._remove_too(asked.tasks, confirm, now, out)
 
     def _add(self, deletion: Deletion, now: Instant, out: Outbox) -> None:
         if deletion not in self._waiting:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from lending.protocol.effects.agent_io import AnswerCall, AnswerEffect, Before, RunCall
 from lending.protocol.lender.grants import HeldGrants
 from lending.protocol.lender.roster import Run, borrower_of, run_name
-from lending.protocol.lender.step_relay import StepRelay
+from lending.protocol.lender.step_relay import FlushStream, StepRelay
 from lending.protocol.messages.task_messages import MAX_GRANT_AGE, CallAnswer, EffectAnswer, EffectRequest, TaskCall
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
@@ -52,11 +52,11 @@ class _Question(NamedTuple):
 class Questions:
     """Tracks all runs' unanswered requests to their borrowers."""
 
-    def __init__(self, context: Context, direct: Direct) -> None:
+    def __init__(self, context: Context, direct: Direct, flush_stream: FlushStream = lambda *_: (0, 0)) -> None:
         self._context = context
         self._direct = direct
         self.grants = HeldGrants(context, direct)
-        self.steps = StepRelay(context, direct, self.grants)
+        self.steps = StepRelay(context, direct, self.grants, flush_stream)
         self._open: dict[str, dict[int, _Question]] = {}  # by run and number
         self._is_stopping = False
         self._recording_until: Instant = 0

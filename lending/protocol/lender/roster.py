@@ -218,7 +218,7 @@ class Arriving(NamedTuple):
 class Roster:
     """The lender's in-memory state: pools, agents, leases and runs."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, is_calling: Callable[[Run], bool] = lambda run: False) -> None:
         self._context = context
         self.pools: dict[str, Pool] = {}  # by type
         self.blocked: tuple[str, ...] = ()  # swarm names and IDs
@@ -233,7 +233,7 @@ class Roster:
         self.commits: dict[str, str] = {}  # of the pools' projects, by type
         self.schemas = PublishedSchemas()
         self.booked: list[Agent] = []  # the agents that are set aside for bookings
-        self.shared = SharedProcesses(self.booked)
+        self.shared = SharedProcesses(self.booked, is_calling)
         self.unshared_leases: dict[bytes, LentLease] = {}  # the leases on agents that have their own process
         self._retired: list[Agent] = []
         self._runs_begun = 0

@@ -26,15 +26,17 @@ from wire.time import Instant
 
 _TASK_ID = re.compile(r"\w[\w.-]*", re.ASCII)  # the lender must be able to type it, to stop the task
 
+QuotaCheck = Callable[[PeerId, TaskOrder, Pool], TaskResult | None]  # see `DiskQuota.refusal`
+
 
 class Refusals:
     """Checks orders before their runs are opened."""
 
-    def __init__(self, lender: LenderState, stopped: StoppedTasks) -> None:
+    def __init__(self, lender: LenderState, stopped: StoppedTasks, over_quota: QuotaCheck) -> None:
         self._lender = lender
         self._roster = lender.roster
         self._stopped = stopped
-        self.over_quota: Callable[[PeerId, TaskOrder, Pool], TaskResult | None] = lambda peer, order, pool: None
+        self._over_quota = over_quota
 
     def refusal(self, lent: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
         """Return a result that refuses the order, or None if the order may run.
@@ -52,7 +54,7 @@ class Refusals:
             return fit_result(instead)
         if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
             return refusal
-        if (full := self.over_quota(peer, order, pool)) is not None:
+        if (full := self._over_quota(peer, order, pool)) is not None:
             return full
         if (pause := self._lender.availability.pause(lent.payer, pool, now)) is not None:
             return _for_later(order, pause.reason, UPSTREAM_PAUSE_S)

@@ -39,9 +39,7 @@ from lending.protocol.effects.agent_io import (
 from lending.protocol.lender.audit.history import LentStop
 from lending.protocol.lender.backlog import Backlogs, unstarted
 from lending.protocol.lender.notices import FilesCame
-from lending.protocol.lender.output import LiveOutput
 from lending.protocol.lender.project.drafts import Draft
-from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.roster import Covers, LentLease, Run, run_name, task_in
 from lending.protocol.lender.run_instructions import (
     RunInstructions,
@@ -52,7 +50,7 @@ from lending.protocol.lender.run_instructions import (
 )
 from lending.protocol.lender.run_outcomes import RunOutcomes, fit_result, with_checkpoint
 from lending.protocol.lender.run_progress import ProgressReports
-from lending.protocol.lender.run_refusals import Refusals
+from lending.protocol.lender.run_refusals import QuotaCheck, Refusals
 from lending.protocol.lender.run_stops import StoppedTasks
 from lending.protocol.lender.state import LenderState
 from lending.protocol.lender.steering import Steering
@@ -96,7 +94,9 @@ class Runs(Service):
 
     name = "runs"
 
-    def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
+    def __init__(
+        self, context: Context, direct: Direct, parts: LenderState, over_quota: QuotaCheck = lambda *_: None
+    ) -> None:
         self._context = context
         self._direct = direct = ToBorrowers(context, direct)
         self._lender = parts
@@ -105,12 +105,10 @@ class Runs(Service):
         self._requests = parts.reviews.requests
         self._backlogs = Backlogs(context, parts.roster, self._results)
         self._unfinished = Unfinished(parts.roster)
-        self._output = LiveOutput(context, direct)
-        self._questions = Questions(context, direct)
-        self._questions.steps.flush_stream = self._output.written.flush
+        self._output = parts.output
+        self._questions = parts.questions
         self._grants = self._questions.grants
-        self.stopping = Stopping(context, parts, self._questions)
-        parts.roster.shared.is_calling = self._questions.is_calling
+        self.stopping = Stopping(context, parts)
         self._steering = Steering(context, parts.files)
         self._instructions = RunInstructions(context, direct, parts, self._steering)
         self._progress = ProgressReports(context, direct, parts)
@@ -118,7 +116,7 @@ class Runs(Service):
         self._fetching: list[Run] = []  # one entry per directory being fetched, even after the run has ended
         self._recent: deque[results.RecentRun] = deque(maxlen=RECENT)
         self._stopped = StoppedTasks(context, parts, self._on_cancel)
-        self.refusals = Refusals(parts, self._stopped)
+        self.refusals = Refusals(parts, self._stopped, over_quota)
         parts.files.keep_found(self.name, self._needed)
 
     def messages(self) -> Mapping[MessageType, Inbound]:

@@ -80,8 +80,8 @@ class SharedProcesses(Generic[Agent]):
     `booked` is the list of agents that are set aside for bookings, which the calendar keeps up to date.
     """
 
-    def __init__(self, booked: list[Agent]) -> None:
-        self.is_calling: Callable[[Any], bool] = lambda run: False  # whether a run waits for a call to its borrower
+    def __init__(self, booked: list[Agent], is_calling: Callable[[Any], bool]) -> None:
+        self._is_calling = is_calling  # whether a run waits for a call to its borrower
         self._booked = booked
         self._of_type: dict[str, list[ProcessSlots[Agent]]] = {}
         self._of_agent: dict[Agent, ProcessSlots[Agent]] = {}
@@ -149,7 +149,7 @@ class SharedProcesses(Generic[Agent]):
         for process in self._of_type.get(type_, ()):
             if not (process.holder == borrower and process.in_use and process.is_draining(now)):
                 continue
-            if not all(agent.run is None or self.is_calling(agent.run) for agent in process.in_use):
+            if not all(agent.run is None or self._is_calling(agent.run) for agent in process.in_use):
                 process.stalled_since = None
             elif process.stalled_since is None:
                 process.stalled_since = now

@@ -12,8 +12,10 @@ from lending.protocol.lender.keys import Keys
 from lending.protocol.lender.metering import Metering
 from lending.protocol.lender.negotiation.calendar import Calendar
 from lending.protocol.lender.offers import OwnOffers
+from lending.protocol.lender.output import LiveOutput
 from lending.protocol.lender.project.drafts import Drafts
 from lending.protocol.lender.project.reviews import Reviews
+from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.results import Results
 from lending.protocol.lender.roster import Roster
 from lending.protocol.transfers.files import Files
@@ -27,7 +29,9 @@ class LenderState:
     def __init__(self, context: Context, direct: Direct, files: Files, ledger: Ledger) -> None:
         to_borrowers = ToBorrowers(context, direct)
         self.files = files
-        self.roster = Roster(context)
+        self.output = LiveOutput(context, to_borrowers)
+        self.questions = Questions(context, to_borrowers, self.output.written.flush)
+        self.roster = Roster(context, self.questions.is_calling)
         self.entitlement = Entitlement(context, self.roster)
         self.availability = Availability(context, ledger)
         self.calendar = Calendar(context, self.roster, self.entitlement, self.availability)

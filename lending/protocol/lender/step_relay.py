@@ -71,15 +71,17 @@ class _Window:
     queued: dict[int, tuple[str, _Open]] = field(default_factory=dict)  # with the names of their runs
 
 
+FlushStream = Callable[[str, Instant, Outbox], tuple[int, int]]  # see `SentStreams.flush`
+
+
 class StepRelay:
     """Tracks the unanswered step requests of all runs. The agent runtime limits their number and size."""
 
-    def __init__(self, context: Context, direct: Direct, grants: HeldGrants) -> None:
-        # See `SentStreams.flush`.
-        self.flush_stream: Callable[[str, Instant, Outbox], tuple[int, int]] = lambda name, now, out: (0, 0)
+    def __init__(self, context: Context, direct: Direct, grants: HeldGrants, flush_stream: FlushStream) -> None:
         self._context = context
         self._direct = direct
         self._grants = grants
+        self._flush_stream = flush_stream
         self._open: dict[str, dict[int, _Open]] = {}  # by run name and request number
         self._left_over: dict[tuple[str, int], int] = {}  # the sizes of the requests whose runs have ended
         self._windows: dict[PeerId, _Window] = {}
@@ -213,7 +215,7 @@ class StepRelay:
             self.on_answer(peer, StepAnswer(request.run, request.number, error=error), now, out)
         elif self._admit(name, entry):
             if request.question is not None or (request.subtask is not None and request.subtask.action == "start"):
-                stream, written = self.flush_stream(name, now, out)
+                stream, written = self._flush_stream(name, now, out)
                 request = replace(request, stream=stream, written=written)
             body = request if entry.transfer is None else entry.transfer.message(request.number)
             kind = MessageType.STEP_PART if isinstance(body, StepPart) else MessageType.STEP

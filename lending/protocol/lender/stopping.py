@@ -13,7 +13,6 @@ from collections.abc import Mapping
 import msgspec
 
 from lending.protocol.effects.agent_io import PrepareStop, ReadyToStop
-from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.state import LenderState
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
@@ -27,10 +26,10 @@ CHECK_INTERVAL = seconds(0.02)
 class Stopping(Service):
     """Tells the daemon when the node can stop without leaving an action's outcome unknown."""
 
-    def __init__(self, context: Context, parts: LenderState, questions: Questions) -> None:
+    def __init__(self, context: Context, parts: LenderState) -> None:
         self._context = context
         self._lender = parts
-        self._questions = questions
+        self._questions = parts.questions
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {PrepareStop: self._prepare}

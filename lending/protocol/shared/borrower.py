@@ -18,9 +18,7 @@ from msgspec import Struct
 from lending.protocol.borrower.api.replies import refusable
 from lending.protocol.borrower.leases.offers import OFFERS_WITHIN
 from lending.protocol.borrower.monitoring.metrics import Measurement, TaskMetrics
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import TaskSubmit, TaskSubmitMany
 from lending.protocol.costs.usage import Ledger
 from lending.protocol.effects.archive_io import TaskArchive, WriteArchive
@@ -28,7 +26,7 @@ from lending.protocol.effects.call_io import CallExecuted, ExecuteCall, ForTask
 from lending.protocol.effects.chunk_io import FindMissing
 from lending.protocol.lender.lending import Lending
 from lending.protocol.messages.task_messages import MAX_VALUE, TaskResult
-from lending.protocol.services import borrower_services, find_service
+from lending.protocol.services import build_borrower
 from lending.protocol.shared.calls.receipts import Receipts
 from lending.protocol.shared.directories import FleetFiles
 from lending.protocol.shared.entries import Record
@@ -103,17 +101,17 @@ class FleetBorrower:
         self.direct = FleetDirect(context, direct, term)
         self.mesh = mesh
         ledger, memory = Ledger(context), dict.fromkeys(mesh.operations, self._use_mesh)
-        borrower = borrower_services(context, self.direct, lending, files, ledger, memory, archive)
-        self.store = find_service(TaskStore, borrower)
+        borrower = build_borrower(context, self.direct, lending, files, ledger, memory, archive, metrics)
+        self.store = borrower.store
         self.store.older_successor = upgrade.older_voters
         self._receipts = Receipts(context, self.store, self._execute)
         self.former_leaders = FormerLeaders(context, self.store)
-        self.tasks = find_service(Tasks, borrower)
+        self.tasks = borrower.tasks
         self.restored = RestoredTasks(self.store, self.tasks)
         self.services = Services(
-            (ledger, self.restored, *borrower, self._receipts, self.former_leaders, mesh, upgrade)
+            (ledger, self.restored, *borrower.services, self._receipts, self.former_leaders, mesh, upgrade)
         )
-        self.tasks.metrics, metrics.held = metrics, []
+        metrics.held = []
         self.namespace = b""  # as restored from the log
         self._batch = Batch()
         self._calls: dict[int, ExecuteCall] = {}  # from running tasks, by request ID

@@ -78,6 +78,7 @@ class Steering(Service):
         answers: Answers,
         submission: Submission,
         consents: Consents | None = None,
+        answer_durable: Callable[[Task, TaskAnswer, Instant, Outbox], bool] = lambda *_: False,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -90,7 +91,7 @@ class Steering(Service):
         self._consents = consents or Consents(context, store, tasks)
         tasks.on_end = self._carry_over
         # Returns True if it has handled the answer, because the question came from `task.ask`.
-        self.answer_durable: Callable[[Task, TaskAnswer, Instant, Outbox], bool] = lambda *_: False
+        self._answer_durable = answer_durable
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {TaskSay: refusable(self._say), TaskAnswer: refusable(self._answer)}
@@ -141,7 +142,7 @@ class Steering(Service):
         return known
 
     def _answer(self, request_id: int, operation: TaskAnswer, now: Instant, out: Outbox) -> None:
-        if self.answer_durable(task := self._answers.find(operation.task), operation, now, out):
+        if self._answer_durable(task := self._answers.find(operation.task), operation, now, out):
             self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
             return
         if operation.value:

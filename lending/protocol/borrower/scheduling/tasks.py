@@ -105,17 +105,20 @@ class Tasks(Service):
         files: Files,
         store: TaskStore,
         offers: ReceivedOffers,
+        hosted_pool: Callable[[str], Pool | None],
+        metrics: TaskMetrics,
     ) -> None:
         self._context = context
         self._direct = direct
         self._files = files
         self._store = store
+        self._hosted_pool = hosted_pool  # this node's own, by type
         self.offers = offers
         self.borrowing = borrowing
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
         self.delays = Delays(context, self._end_delay)
-        self.metrics = TaskMetrics()
+        self.metrics = metrics
         self.questions = OpenQuestions()
         self.attendance = AttachedClients()
         self.budgets = TaskBudgets(store)
@@ -127,11 +130,11 @@ class Tasks(Service):
         self.dispatcher = Dispatcher(
             context, store, offers, borrowing, self.queue, self._obstacles, self.waiters, self.continuations, self
         )
+        # These four are set by services that are built later, because they depend on this one.
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
         self.before_end: Callable[[Task], None] = lambda task: None  # may add warnings
         self.on_add: Callable[[Task], None] = lambda task: None  # runs before a new task is stored
         self.hosted: Owners | None = None
-        self.hosted_pool: Callable[[str], Pool | None] = lambda type_: None  # this node's own, by type
         # QUEUED tasks whose last run may still be active at an unreachable lender.
         self._cut_off: dict[str, Task] = {}
         # The waits of tasks that were sent to a lender's backlog. They are not final, since the task may be returned.
@@ -425,7 +428,7 @@ class Tasks(Service):
             task.batch = False
             if task.change.is_request:
                 out.notify(ChangeRequested(task))
-        if borrowed.lender == context.me.peer and not task.terms.is_hosted and (pool := self.hosted_pool(task.type)):
+        if borrowed.lender == context.me.peer and not task.terms.is_hosted and (pool := self._hosted_pool(task.type)):
             pin_to_pool(task, pool, context.me.swarm)
         order = self._orders.build(task, borrowed, self.queue.group_of(task), now)
         if order.ahead and (works_on or not order.may_wait()):
