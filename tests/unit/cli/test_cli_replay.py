@@ -14,8 +14,8 @@ from mesh.protocol.events import Notice
 from tests.support.borrower import show
 from tests.support.commands import Machine, serving_sim
 from tests.support.lenders import ask
-from tests.unit.lending.protocol.borrower.test_replay_support import SLEEP, cleanup_run, end, newest, start
-from tests.unit.lending.protocol.test_durable_steps import Worker
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
+from tests.unit.lending.protocol.borrower.steps.test_replay_support import SLEEP, cleanup_run, end, newest, start
 from zenmesh import Client, TaskCancelled
 from zenmesh.agent.steps import calls
 from zenmesh.agent_contract import HAS_HANDLERS

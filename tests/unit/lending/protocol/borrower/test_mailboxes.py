@@ -16,9 +16,9 @@ from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, refused, show, submit
 from tests.support.lenders import forget_feature, tell
 from tests.support.shared_fleet import shared_fleet
-from tests.unit.lending.protocol.borrower.test_replay_support import end, start
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
+from tests.unit.lending.protocol.borrower.steps.test_replay_support import end, start
 from tests.unit.lending.protocol.borrower.test_sessions import start as start_chat
-from tests.unit.lending.protocol.test_durable_steps import Worker
 from wire.time import SECOND
 from zenmesh.agent_contract import SESSION_STATE, message_step, receipt_step
 from zenmesh.codes import Code

@@ -18,7 +18,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature
 from tests.support.borrower import ask, batch, pool, refused, show, sim_of, submit, wait
 from tests.support.lenders import forget_feature, pass_days
-from tests.unit.lending.protocol.test_durable_steps import Worker, drop
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh.agent_contract import HAS_HANDLERS, SESSION_STATE

@@ -14,8 +14,8 @@ from mesh.protocol.shared_log.nomination import Nomination
 from mesh.protocol.shared_log.peers import LogPeers
 from mesh.protocol.shared_log.replica import LogReplica
 from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet
+from tests.unit.lending.protocol.borrower.steps.test_large_steps import IMAGE, SharedWorker
 from tests.unit.lending.protocol.shared.test_recovered_fleet import alone, followers, unformed, waiting_task, warnings
-from tests.unit.lending.protocol.test_large_steps import IMAGE, SharedWorker
 from wire.time import SECOND
 from zenmesh.agent_contract import HAS_HANDLERS, page_name
 from zenmesh.codes import code_in

@@ -19,7 +19,7 @@ from tests.support.backed import SPARE, backed, copy_of, take_over
 from tests.support.borrower import ask, name_of, pool, says, show, sim_of
 from tests.support.lenders import Tap, forget_feature, tell
 from tests.support.shared_fleet import SharedFleet, shared_fleet
-from tests.unit.lending.protocol.test_durable_steps import Worker, drop
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MIB, MessageType
 from zenmesh import agent_contract

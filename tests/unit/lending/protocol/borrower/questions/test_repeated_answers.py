@@ -8,8 +8,8 @@ from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.commands.task_commands import TaskAnswer
 from lending.protocol.effects.agent_io import StepQuestion
 from tests.support.borrower import ask, refused, show
-from tests.unit.lending.protocol.borrower.test_replay_support import start
-from tests.unit.lending.protocol.test_durable_steps import Worker
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
+from tests.unit.lending.protocol.borrower.steps.test_replay_support import start
 from wire.errors import StoreError
 from wire.time import SECOND
 from zenmesh.codes import Code

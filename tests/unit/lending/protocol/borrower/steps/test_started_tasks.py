@@ -17,8 +17,8 @@ from lending.protocol.effects.agent_io import Mode, RunEnded, RunUsage, StepAske
 from tests.support.borrower import ask, pool, show, sim_of, submit, wait
 from tests.support.lenders import tell
 from tests.support.shared_fleet import shared_fleet
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
 from tests.unit.lending.protocol.shared.test_fleet_failover import restore_homes
-from tests.unit.lending.protocol.test_durable_steps import Worker
 from wire.errors import StoreError
 from wire.time import SECOND
 

@@ -19,8 +19,8 @@ from lending.protocol.directory.coding.asking import AskProject
 from lending.protocol.messages.request_messages import ReportedReview, RequestReport
 from lending.protocol.messages.task_messages import Proposal, ReviewDecision, ReviewState
 from tests.support.borrower import ask, refused, says, show, submit
-from tests.unit.lending.protocol.borrower.test_requesting import Turn
-from tests.unit.lending.protocol.test_change_requests import API, TEXT, Scene
+from tests.unit.lending.protocol.borrower.coding.test_change_requests import API, TEXT, Scene
+from tests.unit.lending.protocol.directory.test_requesting import Turn
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh.common.keys import RANDOM_BYTES, default_key

@@ -96,7 +96,7 @@ def test_plain_data_needs_only_the_standard_library():
     code = (
         "from zenmesh.agent.conversion.typed_json import *; print(from_json(to_json({'a': (1,)}))); json_schema(int)"
     )
-    root = Path(__file__).parents[2]
+    root = Path(__file__).parents[3]
     done = subprocess.run([sys.executable, "-S", "-c", code], cwd=root, capture_output=True, text=True)
     assert done.stdout == "{'a': [1]}\n"
     assert "requires pydantic 2" in done.stderr

@@ -16,7 +16,7 @@ from lending.protocol.messages.task_messages import TaskProgress
 from mesh.protocol.outbox import Outbox
 from tests.support.borrower import ask, name_of, refused, restart, says, show, sim_of, submit
 from tests.support.lenders import tell
-from tests.unit.lending.protocol.borrower.test_project_questions import Turn, project
+from tests.unit.lending.protocol.directory.test_project_questions import Turn, project
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh.codes import Code, code_in

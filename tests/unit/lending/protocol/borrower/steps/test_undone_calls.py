@@ -10,8 +10,8 @@ from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.commands.task_commands import TaskRemove
 from tests.support.borrower import ask, pool, show, sim_of
-from tests.unit.lending.protocol.borrower.test_replay_support import end
-from tests.unit.lending.protocol.test_durable_steps import Worker
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
+from tests.unit.lending.protocol.borrower.steps.test_replay_support import end
 from wire.time import SECOND
 from zenmesh.agent_contract import CANCELLED, HAS_HANDLERS
 

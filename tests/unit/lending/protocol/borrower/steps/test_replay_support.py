@@ -16,7 +16,7 @@ from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, pool, refused, show, sim_of, wait
 from tests.support.lenders import forget_feature, tell
-from tests.unit.lending.protocol.test_durable_steps import Worker, drop
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh import agent_contract
