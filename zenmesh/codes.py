@@ -99,6 +99,7 @@ class Code(StrEnum):
     CANCEL_TOO_LATE = auto()
     ANSWER_UNUSED = auto()
     MESSAGES_UNRECEIVED = auto()
+    LIMIT_UNENFORCED = auto()
 
     # client warnings
     LEFT_OUT = auto()

@@ -21,7 +21,8 @@ from tests.unit.lending.agents.test_shared_process import GO, WORKER, end_of, po
 CLIENTS = """
 import asyncio, json, os, sys
 from types import SimpleNamespace
-from zenmesh.agent import current, patches
+from zenmesh.agent import current
+from zenmesh.agent.process import patches
 
 patches.install()
 import aiohttp, httpx2

@@ -265,6 +265,7 @@ def _describe(pool: Pool, pools: int) -> Offer:
         works_on=bool(pool.works_on),
         images=_listing(pool.images, room),
         project=pool.project,
+        unmetered=not pool.model_api,
     )
 
 

@@ -153,6 +153,7 @@ class Offer(Struct, frozen=True, array_like=True):
     # The concatenated hashes of its earlier schemas that the current one is compatible with.
     compatible: Annotated[bytes, Meta(max_length=MAX_EARLIER * HASH_BYTES)] = b""
     hosted: bool = False  # it takes requests instead of leases (see `lending.protocol.hosted`)
+    unmetered: bool = False  # it has no model gateway, so the lender cannot enforce spending limits
 
     EARLIER_FIELDS = 8
 

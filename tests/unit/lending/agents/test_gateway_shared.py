@@ -28,7 +28,8 @@ ASK = {"model": "small", "messages": [{"role": "user", "content": "Hello"}]}
 WORKER = """
 import asyncio, json, os, sys, urllib.request
 from types import SimpleNamespace
-from zenmesh.agent import current, patches
+from zenmesh.agent import current
+from zenmesh.agent.process import patches
 
 patches.install()
 patches.install()
