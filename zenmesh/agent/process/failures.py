@@ -111,12 +111,18 @@ def reporting_errors(node: Connection, task: Task) -> Iterator[None]:
             return
         if not isinstance(first, Failed):
             with suppress(Exception):  # the function may have closed or replaced sys.stderr
-                sys.stderr.write(format_traceback(error))
+                sys.stderr.write(_redact(format_traceback(error)))
         try:
             _send_error(node, task, exit_as_failure(first))
         except Exception as problem:  # for example, from a faulty `__str__`
             message = f"{type(first).__name__} (reporting it raised {type(problem).__name__}: {problem})"
             node.send("error", task=task.id, message=message, type=type(first).__name__)
+
+
+def _redact(text: str) -> str:
+    from zenmesh.agent.replay.redaction import redact_text  # few tasks need it, and it is slow to import
+
+    return redact_text(text)
 
 
 def _send_error(node: Connection, task: Task, error: BaseException) -> None:
@@ -129,7 +135,7 @@ def _send_error(node: Connection, task: Task, error: BaseException) -> None:
         fields = {"retry_after_s": error.retry_after_s} | ({} if error.retry else {"code": "failed_permanently"})
         fields |= {"public": True} if error.is_public else {}
     else:
-        text = f"{name}: {text}{advice_for(error, task)}"
+        text = f"{name}: {_redact(text)}{advice_for(error, task)}"
     if failed := next((one for one in (error, error.__cause__) if isinstance(one, TaskFailed)), None):
         fields["subtask"] = failed.task_id
     node.send("error", task=task.id, message=text, type=name, **fields)

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 from zenmesh.codes import Coded
 
-_MAX_DEPTH = 20
+MAX_DEPTH = 20
 _MAX_CLASSES = 20  # with the same name, because a function defines them
 _MAX_BODY = 32 << 10  # bytes of an HTTP response
 _HTTPX = ("httpx", "httpx2")
@@ -95,7 +95,7 @@ class Encoder:
             return value
         if type(value) is float and math.isfinite(value):
             return value
-        if id(value) in self._enclosing or len(self._enclosing) >= _MAX_DEPTH:
+        if id(value) in self._enclosing or len(self._enclosing) >= MAX_DEPTH:
             raise Unstorable
         self._enclosing.append(id(value))
         try:
@@ -128,9 +128,9 @@ class Encoder:
             return "error", self._describe_error(value)
         if isinstance(value, Enum):
             return "member", [name_class(kind), value.name]
-        if name in ("Request", "PreparedRequest", "Response") and package in (*_HTTPX, "requests"):
+        if is_http(kind):
             return "http", [package, *_describe_http(value)]
-        if _is_record(kind):
+        if is_record(kind):
             return "record", [name_class(kind), self.encode(read_state(value))]
         raise Unstorable
 
@@ -182,13 +182,19 @@ def _rebuild_zoned(local: str, fold: int, zone: str) -> datetime.datetime:
     return datetime.datetime.fromisoformat(local).replace(tzinfo=ZoneInfo(zone), fold=fold)
 
 
-def _is_record(kind: type) -> bool:
+def is_http(kind: type) -> bool:
+    """Return True for a request or a response of httpx or requests."""
+    package = kind.__module__.partition(".")[0]
+    return kind.__name__ in ("Request", "PreparedRequest", "Response") and package in (*_HTTPX, "requests")
+
+
+def is_record(kind: type) -> bool:
     """Return True for a dataclass or a pydantic model whose attributes are all that there is to it."""
     return (dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_fields__")) and not hasattr(kind, "__del__")
 
 
 def _rebuild_record(kind: type, state: dict[str, object]) -> object:
-    if not _is_record(kind):
+    if not is_record(kind):
         raise Unstorable
     value: object = object.__new__(kind)
     for name, item in state.items():

@@ -277,8 +277,10 @@ class Replay:
         if not all(map(is_storable, unwrap_group(error))):
             self.causes.note(error, [*self.causes.of(error, outside).certain, turn.name])
             return Entry(history.UNSTORED, turn.key)
+        from zenmesh.agent.replay.redaction import redact_error
         from zenmesh.agent.replay.stored_errors import describe_error
 
+        redact_error(error, outside)
         with self._attempt.changes:
             self._has_new_error = True
             entry = self._describe_end(history.ERROR, turn.key, error, outside)

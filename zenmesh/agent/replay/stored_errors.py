@@ -27,7 +27,7 @@ from zenmesh.agent.replay.error_attributes import (
 _MAX_BYTES = 256 << 10  # of JSON. Past this, the largest attributes are lost
 _MAX_TEXT = 16 << 10  # characters
 _MAX_DEPTH = 8  # of causes and groups
-_STORED = "_zenmesh_stored"  # the attribute of a generated class that holds its instance's JSON
+STORED = "_zenmesh_stored"  # the attribute of a generated class that holds its instance's JSON
 _IGNORED = ("__cause__", "__context__", "__suppress_context__", "__traceback__", "__weakref__")
 _OF_GROUPS = ("message", "exceptions")
 
@@ -40,7 +40,7 @@ def describe_error(error: BaseException, outside: BaseException | None = None) -
     for limit in (_MAX_BYTES // 4, 2048, 64):
         if size_of(stored := _Describer(limit, outside).describe(error)) <= _MAX_BYTES:
             return stored
-    return {"classes": _name_classes(error), "text": _text_of(error)[:_MAX_TEXT], "lost": ["args"]}
+    return {"classes": _name_classes(error), "text": text_of(error)[:_MAX_TEXT], "lost": ["args"]}
 
 
 def rebuild_error(stored: Stored, step: str, on_lost: OnLost) -> Exception:
@@ -82,7 +82,7 @@ class _Describer:
         self._encoder = Encoder(self.describe)
 
     def describe(self, error: BaseException) -> Stored:
-        if stored := vars(type(error)).get(_STORED):
+        if stored := vars(type(error)).get(STORED):
             return dict(stored)
         if id(error) in self._enclosing or len(self._enclosing) >= _MAX_DEPTH or not isinstance(error, Exception):
             raise Unstorable
@@ -93,12 +93,12 @@ class _Describer:
             self._enclosing.pop()
 
     def _describe(self, error: Exception) -> Stored:
-        stored: Stored = {"classes": _name_classes(error), "text": _text_of(error)[: min(self._limit, _MAX_TEXT)]}
+        stored: Stored = {"classes": _name_classes(error), "text": text_of(error)[: min(self._limit, _MAX_TEXT)]}
         state = {name: value for name, value in read_state(error).items() if name not in _IGNORED}
         if is_group(error):
             stored["group"] = [error.message, list(map(self.describe, error.exceptions))]  # type: ignore[attr-defined]
             state = {name: value for name, value in state.items() if name not in _OF_GROUPS}
-        elif _is_validation_error(type(error)):
+        elif is_validation_error(type(error)):
             stored["invalid"] = [error.title, self._describe_validation(error)]  # type: ignore[attr-defined]
         else:
             state["args"] = error.args
@@ -153,13 +153,13 @@ class _Rebuilder:
             lost += (name for name, value in state.items() if value is not None and written.get(name) is None)
         if not (lost or classes[1:]):
             is_exact = name_class(classes[0]) == stored["classes"][0]
-            if "invalid" in stored or (is_exact and _text_of(error).startswith(stored["text"])):
+            if "invalid" in stored or (is_exact and text_of(error).startswith(stored["text"])):
                 return error
         return self._create(self._derive(classes, stored, lost), stored, state)
 
     def _create(self, kind: type[Exception], stored: Stored, state: dict[str, object]) -> Exception:
         error: Exception
-        if "invalid" in stored and _is_validation_error(kind):
+        if "invalid" in stored and is_validation_error(kind):
             error = self._create_validation_error(kind, *stored["invalid"])
         elif "group" in stored and (base := _group_base(kind)) is not None:
             error = base.__new__(kind, stored["group"][0], members := list(map(self.rebuild, stored["group"][1])))
@@ -200,7 +200,7 @@ class _Rebuilder:
         """Return a subclass with the stored name and text, which fails the task if a lost attribute is read."""
         module, qualified_name = stored["classes"][0]
         namespace: dict[str, object] = {name: self._guard(name, qualified_name) for name in lost}
-        namespace |= {"__module__": module, "__qualname__": qualified_name, _STORED: stored}
+        namespace |= {"__module__": module, "__qualname__": qualified_name, STORED: stored}
         namespace["__str__"] = lambda error: stored["text"]
         if lost:
             namespace["__getattr__"] = object.__getattribute__  # the original may depend on a lost attribute
@@ -237,13 +237,13 @@ def _group_base(kind: type) -> Any:
     return next((one for one in kind.__mro__ if one.__name__ == "BaseExceptionGroup"), None)
 
 
-def _is_validation_error(kind: type) -> bool:
+def is_validation_error(kind: type) -> bool:
     """Return True for pydantic's `ValidationError`, which keeps its details where Python cannot set them."""
     core = sys.modules.get("pydantic_core")
     return issubclass(kind, getattr(core, "ValidationError", ()))
 
 
-def _text_of(error: BaseException) -> str:
+def text_of(error: BaseException) -> str:
     try:
         return _valid(str(error))
     except Exception:
