@@ -74,6 +74,7 @@ class Code(StrEnum):
     BATCH_CANCELLED = auto()
     PLAN_CANCELLED = auto()
     QUEEN_REPLACED = auto()
+    LOST_IN_TAKEOVER = auto()
     RESTORED = auto()
     CLEANED_UP = auto()
     CLEANUP_ABANDONED = auto()
@@ -99,6 +100,8 @@ class Code(StrEnum):
     CANCEL_TOO_LATE = auto()
     ANSWER_UNUSED = auto()
     MESSAGES_UNRECEIVED = auto()
+    MESSAGES_LOST = auto()
+    BACKUP_BEHIND = auto()
     LIMIT_UNENFORCED = auto()
 
     # client warnings

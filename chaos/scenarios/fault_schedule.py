@@ -38,6 +38,7 @@ MOST_BACKED = 2  # the most queens that have backups
 FAILS_MS = (12_000, 30_000)  # a queen's downtime: the minimum, and the most added to it
 _MEANWHILE_MS = 14_000  # the usual time until a queen is replaced
 _BEFORE_MS = 3_000  # the longest time by which work precedes a queen's failure
+LAG_MS = (3_000, 7_000)  # how long a backup lags before its queen fails: the minimum, and the most added to it
 WORDS = 6  # writes per backup; they succeed only while it is queen
 
 
@@ -96,6 +97,25 @@ def successions(
         times = (rng.randbelow(faults_s * 1_000) for _ in range(WORDS))
         actions += [Write(at_ms=time, host=spare, key=f"{spare}/{word}") for word, time in enumerate(times)]
     return actions
+
+
+def lagging_takeover(rng: Rng, host: str, hosts: Sequence[str], spares: Sequence[str], at: int) -> list[AnyAction]:
+    """Make the queen on `host` fail at the time `at`, after its backups have missed its last few seconds.
+
+    The backups then return, so one of them takes over. The old queen returns later.
+    """
+    since, gone = max(0, at - LAG_MS[0] - rng.randbelow(LAG_MS[1])), 15_000 + rng.randbelow(15_000)
+    away, others = at + 100 - since, tuple(other for other in (*hosts, *spares) if other != host)
+    lag: tuple[list[AnyAction], ...] = (
+        [Crash(at_ms=since, host=spare, leaves=rng.choice(list(Left)), for_ms=away) for spare in spares],
+        [Pause(at_ms=since, host=spare, for_ms=away) for spare in spares],
+        [Cut(at_ms=since, sources=tuple(spares), targets=tuple(hosts), for_ms=away)],
+    )
+    failures: tuple[AnyAction, ...] = (
+        Crash(at_ms=at, host=host, leaves=rng.choice(list(Left)), for_ms=gone),
+        Cut(at_ms=at, sources=(host,), targets=others, for_ms=gone),
+    )
+    return [*rng.choice(lag), rng.choice(failures)]
 
 
 def work_in_flight(
