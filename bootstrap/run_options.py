@@ -34,3 +34,5 @@ class RunOptions:
     federation: str | None = None
     seed_hosts: tuple[str, ...] | None = None
     autopilot: bool | None = None
+    pools_file: str | None = None
+    stop_timeout_s: int | None = None

@@ -25,7 +25,7 @@ FOLDERS["lending.agents.acp"] = "lending.coding.acp"
 _COMMANDS = {
     "first_steps": "demo up web",
     "work": "agents memories task_batches task_changes task_options task_progress task_text tasks usage",
-    "lending": "lend lend_change lend_program lend_trial migrations",
+    "lending": "lend lend_change lend_program migrations",
     "programs": "access hive mcp_server",
     "governance": "deciding decision_text governing members",
     "node": "federations health_text nodes start_screen",
@@ -138,6 +138,8 @@ MODULES = {
     "bootstrap.backups": "bootstrap.identity.backups",
     "bootstrap.certifying": "bootstrap.identity.certificates",
     "bootstrap.config": "bootstrap.home.config",
+    "frontends.cli.lend_trial": "bootstrap.daemon.pool_trial",
+    "frontends.cli.lending.lend_trial": "bootstrap.daemon.pool_trial",
     "bootstrap.console": "frontends.cli.console",
     "bootstrap.counters": "bootstrap.daemon.counters",
     "bootstrap.daemon": "bootstrap.daemon.daemon",
@@ -361,7 +363,7 @@ NAMES = {
     },
     "frontends.cli.lending.lend_program": {"ASK_S": "lending.sandbox.tool_search.ASK_S"},
     "frontends.cli.lending.lend_tools": {"find_tools": "lending.sandbox.tool_search.find_tools"},
-    "frontends.cli.lending.lend_trial": {"PATIENCE_S": "TRIAL_TIMEOUT_S", "Ran": "TrialRun"},
+    "bootstrap.daemon.pool_trial": {"PATIENCE_S": "TRIAL_TIMEOUT_S", "Ran": "TrialRun"},
     "frontends.cli.lending.review_text": {"last_words": "footer_lines"},
     "frontends.cli.misuse": {"misuse_of": "usage_failure"},
     "frontends.chat.commands": {

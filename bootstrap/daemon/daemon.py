@@ -30,7 +30,9 @@ from bootstrap.daemon.hooks import hook_of
 from bootstrap.daemon.namesakes import Namesakes
 from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.pairing_worker import PairingWorker
+from bootstrap.daemon.pool_trial import check_declared
 from bootstrap.daemon.pools import Pools
+from bootstrap.daemon.releases.schema_check import Execute
 from bootstrap.daemon.renewal import renew_when_expired
 from bootstrap.daemon.review_worker import ReviewWorker
 from bootstrap.daemon.secret_watch import SecretFile
@@ -59,7 +61,7 @@ from bootstrap.run_options import RunOptions
 from lending.protocol.application import lending_application
 from lending.protocol.commands.task_commands import GetAgents
 from lending.protocol.config import NodeConfig
-from lending.protocol.effects.agent_io import FINISH_ACTIONS_S, PrepareStop, ReadyToStop
+from lending.protocol.effects.agent_io import PrepareStop, ReadyToStop
 from lending.storage.chunk_worker import ChunkWorker
 from lending.storage.chunks import ChunkStore
 from lending.storage.file_routes import StoreRoutes
@@ -149,7 +151,8 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
     config = replace(config, bootstrap=(*config.bootstrap, *override(config, bootstrap=options.bootstrap).bootstrap))
     config = override(config, map_port=options.map_port, secret_file=options.secret_file, expect=options.expect)
     config = override(config, federation=options.federation, seed_hosts=options.seed_hosts)
-    config = override(config, autopilot=options.autopilot)
+    config = override(config, autopilot=options.autopilot, pools_file=options.pools_file)
+    config = override(config, stop_timeout_s=options.stop_timeout_s)
     allow_open_files(config)
     with ExitStack() as stack:
         stack.enter_context(home.lock())
@@ -230,7 +233,7 @@ class Daemon:
         self._archive = SqliteArchive.open(home.task_archive)
         self._shared_archive = SharedArchive.open(home.shared_archive)
         self._task_worker = TaskWorker(self._archive, self.execute, self._notice, self._chunks, self._shared_archive)
-        self._pools = Pools(home, config, self._notice, self._chunks)
+        self._pools = Pools(home, config, self._notice, self._chunks, check_declared)
         self._agents = self._pools.agents
         self._namesakes = Namesakes(home.path)
         self._pairing = PairingWorker(self.execute, self._notice)
@@ -294,6 +297,7 @@ class Daemon:
                 nursery.start_soon(renew_when_expired, self._home, self.execute)
                 nursery.start_soon(self._agents.run)
                 nursery.start_soon(self._pools.serve)
+                nursery.start_soon(self._pools.deploy_declared, self._get_execute)
                 nursery.start_soon(self._chunk_worker.run)
                 nursery.start_soon(self._task_worker.run)
                 nursery.start_soon(self._reviews.run)
@@ -320,13 +324,14 @@ class Daemon:
     async def _stop_after_actions(self) -> None:
         """Stop the node when the time for once-only actions is over, unless `ReadyToStop` has stopped it earlier."""
         if self._is_member():
-            self._notice(PrepareStop())
+            timeout_s = self._config.stop_timeout_s
+            self._notice(PrepareStop(timeout_s=timeout_s))
             await trio.sleep(ANNOUNCE_WAIT_S)
             LOGGER.info(
                 "waiting up to %d s for once-only actions to finish; send the signal again to stop immediately",
-                FINISH_ACTIONS_S,
+                timeout_s,
             )
-            await trio.sleep(FINISH_ACTIONS_S - ANNOUNCE_WAIT_S)
+            await trio.sleep(timeout_s - ANNOUNCE_WAIT_S)
             LOGGER.warning("a once-only action was not recorded in time, so its outcome may be unknown")
         self._life.cancel()
 
@@ -381,6 +386,10 @@ class Daemon:
 
     def _is_member(self) -> bool:
         return self._loop is not None and isinstance(self._loop.machine, Node)
+
+    def _get_execute(self) -> Execute | None:
+        """Return the function that queries the node's tasks, or None if it has none because it is still joining."""
+        return self._loop.execute if self._loop and self._is_member() else None
 
     def _check_gossip(self, forwarder: PeerId, topic: str, message: bytes) -> bool:
         return self._loop is not None and self._loop.machine.check_gossip(forwarder, topic, message)
@@ -567,7 +576,7 @@ class Daemon:
         """
         assert self._loop is not None, "the node loop must be running to serve API requests"
         if isinstance(operation, ReloadAgents):
-            reloaded = await self._pools.reload(operation.deploy, self._loop.execute, force=operation.force)
+            reloaded = await self._pools.reload(operation.deploy, self._get_execute(), force=operation.force)
             self._record_settings()
             return reloaded
         if isinstance(operation, ReloadRelays):
@@ -648,6 +657,7 @@ class Daemon:
             "mdns_problems": problems,
             **warning_fields(warnings),
             "pools": self._pools.rows(),
+            **({"pools_problem": problem} if (problem := self._pools.problem()) else {}),
         }
 
 

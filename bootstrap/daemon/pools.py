@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 import os
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,10 +15,13 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec import Struct
 
+from bootstrap.daemon.declared_pools import DeclaredPoolHealth
 from bootstrap.daemon.open_files import allow_open_files
+from bootstrap.daemon.pools_file import with_declared
 from bootstrap.daemon.releases.deployment import Deployment, settings_of
 from bootstrap.daemon.releases.early_start import start_early
-from bootstrap.daemon.releases.schema_check import Execute, SchemaCheck
+from bootstrap.daemon.releases.schema_check import Execute, SchemaCheck, refusal_of
+from bootstrap.daemon.releases.source_watch import SourceWatch
 from bootstrap.daemon.releases.startup import scratch_agent
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import function_of
@@ -30,7 +33,7 @@ from lending.agents.context import Report
 from lending.agents.pool import Agents
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.refused import allow_command
-from lending.protocol.effects.agent_io import AgentReady, Engine, Pool, SchemaDeployed
+from lending.protocol.effects.agent_io import AgentReady, Engine, Hold, Pool, SchemaDeployed
 from lending.protocol.effects.check_io import CHECKER, CheckerStarted, StartChecker
 from lending.protocol.effects.notify_io import NotifyConfigured
 from lending.ray.agent import RayAgent
@@ -46,7 +49,7 @@ from mesh.api.server import serve_calls
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
-from wire.errors import ConfigError, ZenmeshError
+from wire.errors import ConfigError, UsageError, ZenmeshError
 from zenmesh.codes import Code, Coded
 from zenmesh.coding.images.names import ANY
 from zenmesh.common import own_files
@@ -70,13 +73,29 @@ BUILT_IN = Pool(
     images=(ANY,),  # only this swarm's own tasks can request an image
 )
 _CHECKS_BY = BUILT_IN.command, BUILT_IN.mode, True, True
+RECHECK_S = 5.0  # the first pause before a refused pool is checked again; it doubles each time
+MAX_RECHECK_S = 60.0
 
 
 class Pools:
-    """The agent pools of a running node. The constructor raises ConfigError if a pool is misconfigured."""
+    """The agent pools of a running node. The constructor raises ConfigError if a pool is misconfigured.
 
-    def __init__(self, home: Home, config: Config, report: Report, chunks: ChunkStore) -> None:
+    The pools of the pools file are on hold until `deploy_declared` has checked them. `check_declared` runs the checks
+    that precede a deployment: it returns warnings, or raises ZenmeshError.
+    """
+
+    def __init__(
+        self,
+        home: Home,
+        config: Config,
+        report: Report,
+        chunks: ChunkStore,
+        check_declared: Callable[[Home, Config, Pool], list[str]] = lambda home, config, pool: [],
+    ) -> None:
+        config = with_declared(config)
         self._home = home
+        self._check_declared = check_declared
+        self._health = DeclaredPoolHealth()
         self._report = report
         self._reloading = trio.Lock()
         self._ask, self._asked = trio.open_memory_channel[StartChecker | AgentReady](math.inf)
@@ -86,16 +105,19 @@ class Pools:
         self._reloads = 0  # the number of reloads that have been requested
         self._releases = ReleaseStore(home)
         pools, sandbox = self._prepare(config)
+        pools = tuple(replace(pool, hold=Hold.UNCHECKED) if pool.declared else pool for pool in pools)
         pools = Deployment(self._releases, sandbox).resume(pools)
         self.agents = Agents(pools, home.agents, self._on_report, chunks, sandbox, CALL_SERVER)
+        self._sources = SourceWatch(self._releases, lambda: self.agents.pools)
         self._allow_slots(pools)
 
     def _allow_slots(self, pools: Sequence[Pool]) -> None:
-        if any(pool.concurrency > 1 for pool in pools):
+        if any(pool.concurrency > 1 or pool.declared for pool in pools):
             allow_open_files(self._config, pools)
 
     def _on_report(self, report: Struct) -> None:
         self._report(report)
+        self._health.observe(report)
         if isinstance(report, AgentReady) and report.concurrency > 1 and report.release:
             self._adopt_concurrency(report)
 
@@ -136,6 +158,7 @@ class Pools:
         """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._remove_unused_releases)
+            nursery.start_soon(self._sources.run)
             async for request in self._asked:
                 async with self._reloading:
                     if isinstance(request, AgentReady):
@@ -163,16 +186,60 @@ class Pools:
         checker = replace(BUILT_IN, images_mib=limit_of(pools))
         return (*pools, checker) if self._checks and all(pool.type != CHECKER for pool in pools) else pools
 
-    async def reload(
-        self, deploy: Sequence[str] | None = None, execute: Execute | None = None, *, force: bool = False
-    ) -> Outcome:
-        """Apply the pools in the current config.toml, and deploy the edited code of the agent types in `deploy`.
+    async def deploy_declared(self, get_execute: Callable[[], Execute | None]) -> None:
+        """Deploy each pool that is on hold, independently of the others. Return when none is left.
 
-        By default, the code of all types is deployed. If the file is invalid or new code fails to start, nothing
-        changes. `execute` sends a request to the node, and `force` overrides a refusal by `SchemaCheck`.
+        A refused pool is checked again, because the cause may pass, such as an unfinished task or a database that is
+        down. `get_execute` returns the `execute` argument of `reload`.
         """
-        schemas = SchemaCheck(execute, force=force)
-        number = self._reloads = self._reloads + 1
+        await self.agents.wait_until_running()
+        pause_s = RECHECK_S
+        while True:
+            for type_ in list(self._holds()):
+                number = self._reloads
+                async with self._reloading:
+                    if type_ in self._holds():
+                        await self._deploy_held(type_, SchemaCheck(get_execute(), force=False), number)
+            if not self._holds():
+                return
+            await trio.sleep(pause_s)
+            pause_s = min(2 * pause_s, MAX_RECHECK_S)
+
+    def _holds(self) -> dict[str, Hold]:
+        return {pool.type: pool.hold for pool in self.agents.pools if pool.hold}
+
+    async def _deploy_held(self, type_: str, schemas: SchemaCheck, number: int) -> None:
+        sandbox = self.agents.sandbox
+        try:
+            pool = next(one for one in pools_of(self._home, self._config, sandbox) if one.type == type_)
+            warnings = await self._check(self._config, pool)
+            async with self._deployment([pool], sandbox, schemas, number) as deployment:
+                pool = await trio.to_thread.run_sync(deployment.deploy_one, pool)
+            LOGGER.info("deployed %s%s", type_, f", release {pool.code_version}" if pool.release else "")
+            for warning in (*warnings, *schemas.warnings):
+                LOGGER.warning("%s", warning)
+        except ZenmeshError as error:
+            if number != self._reloads:  # a reload has cancelled the test
+                return
+            self._health.refuse(type_, str(error))
+            pool = next(replace(one, hold=Hold.REFUSED) for one in self.agents.pools if one.type == type_)
+            schemas.schemas.clear()
+        self._change([pool if one.type == type_ else one for one in self.agents.pools], sandbox, schemas)
+
+    async def _check(self, config: Config, pool: Pool) -> list[str]:
+        """Run `check_declared`, and name the pool in its warnings and errors."""
+        try:
+            check = partial(self._check_declared, self._home, config, pool)
+            warnings = await trio.to_thread.run_sync(check, abandon_on_cancel=True)
+        except (ZenmeshError, OSError) as error:
+            raise UsageError(refusal_of(pool, str(error))) from None
+        return [f"agents of type {pool.type}: {warning}" for warning in warnings]
+
+    @asynccontextmanager
+    async def _deployment(
+        self, pools: Sequence[Pool], sandbox: Sandbox, schemas: SchemaCheck, number: int
+    ) -> AsyncIterator[Deployment]:
+        """Yield a deployment of `pools`, which any reload after `number` cancels. Clean up if it fails."""
 
         def is_cancelled() -> bool:
             try:
@@ -181,38 +248,59 @@ class Pools:
                 return True
             return number != self._reloads  # a worker that hangs at startup must not delay its own fix
 
+        early = partial(start_early, self.agents, sandbox, lambda: number != self._reloads)
+        try:
+            yield Deployment(
+                self._releases, sandbox, self.agents.pools, is_cancelled, early, schemas.check, schemas.check_ordinary
+            )
+        except ZenmeshError:
+            for pool in pools:
+                self.agents.stop_early(pool.type)
+            await trio.to_thread.run_sync(self._releases.remove_unused, self.agents.code_versions())
+            raise
+
+    def _change(self, pools: Sequence[Pool], sandbox: Sandbox, schemas: SchemaCheck) -> None:
+        self._allow_slots(pools)
+        self.agents.change(pools, sandbox, self._config.blocked)
+        for type_, schema in schemas.schemas.items():
+            self._report(SchemaDeployed(type=type_, schema=schema))
+
+    def _read_config(self, *, with_pools_file: bool) -> Config:
+        """Read config.toml, and if `with_pools_file` is set, the pools file. Otherwise, its pools are kept."""
+        own = self._config
+        config = replace(self._home.config(), secret_file=own.secret_file, pools_file=own.pools_file)  # options
+        return with_declared(config, None if with_pools_file else [pool for pool in own.agents if pool.declared])
+
+    async def reload(
+        self, deploy: Sequence[str] | None = None, execute: Execute | None = None, *, force: bool = False
+    ) -> Outcome:
+        """Apply the pools in the current config.toml, and deploy the edited code of the agent types in `deploy`.
+
+        By default, the pools file is read again too, and the code of all types is deployed. If a file is invalid or
+        new code fails to start, nothing changes. `execute` sends a request to the node, and is None if it has no
+        tasks yet. `force` overrides a refusal by `SchemaCheck`.
+        """
+        schemas = SchemaCheck(execute, force=force)
+        number = self._reloads = self._reloads + 1
         async with self._reloading:
             try:
-                config = replace(self._home.config(), secret_file=self._config.secret_file)  # it may be an option
+                config = self._read_config(with_pools_file=deploy is None)
                 pools, sandbox = await trio.to_thread.run_sync(self._prepare, config)
                 if sandbox.problem and self.agents.sandbox.program:
                     message = f"reload cancelled, because agents would lose their sandbox: {sandbox.problem}"
                     return Failure(kind=FailureKind.FAILED, message=message)
-                early = partial(start_early, self.agents, sandbox, lambda: number != self._reloads)
-                deployment = Deployment(
-                    self._releases,
-                    sandbox,
-                    self.agents.pools,
-                    is_cancelled,
-                    early,
-                    schemas.check,
-                    schemas.check_ordinary,
-                )
-                try:
+                holds = {} if deploy is None else self._holds()
+                pools = tuple(replace(pool, hold=holds.get(pool.type)) for pool in pools)
+                for pool in (pool for pool in pools if pool.declared and deploy is None):
+                    for warning in await self._check(config, pool):
+                        LOGGER.warning("%s", warning)
+                async with self._deployment(pools, sandbox, schemas, number) as deployment:
                     pools = await trio.to_thread.run_sync(deployment.deploy, pools, deploy)
-                except ZenmeshError:
-                    for pool in pools:
-                        self.agents.stop_early(pool.type)
-                    await trio.to_thread.run_sync(self._releases.remove_unused, self.agents.code_versions())
-                    raise
             except ZenmeshError as error:
                 return Failure(kind=FailureKind.USAGE, message=error.coded_message)
             self._config = config
             old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
-            self._allow_slots(pools)
-            self.agents.change(pools, sandbox, self._config.blocked)
-            for type_, schema in schemas.schemas.items():
-                self._report(SchemaDeployed(type=type_, schema=schema))
+            self._change(pools, sandbox, schemas)
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
         kept = [(old[name], pool) for name, pool in new.items() if name in old]
@@ -245,7 +333,12 @@ class Pools:
         lent = (pool.type for pool in self.agents.pools if pool.type != CHECKER)
         failures += (request_text(type_, lack) for type_ in lent for lack in self.agents.requests(type_))
         troubles = (Coded(Code.POOL_TROUBLE, text) for text in (*_missing_tools(self.agents.pools), *failures))
-        return [*_warnings(self.agents.pools, self.agents.sandbox), *troubles]
+        of_code = *self._health.warnings(self.agents.pools), *self._sources.warnings()
+        return [*of_code, *_warnings(self.agents.pools, self.agents.sandbox), *troubles]
+
+    def problem(self) -> str:
+        """Return why a pool of the pools file is not serving, or ""."""
+        return self._health.problem(self.agents.pools)
 
     def _row(self, pool: Pool) -> PoolStatus:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))

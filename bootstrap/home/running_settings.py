@@ -12,11 +12,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
+from typing import TypeVar
 
 from bootstrap.home import checksummed_file
 from bootstrap.home.config import FIELDS, Config, check_field
 from bootstrap.home.home import Home
 from wire.errors import ConfigError
+
+_T = TypeVar("_T", int, str)
 
 _FILE = "control.settings"
 _KIND = "running settings"
@@ -54,6 +57,12 @@ def needs_restart(home: Home, settings: Mapping[str, object]) -> bool:
     if not set(wanted.pop("bootstrap", ())).issubset(json.loads(used["bootstrap"])):
         return True
     return any(name in used and used[name] != _encode(value) for name, value in wanted.items())
+
+
+def running_setting(home: Home, name: str, default: _T) -> _T:
+    """Return the value of a setting that the home's running node uses, or `default` if it left no record of it."""
+    record = _read_record(home) or {}
+    return json.loads(record[name]) if name in record else default
 
 
 def _read_record(home: Home) -> dict[str, str] | None:

@@ -16,6 +16,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
     "up": {
         "Common options": "--join --bootstrap --background --service",
         "Fleet setup": "--secret-file --expect --autopilot",
+        "Deployment": "--pools --metrics --stop-timeout",
         "Names (first start only)": "--swarm --project --federation",
         "Network": "--relay --map-port --listen --mdns",
     },

@@ -56,6 +56,10 @@ ListenOption = Annotated[
 MdnsOption = Annotated[
     bool | None, typer.Option("--mdns/--no-mdns", help="Discover other nodes on the LAN with mDNS.")
 ]
+MetricsOption = Annotated[
+    str | None,
+    typer.Option("--metrics", metavar="HOST:PORT", help="Also serve metrics and health checks on this address."),
+]
 MapPortOption = Annotated[
     bool | None,
     typer.Option("--map-port/--no-map-port", help="Ask the router to forward the port, using NAT-PMP or UPnP."),

@@ -63,6 +63,7 @@ from lending.protocol.effects.agent_io import (
     Engine,
     ExpectRun,
     FreezeRun,
+    Hold,
     KeptDeleted,
     Lack,
     LimitRun,
@@ -215,6 +216,7 @@ class Agents:
         self._host.warm.recall_all()
         self._tell(local_time(int(time.time())))  # a node that started without pools has not requested it
         self._tell(PoolsChanged(pools=self.pools, blocked=blocked))
+        self._report_held()
         for name in self._early.keys() & self._wanted.keys():
             del self._early[name]
             self._wanted[name].shared.is_on_trial = False
@@ -254,6 +256,9 @@ class Agents:
                     self._agents[name].context.retire()
                 self._changes.notify()
 
+    async def wait_until_running(self) -> None:
+        await self._changes.until(lambda: self._nursery is not None)
+
     def code_versions(self) -> set[str]:
         """Return the `code_version` of every pool, including replaced pools whose agents are still running."""
         pools = (*self.pools, *(generation.shared.setup.pool for generation in self._generations))
@@ -269,6 +274,8 @@ class Agents:
 
     def count_failing(self, pool: Pool) -> int:
         """Return how many of the pool's processes currently cannot accept tasks because of an error."""
+        if pool.hold is Hold.REFUSED:
+            return pool.count
         gone = filter(None, map(self._gone.get, pool.agents()))
         return len({pool.process_of(one.agent) for one in gone if not one.code})
 
@@ -322,8 +329,9 @@ class Agents:
         self._covered = _inodes(self.sandbox.hidden)
         self._host.cache.configure(self.pools)
         self._host.images.configure(self.pools)
-        self._current = {pool.type: self._generation(pool, self._nursery, self.sandbox) for pool in self.pools}
-        self._wanted = {name: self._current[pool.type] for pool in self.pools for name in pool.agents()}
+        pools = [pool for pool in self.pools if not pool.hold]
+        self._current = {pool.type: self._generation(pool, self._nursery, self.sandbox) for pool in pools}
+        self._wanted = {name: self._current[pool.type] for pool in pools for name in pool.agents()}
         for name, agent in self._agents.items():
             if name not in self._wanted or self._wanted[name].shared is not agent.context.shared:
                 agent.context.retire()
@@ -586,6 +594,13 @@ class Agents:
                 self._report(agent.ready)
         for gone in list(self._gone.values()):
             self._report(gone)
+        self._report_held()
+
+    def _report_held(self) -> None:
+        for pool in self.pools:
+            code = Code.AGENT_STARTING.value if pool.hold is Hold.UNCHECKED else ""
+            for name in pool.agents() if pool.hold else ():
+                self._tell(AgentGone(agent=name, reason=str(pool.hold), code=code))
 
     def _check_dependencies(self, order: CheckDependencies) -> None:
         if remote := self.on_ray(order.type):
@@ -731,5 +746,6 @@ def without_terms(pool: Pool) -> Pool:
     longest_s = pool.max_duration_s if pool.preset else 0  # a preset uses this as its agent's command timeout
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=longest_s, keep_mib=0)
     pool = replace(pool, sets_concurrency=False, about="", review_days=0, notify=(), blocked=())
+    pool = replace(pool, declared=False, force=False)
     pool = replace(pool, hosted=False, subtask_depth=0, memory_prefix="", topic_prefix="", requests_per_day=0)
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -5,7 +5,7 @@
 
 Each connection is served by its own task, and all limits are fields of `Limits`. A client that sends invalid data,
 stalls or disconnects midway affects only its own connection. Only the node's user or root may connect to the Unix
-socket. The TCP port serves only `/metrics`, `/healthz` and `/readyz`, so that a web page cannot call an operation.
+socket. The TCP port serves only `/metrics` and the health checks, so that a web page cannot call an operation.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from zenmesh.common.shared_tasks import SUBMISSIONS, is_shareable
 from zenmesh.common.version import VERSION
 
 READY = "OPERATIONAL"
-_METRICS, _HEALTH, _READINESS = "/metrics", "/healthz", "/readyz"
+_PROBES = _METRICS, _HEALTH, _READINESS, _POOLS = "/metrics", "/healthz", "/readyz", "/readyz/pools"
 _TO_READ = ("GET", "HEAD")
 _JSON = "application/json"
 _BYTES = "application/octet-stream"
@@ -262,14 +262,14 @@ class Api:
 
     async def answer(self, method: str, target: str, body: bytes) -> Answer:
         path = target.partition("?")[0]
-        if path in (_METRICS, _HEALTH, _READINESS):
+        if path in _PROBES:
             if method not in _TO_READ:
                 return _wrong_method(method, path, _TO_READ)
             return self._metrics() if path == _METRICS else await self._health(path)
         if self._operations and path.startswith(routes.PREFIX):
             return await self._operation(method, path.removeprefix(routes.PREFIX), body)
         served = [f"{routes.PREFIX}status"] if self._operations else []
-        return refusal(404, f"{path} not found: try {', '.join([*served, _METRICS, _HEALTH, _READINESS])}")
+        return refusal(404, f"{path} not found: try {', '.join([*served, *_PROBES])}")
 
     async def _operation(self, method: str, name: str, body: bytes, *, multiplexed: bool = False) -> Answer:
         if self._chunks is not None and name in self._chunks.operations:
@@ -324,18 +324,20 @@ class Api:
         return Answer(200, metrics.render(self._control.metrics()).encode(), metrics.CONTENT_TYPE)
 
     async def _health(self, path: str) -> Answer:
-        """Answer `/healthz` or `/readyz`."""
+        """Answer `/healthz`, `/readyz` or `/readyz/pools`."""
         match await self._execute(GetStatus()):
             case Success(result=result):
                 state = result.get("lifecycle")
                 reason, readiness = result.get("lifecycle_reason"), result.get("readiness")
                 if state == READY:
-                    applies = isinstance(readiness, dict) and (path == _READINESS or readiness["awaits_vote"])
+                    applies = isinstance(readiness, dict) and (path != _HEALTH or readiness["awaits_vote"])
                     reason = readiness["reason"] if isinstance(readiness, dict) and applies else None
                     is_backup = result.get("role") == "backup"  # it is read-only by design
                     reason = result.get("needs_recovery") or (not is_backup and result.get("read_only")) or reason
                     if "superseded_by" in result:
                         reason = "this node has not moved to the recovered federation: see `zenmesh status`"
+                    if path == _POOLS:
+                        reason = result.get("pools_problem") or reason
                     if reason is None:
                         return _encoded(200, {"ok": True, "lifecycle": state})
                 why = {"reason": reason, "waiting_for": result.get("waiting_for", [])}

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 
+from bootstrap.daemon.releases.schema_check import refusal_of
 from bootstrap.daemon.releases.startup import (
     Outcome,
     declared_concurrency,
@@ -47,7 +48,7 @@ class Deployment:
         self._start_early = start_early
         self._store = store
         self._sandbox = sandbox
-        self._running = {pool.type: pool for pool in running}
+        self._running = {pool.type: pool for pool in running if not pool.hold}
         self._is_cancelled = is_cancelled
         self._releases: dict[str, Release] = {}
 
@@ -77,12 +78,14 @@ class Deployment:
             pools = tuple(self._with_code(pool, is_deployed=types is None or pool.type in types) for pool in pools)
             return tuple(self._test(pool) if self._needs_test(pool, types) else self._check(pool) for pool in pools)
 
-    def deploy_one(self, pool: Pool) -> None:
-        """Give one pool of a stopped node a new release, if it runs a Python function. Raises ZenmeshError."""
-        if function_of(pool.command)[0]:
-            with self._store.locked():
-                self._test(self._with_code(pool, is_deployed=True))
-                self._store.set_current(self._store.current() | self._releases)
+    def deploy_one(self, pool: Pool) -> Pool:
+        """Return a pool that is not serving yet, with its current code. Raises ZenmeshError."""
+        if not function_of(pool.command)[0]:
+            return self._check(self._with_code(pool, is_deployed=True))
+        with self._store.locked():
+            pool = self._test(self._with_code(pool, is_deployed=True))
+            self._store.set_current(self._store.current() | self._releases)
+        return pool
 
     @contextmanager
     def _changing(self, pools: Sequence[Pool]) -> Iterator[None]:
@@ -93,6 +96,9 @@ class Deployment:
 
     def _with_code(self, pool: Pool, *, is_deployed: bool) -> Pool:
         before, release = self._running.get(pool.type), self._store.current().get(pool.type)
+        if pool.hold:  # its last release never runs, but tells whether its callers expect it to be hosted
+            self._releases |= {pool.type: release} if release else {}
+            return replace(pool, hosted=pool.hosted or bool(release and release.is_hosted))
         is_function = bool(function_of(pool.command)[0])
         is_unchanged = before is not None and without_terms(settings_of(before)) == without_terms(pool)
         if before and is_unchanged and not (is_deployed or before.release or release):
@@ -105,6 +111,8 @@ class Deployment:
         return release.applied_to(pool)
 
     def _needs_test(self, pool: Pool, types: Sequence[str] | None) -> bool:
+        if pool.hold:
+            return False
         before = self._running.get(pool.type)
         restarts = before is None or without_terms(before) != without_terms(pool)
         if function_of(pool.command)[0]:
@@ -114,7 +122,8 @@ class Deployment:
 
     def _check(self, pool: Pool) -> Pool:
         """Check the settings of a pool whose agents are not started for a test, and return the pool."""
-        if (before := self._running.get(pool.type)) is not None and before.hosted and not pool.hosted:
+        before = self._running.get(pool.type)
+        if (before.hosted if before else pool.declared) and not (pool.hosted or pool.hold):
             self._check_ordinary(pool)
         return pool
 
@@ -130,10 +139,13 @@ class Deployment:
         if problem := outcome.problem:
             function, _ = function_of(pool.command)
             what = f"failed to import {function}" if function else "the program failed to start"
-            hint = "If it needs an environment variable, including one from a .env file, add --env NAME"
+            env, read = (
+                ("it to `environment`", "them to `readable`") if pool.declared else ("--env NAME", "--read PATH")
+            )
+            hint = f"If it needs an environment variable, including one from a .env file, add {env}"
             if pool.confined:
-                hint += ". If it needs more files, add --read PATH"
-            raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}. {hint}")
+                hint += f". If it needs more files, add {read}"
+            raise UsageError(refusal_of(pool, f"{what}: {problem}. {hint}"))
         if (release := self._releases.get(pool.type)) is not None:
             release.record_hosted(outcome.hosted)
         pool = self._with_concurrency(pool, outcome.concurrency)
@@ -149,14 +161,14 @@ class Deployment:
         return Outcome(problem, declared_concurrency(output), declared_schema(output), declares_hosted(output))
 
     def _with_concurrency(self, pool: Pool, declared: int) -> Pool:
-        unchanged, release = f"{pool.type} was not deployed, and nothing was changed", self._releases.get(pool.type)
+        release = self._releases.get(pool.type)
         if pool.sets_concurrency and pool.concurrency > 1 and not declared:
-            raise UsageError(f"{unchanged}: {UNSUPPORTED}")
+            raise UsageError(refusal_of(pool, UNSUPPORTED))
         if release is None:
             return pool
         if not pool.sets_concurrency and (conflict := concurrency_conflict(replace(pool, concurrency=declared))):
             hint = "To override the decorator, lend it with a lower concurrency"
-            raise UsageError(f"{unchanged}: concurrency={declared}: {conflict}. {hint}")
+            raise UsageError(refusal_of(pool, f"concurrency={declared}: {conflict}. {hint}"))
         release.record_concurrency(max(1, declared))
         return release.applied_to(pool)
 

@@ -35,10 +35,10 @@ class SchemaCheck:
             return
         named = [f"{id_[:8]}: {why}" for id_, why in broken[:MAX_NAMED]] + ["..."] * (len(broken) > MAX_NAMED)
         tasks = f"{len(broken):,} unfinished task{'s' * (len(broken) > 1)} ({'; '.join(named)})"
-        if pool.hosted and not self._force:
-            remedy = "Finish or cancel them, make the change compatible, or use --force (in Python: force=True)"
+        if pool.hosted and not (self._force or pool.force):
+            remedy = f"Finish or cancel them, make the change compatible, or {_how_to_force(pool)}"
             why = f"its new schema does not fit {tasks}. {remedy}"
-            raise UsageError(Coded(Code.SCHEMA_MISMATCH, _refusal(pool, why)))
+            raise UsageError(Coded(Code.SCHEMA_MISMATCH, refusal_of(pool, why)))
         self.warnings.append(f"the new schema of {pool.type} does not fit {tasks}")
 
     def check_ordinary(self, pool: Pool) -> None:
@@ -46,13 +46,12 @@ class SchemaCheck:
         if not (count := self._unfinished(pool).requests):
             return
         requests = counted(count, "unfinished request")
-        if not self._force:
+        if not (self._force or pool.force):
             why = (
                 f"it has {requests} and would no longer be hosted, so borrowers could read and supply the steps and"
-                " answers of new tasks. Keep it hosted, finish or cancel its requests, or use --force (in Python:"
-                " force=True)"
+                f" answers of new tasks. Keep it hosted, finish or cancel its requests, or {_how_to_force(pool)}"
             )
-            raise UsageError(_refusal(pool, why))
+            raise UsageError(refusal_of(pool, why))
         self.warnings.append(f"{pool.type} is no longer hosted, and still has {requests}")
 
     def _unfinished(self, pool: Pool) -> Unfinished:
@@ -60,9 +59,14 @@ class SchemaCheck:
             return Unfinished([], b"", [])
         outcome = trio.from_thread.run(self._execute, GetUnfinished(type=pool.type))
         if isinstance(outcome, Failure):
-            raise UsageError(_refusal(pool, outcome.message))
+            raise UsageError(refusal_of(pool, outcome.message))
         return cast("Unfinished", outcome.result["unfinished"])
 
 
-def _refusal(pool: Pool, why: str) -> str:
-    return f"{pool.type} was not deployed, and nothing was changed: {why}"
+def _how_to_force(pool: Pool) -> str:
+    return "set force = true in the pools file" if pool.declared else "use --force (in Python: force=True)"
+
+
+def refusal_of(pool: Pool, why: str) -> str:
+    """Return the message for a pool that was not deployed."""
+    return f"{pool.type} was not deployed{'' if pool.declared else ', and nothing was changed'}: {why}"

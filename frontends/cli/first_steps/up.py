@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import getpass
+import os
 import re
 import socket
 import time
@@ -10,7 +11,7 @@ import unicodedata
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -26,7 +27,15 @@ from frontends.cli.node.federations import member_address
 from frontends.cli.node.fleet import AutopilotOption, ExpectOption, SecretOption, parse_fleet_options
 from frontends.cli.node.relay import keep_relays, typed_relays
 from frontends.cli.node.status_text import other_version
-from frontends.cli.options import HomeOption, JsonOption, ListenOption, MapPortOption, MdnsOption
+from frontends.cli.options import (
+    HomeOption,
+    JsonOption,
+    ListenOption,
+    MapPortOption,
+    MdnsOption,
+    MetricsOption,
+    between,
+)
 from mesh.protocol.commands import Join
 from wire.errors import NotRunning, Rejected, UsageError
 from wire.ids import peer_id_of
@@ -39,9 +48,9 @@ if TYPE_CHECKING:
 
 Tell = Callable[[str], None]
 _KEEPS_OPTIONS = (
-    "--bootstrap, --listen, --mdns, --map-port, --secret-file, --expect and --autopilot have no effect on a"
-    " running node. To change these options, stop the node and run this command again. If the node runs as a"
-    " service, add --service to the command instead of stopping the node"
+    "--bootstrap, --listen, --mdns, --map-port, --secret-file, --expect, --autopilot, --pools, --metrics and"
+    " --stop-timeout have no effect on a running node. To change these options, stop the node and run this command"
+    " again. If the node runs as a service, add --service to the command instead of stopping the node"
 )
 _MAX_NAME = 40
 
@@ -107,6 +116,19 @@ def up(
     secret_file: SecretOption = None,
     expect: ExpectOption = None,
     autopilot: AutopilotOption = None,
+    pools: Annotated[
+        Path | None,
+        typer.Option("--pools", metavar="FILE", help="Serve the pools in this file. Each start deploys their code."),
+    ] = None,
+    metrics: MetricsOption = None,
+    stop_timeout: Annotated[
+        str | None,
+        typer.Option(
+            "--stop-timeout",
+            metavar="DURATION",
+            help="When stopping, wait this long for running once-only actions. Default: 10s.",
+        ),
+    ] = None,
 ) -> None:
     """Start the node, setting it up first if necessary. The first run creates a home and creates or joins a
     federation.
@@ -132,6 +154,7 @@ def up(
         )
     members = list(line.bootstrap) if line else [member_address("--bootstrap", text) for text in bootstrap or ()]
     relays = typed_relays(relay or [])
+    deployment = _deployment_settings(pools, metrics, stop_timeout)
     if as_service:
         service.check_possible(home)
     ticket = None if join is None else parse_ticket(typed_ticket(join))
@@ -153,7 +176,7 @@ def up(
     else:
         _pair_or_found(found, federation, listen, mdns, as_json)
     options = {"listen": listen or None, "mdns": mdns, "map_port": map_port, "bootstrap": members or None}
-    options |= line.settings() if line else {}
+    options |= (line.settings() if line else {}) | deployment
     if as_service:
         service.up_as_service(found, options, as_json)
         return
@@ -174,15 +197,32 @@ def up(
                 "this node is running without a secret. To set a secret, stop the node with `zenmesh down` and run"
                 " this command again"
             )
+        elif pools is not None:
+            warn("nothing was deployed, because the node is already running: run `zenmesh reload`")
         return
     if background:
         _print_join_command(up_in_background(found, options, as_json), tell)
         return
+    run = RunOptions(listen=tuple(listen or ()), bootstrap=tuple(members), mdns=mdns, map_port=map_port, **deployment)
     if line is not None:
-        run = RunOptions(listen=tuple(listen or ()), bootstrap=tuple(members), mdns=mdns, map_port=map_port)
         become_node(Order(home=str(found.path), options=line.added_to(run), log_format=None, as_json=as_json))
     tell("In another terminal, run `zenmesh invite` to add a teammate, or `zenmesh web` to open the web UI.")
-    nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
+    nodes.run_node(home, run, None, as_json)
+
+
+def _deployment_settings(pools: Path | None, metrics: str | None, stop_timeout: str | None) -> dict[str, Any]:
+    """Validate these options before a home is created, and return them by their names in config.toml."""
+    from bootstrap.daemon.pools_file import read_pools_file
+    from bootstrap.home.config import check_field
+
+    # Do not resolve symlinks, which may be replaced later.
+    path = None if pools is None else os.path.abspath(os.path.expanduser(pools))
+    if path is not None:
+        read_pools_file(path)
+    if metrics is not None:
+        check_field("metrics", metrics)
+    timeout_s = None if stop_timeout is None else round(between("--stop-timeout", stop_timeout, "1s", "1h"))
+    return {"pools_file": path, "metrics": metrics, "stop_timeout_s": timeout_s}
 
 
 def up_for_chat(home: str | None, listen: list[str] | None, swarm: str | None = None) -> None:

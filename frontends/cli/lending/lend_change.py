@@ -10,7 +10,9 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, NotRequired, TypedDict
 
+from bootstrap.daemon.pool_trial import try_pool
 from bootstrap.daemon.pools import BUILT_IN, pools_of, sandbox_of
+from bootstrap.daemon.pools_file import config_with_all_pools
 from bootstrap.daemon.releases.deployment import Deployment
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import function_of
@@ -27,7 +29,6 @@ from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_project import knows_warnings, name_warnings, project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, default_quota_notice, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
-from frontends.cli.lending.lend_trial import try_pool
 from frontends.cli.lending.reloading import reload_pools
 from lending.gateway.addresses import is_loopback
 from lending.gateway.apis import APIS
@@ -117,6 +118,7 @@ def change_pool(
     user's shell. `trusted` means that all borrowers are the user's own programs, so a new pool defaults to an open
     sandbox. `force` overrides the checks of a hosted agent's unfinished tasks.
     """
+    _check_not_declared(home, type_)
     if names_function(command := given.get("command", ())):
         if given.get("mode", "lines") != "lines":
             raise UsageError(f"{command[0]} is a Python function, which requires --mode lines")
@@ -228,6 +230,7 @@ def _hosting_warnings(pool: Pool, given: Mapping[str, Any]) -> Iterator[str]:
 
 def remove_pool(home: Home, type_: str) -> Lent:
     """Remove the pool. Its running tasks are allowed to finish."""
+    _check_not_declared(home, type_)
     with editing(home.config_file) as file:
         if not file.pool(type_):
             raise UsageError(f"this swarm has no agents of type {type_}: see `zenmesh agents`")
@@ -236,6 +239,12 @@ def remove_pool(home: Home, type_: str) -> Lent:
         running = save_and_reload(home, file)
     warnings = list(access_warnings(type_, lost, None, members))
     return Lent(type=type_, pool=None, running=running, warnings=warnings, trial=None, lost=lost)
+
+
+def _check_not_declared(home: Home, type_: str) -> None:
+    with suppress(ConfigError):  # the change may fix config.toml
+        if any(pool.type == type_ and pool.declared for pool in config_with_all_pools(home).agents):
+            raise UsageError(f"{type_} is declared in the pools file: edit that file, and run `zenmesh reload`")
 
 
 def _configured(file: ConfigFile, type_: str) -> Pool | None:

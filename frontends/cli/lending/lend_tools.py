@@ -6,10 +6,10 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from bootstrap.daemon.pool_trial import MISSING, run_in_sandbox
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from frontends.cli.console import can_ask, confirm
-from frontends.cli.lending.lend_trial import MISSING, run_in_sandbox
 from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.sandbox import wants_closed
 from lending.sandbox.tools import is_environment, needs_of, rustup_home

@@ -22,6 +22,7 @@ from frontends.cli.options import (
     ListenOption,
     MapPortOption,
     MdnsOption,
+    MetricsOption,
     NodeOption,
 )
 from frontends.cli.work.waiting import open_requests_at, request_lines, waiting_at
@@ -46,10 +47,7 @@ def run(
         list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Connect to this member. Repeatable.")
     ] = None,
     mdns: MdnsOption = None,
-    metrics: Annotated[
-        str | None,
-        typer.Option("--metrics", metavar="HOST:PORT", help="Also serve Prometheus metrics on this address."),
-    ] = None,
+    metrics: MetricsOption = None,
     log_format: Annotated[
         LogFormat | None, typer.Option("--log-format", help="The format of the log on standard error.")
     ] = None,
@@ -61,8 +59,6 @@ def run(
     map_port: MapPortOption = None,
 ) -> None:
     """Run the node in the foreground. Stop it with Ctrl-C or SIGTERM."""
-    from frontends.cli.node_process import Order, become_node
-
     options = RunOptions(
         listen=tuple(listen or ()),
         bootstrap=tuple(bootstrap or ()),
@@ -72,10 +68,17 @@ def run(
         trace=trace,
         map_port=map_port,
     )
+    run_node(home, options, log_format, as_json)
+
+
+def run_node(home: str | None, options: RunOptions, log_format: LogFormat | None, as_json: bool) -> None:
+    """Replace this process with the home's node."""
+    from frontends.cli.node_process import Order, become_node
+
     found = home_of(home)
     git_variables.save(path := found.path, from_shell=False)
-    if bootstrap and not found.genesis_file.exists():
-        _join_by_address(found, bootstrap)
+    if options.bootstrap and not found.genesis_file.exists():
+        _join_by_address(found, list(options.bootstrap))
     become_node(Order(home=str(path), options=options, log_format=log_format, as_json=as_json))
 
 

@@ -75,7 +75,9 @@ class UnfinishedInputs(Service):
     def _get(self, request: GetUnfinished, now: Instant, out: Outbox) -> Outcome:
         me = self._context.me.swarm
         found = [task for task in self._store.all_active() if task.type == request.type and task.admits(me)]
-        is_hosted = any(self._roster.is_hosted(agent.pool) for agent in self._roster.of_type(request.type)[:1])
+        pool = self._roster.pools.get(request.type)
+        # A pool on hold may have been hosted before the node restarted.
+        is_hosted = pool is not None and (self._roster.is_hosted(pool) or pool.hold)
         requests = sum(task.terms.request is not None for task in found) if is_hosted else 0
         tasks = [
             UnfinishedTask(

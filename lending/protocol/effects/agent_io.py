@@ -155,6 +155,8 @@ class Pool:
     release: str = ""  # the directory of the release that a Python function runs
     released: tuple[str, ...] = ()  # the paths at which a closed sandbox shows the release's copies
     libraries: tuple[str, ...] = ()  # other paths that the function imports from, readable in a closed sandbox
+    declared: bool = False  # it comes from the pools file instead of config.toml
+    force: bool = False  # the pools file deploys it even if that affects its unfinished tasks
     hold: Hold | None = None  # why its agents are not started; it is still offered, so that its tasks wait
 
     @property

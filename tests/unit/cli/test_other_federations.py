@@ -40,7 +40,7 @@ def advised(line: str) -> list[str]:
 def bob(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     """Return a home on Alice's LAN, whose node never starts."""
     monkeypatch.setattr(pairing, "members_nearby", lambda: [found_of(announced())])
-    monkeypatch.setattr(nodes, "run", lambda **_: None)
+    monkeypatch.setattr(nodes, "run_node", lambda *_: None)
     monkeypatch.setattr(up, "up_in_background", lambda *_, **__: {"addresses": []})
     return machine(tmp_path, "bob")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import tempfile
@@ -15,7 +16,11 @@ from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config, concurrency_conflict
 from bootstrap.home.home import Home
 from lending.agents.shared.process import UNSUPPORTED
-from lending.protocol.effects.agent_io import Mode, Pool
+from lending.gateway.control import key_problem
+from lending.gateway.mirrors.names import mirror_problem
+from lending.gateway.private.tokens import token_problem
+from lending.protocol.effects.agent_io import Engine, Mode, Pool
+from lending.sandbox.processes import obstacle
 from lending.sandbox.sandbox import wants_closed
 from wire.errors import UsageError
 
@@ -41,6 +46,24 @@ class TrialRun:
         """Return the most informative line of standard error."""
         missing = MISSING.search(self.errors)
         return (missing[0] if missing else self.errors.strip().rpartition("\n")[2])[:300] or "no error output"
+
+
+def check_declared(home: Home, config: Config, pool: Pool) -> list[str]:
+    """Run the checks of `lend` that precede a deployment, for a pool of the pools file. Return any warnings.
+
+    Raises UsageError or ConfigError if the pool is unusable.
+    """
+    if problem := key_problem(pool) or token_problem(pool.index_tokens) or mirror_problem(pool.indexes):
+        raise UsageError(problem)
+    unset = [f"the node's environment lacks {name}" for name in pool.environment if name not in os.environ]
+    if pool.engine is not Engine.LOCAL:
+        return unset
+    if problem := obstacle(*pool.command):
+        raise UsageError(problem)
+    for path in pool.readable:
+        if not os.path.exists(path):
+            raise UsageError(f"the readable path {path} does not exist")
+    return unset + try_pool(home, config, pool)
 
 
 def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from frontends.cli.lending import lend_trial
+from bootstrap.daemon import pool_trial
 from lending.protocol.effects.agent_io import Mode, Pool
 
 
@@ -21,7 +21,7 @@ from lending.protocol.effects.agent_io import Mode, Pool
 )
 def test_lend_warns_if_a_declared_concurrency_is_unused(monkeypatch, declared, settings, warns):
     ready = json.dumps({"op": "ready", "concurrency": declared})
-    monkeypatch.setattr(lend_trial, "run_in_sandbox", lambda *_: SimpleNamespace(output=ready, status=0))
+    monkeypatch.setattr(pool_trial, "run_in_sandbox", lambda *_: SimpleNamespace(output=ready, status=0))
     pool = Pool(type="fetch", command=("fetch",), mode=Mode.LINES, closed=True, **settings)
-    warnings = lend_trial.try_pool(None, None, pool)
+    warnings = pool_trial.try_pool(None, None, pool)
     assert ["`zenmesh lend fetch --concurrency 50`" in warning for warning in warnings] == [True] * warns
