@@ -1,5 +1,12 @@
 """The checkers that verify a run's invariants, one per module. A new checker must be added to `ALL`.
 
+    replication/   the replicated logs and published messages
+    consensus/     PBFT and governance
+    federation/    failover, fleets, rollouts, penalties and resource limits
+    tasks/         leases, tasks, moves, takeovers and hosted agents
+    workers/       steps, once-only actions, answers, messages, sessions and shared tasks
+    coding/        conversations, steering, change requests and reviews
+
 A checker inspects the nodes' state and output, never their status reports. `base` defines the hooks of a checker, and
 `panel` calls them. The first line of each module names the properties that it checks. Safety properties (`S`) must
 always hold, and liveness properties (`L`) must hold eventually:

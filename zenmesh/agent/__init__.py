@@ -22,6 +22,15 @@ a move cancels the current `await`.
 
 This package implements the JSON-lines contract, so the pool needs `mode = "lines"`. It requires only the standard
 library, and the node makes it importable for every agent. docs/reference/stability.md lists the stable names.
+
+`task.py` is the API that a function uses, and `runner.py` calls the function. Each folder uses only those below it:
+
+    process/      the connection to the node, the event loop and threads, and reporting a task's outcome
+    steps/        the kinds of durable step: `step`, `once`, `call`, `start`, `ask`, `receive` and named sleeps
+    replay/       gives a later attempt the same outcomes, in the same order
+    attempt/      the state of one attempt: stopping, suspension, requests to the borrower, and the stream
+    conversion/   typed values as JSON
+    common/       helpers that know nothing about tasks
 """
 
 from zenmesh.agent.cancellation import CancelHandler

@@ -1,4 +1,4 @@
-"""The task on whose behalf the calling code runs."""
+"""Tracks the current task in a context variable, so that code without a `task` argument can find it."""
 
 from __future__ import annotations
 

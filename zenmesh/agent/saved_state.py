@@ -1,4 +1,4 @@
-"""Saves how many messages a task has received, together with each value of `Task.save`.
+"""Stores the number of received messages with each value of `Task.save`, so that a resumed attempt repeats none.
 
 An attempt that resumes from saved state skips the calls of `receive` before the save, so it cannot count them itself.
 Two files cannot be replaced atomically. The counts are therefore written first, for both the old and the new value,

@@ -1,4 +1,4 @@
-"""Property S12: a closed term is fenced.
+"""Property S12: once a queen's term has ended, its further writes are rejected.
 
 A node that has the block that closes a term stores no batches past that term's last sequence number. Two queens of a
 swarm never acknowledge writes at the same time: once a write is acknowledged in one term, no write is acknowledged in

@@ -1,6 +1,6 @@
-"""No shared task's question or deadline expires early while only a minority of the voters' clocks is wrong.
+"""Checks that a shared task's questions and deadline never expire early, even if a minority of the clocks is wrong.
 
-A key that is forgotten early violates `OneTaskPerKey`.
+A key that expires early is detected by `OneTaskPerKey` instead.
 """
 
 from __future__ import annotations

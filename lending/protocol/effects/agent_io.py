@@ -47,7 +47,7 @@ MAX_RECORDED = 500  # maximum number of commands, and of changed files, that the
 MAX_ANSWER_SCHEMA = 32 * 1024  # bytes
 FINISH_ACTIONS_S = 10  # by default, how long a clean stop waits for running once-only actions
 MAX_STEP_VALUE = 1024 * 1024  # bytes of JSON in one STEP: a call's input, or a result that is sent whole
-MAX_LARGE_STEP = 8 * 1024 * 1024  # bytes of JSON in the result of one step (see `large_steps.py`)
+MAX_LARGE_STEP = 8 * 1024 * 1024  # bytes of JSON in the result of one step (see `messages/large_steps.py`)
 MAX_CALL_OPTIONS = 4096  # bytes
 
 Command = Annotated[str, Meta(max_length=4096, pattern=r"^[^\x00]*\Z")]

@@ -1,4 +1,4 @@
-"""Messages about the owner's notify command: the order to run it, and the notice that it is configured."""
+"""The instruction to run the operator's notify command, and the runtime's notice that one is configured."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The sequences of requests with which a lender stores and reads a large step (see `large_steps.py`).
+"""The sequences of requests with which a lender stores and reads a large step (see `messages/large_steps.py`).
 
 Each transfer has one request open at a time, so it never queues more than one part ahead of other tasks' messages.
 """

@@ -1,4 +1,4 @@
-"""Helpers for the two kinds of checkpoint of agents that are not coding agents.
+"""Distinguishes the two kinds of checkpoint that programs and workers send, as opposed to coding agents.
 
 *Saved progress* is taken while an agent in `lines` mode is running, and is valid only for further attempts at the
 same task. *Saved state* is the agent's `state` directory at the end of a task, from which the next turn starts.

@@ -1,4 +1,4 @@
-"""The allowed senders of each work message.
+"""Defines which nodes may send each message about leases and tasks.
 
 The connection authenticates the sender, and this table authorises it. A service registers its messages through
 `guarded`, so no handler sees a message from an unauthorised sender. A refused message is not treated as a fault: it

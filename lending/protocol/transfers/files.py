@@ -1,4 +1,4 @@
-"""The interface through which lending and tasks transfer directories (`lending.protocol.transfers.service`)."""
+"""The interface through which other services send and fetch directories. `service.py` implements it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The places where `zenmesh.testing` observes or replaces what a task does."""
+"""The parts of a task's behavior that `zenmesh.testing` overrides, such as sleeps and calls of steps."""
 
 from __future__ import annotations
 

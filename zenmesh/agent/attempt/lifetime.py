@@ -1,4 +1,4 @@
-"""The lifetime of one attempt at a task: whether it must stop, and how its function learns that."""
+"""Tracks whether an attempt must stop, for example after a cancellation, and interrupts its function."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a task writes to its stream, and which of its steps wrote it."""
+"""Sends the values of `Task.write` to the node, and records which step wrote each value."""
 
 from __future__ import annotations
 

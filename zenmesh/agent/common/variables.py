@@ -1,4 +1,4 @@
-"""Sets a context variable for a block of a coroutine that may be abandoned."""
+"""Sets a context variable for a block, even in a coroutine that is garbage-collected before the block ends."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the `Failed` inside an agent framework's own exception, so that it keeps its meaning."""
+"""Finds a `Failed` that an agent framework has wrapped in its own exception, so that the task fails as intended."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What happens between the end of a task's function and the message that reports its outcome."""
+"""Calls a task's function, and stores its history and its session's state before its outcome is reported."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The inputs of a plan step. Rerunning a plan reuses a step's task only if all its inputs are unchanged.
+"""Decides whether a rerun of a plan can reuse a step's earlier task. It can if all the step's inputs are unchanged.
 
 The earlier task is looked up by the step's key. Some inputs are not stored in the task in their original form, so the
 key is a hash of those inputs. The remaining inputs are compared with the stored task's fields.

@@ -1,4 +1,4 @@
-"""Recognizes a repeated input, answer or message when its JSON is formatted differently."""
+"""Recognizes a repeated input, answer or message even if its JSON is formatted differently."""
 
 from __future__ import annotations
 

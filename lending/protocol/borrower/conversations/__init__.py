@@ -1,1 +1,1 @@
-"""The borrower's side of conversations: listing them, steering their agents, and rewinding them."""
+"""The borrower's side of conversations: listing them, rewinding them, and passing state to their next turn."""

@@ -1,4 +1,4 @@
-"""A lease as its borrower sees it: the request for it, its states, and its runs."""
+"""The borrower's records of a lease and of a lease request, and the states that a lease can have."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The messages that clients send to tasks, and that workers take with `task.receive`."""
+"""The messages that clients send to tasks, and that workers read with `task.receive`."""

@@ -669,7 +669,7 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     number: Natural
     done: bool = False
     holder: Holder | None = None  # None in a record of an earlier version: the holder is `run`
-    step: StoredStep | None = None  # the result, if this is a step (see `durable_steps.py`)
+    step: StoredStep | None = None  # the result, if this is a step (see `steps/durable_steps.py`)
     question: str = ""  # the start of the question that the step answers
     answerer: Answerer | None = None  # who gave that answer; None in a record of an earlier version
 

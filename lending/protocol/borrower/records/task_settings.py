@@ -1,6 +1,6 @@
-"""The settings of a task that a 0.9 borrower does not know.
+"""`Task.terms`: a task's user, schema, delay, session and starter, and its part in a request to a hosted agent.
 
-Most tasks have none, and share `NO_TERMS`. An older node would drop the others, so a task that has any is refused
+Most tasks have none of these, and share `NO_TERMS`. A 0.9 node would drop them, so a task that has any is refused
 while such a node could take it over.
 """
 

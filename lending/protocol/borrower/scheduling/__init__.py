@@ -1,4 +1,4 @@
-"""A task's way from the queue to its end: assigning it to a lease, handling the lender's reports, and retrying it.
+"""Takes a task from the queue to its end: assigns it to a lease, handles the lender's reports, and retries it.
 
-Delays, budgets and the cleanup after a cancellation belong here too.
+Start at `tasks.py`. Delays, deadlines, budgets and the cleanup after a cancellation belong here too.
 """

@@ -1,4 +1,7 @@
-"""What `Tasks` needs to know about hosted agents. `lending.protocol.hosted` has the protocol."""
+"""The scheduler's interface to hosted agents, and the keys and permissions of the tasks that they run.
+
+`lending.protocol.hosted` implements the protocol.
+"""
 
 from __future__ import annotations
 

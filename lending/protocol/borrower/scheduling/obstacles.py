@@ -1,4 +1,4 @@
-"""Finds the reasons why a queued task cannot start, or should move to another lender."""
+"""Explains why a queued task cannot start or be retried, or why it should move to another lender."""
 
 from __future__ import annotations
 

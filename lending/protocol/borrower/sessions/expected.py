@@ -1,4 +1,4 @@
-"""Tells a session that a backup has yet to receive from one that does not exist.
+"""Lets a backup distinguish a session that has not been copied to it yet from one that does not exist.
 
 A queen begins each copy with a short hash of every session's key, and withdraws the hashes once the backup has all
 sessions. They are stored in pages, as `Effect` records, and expire like the sessions.

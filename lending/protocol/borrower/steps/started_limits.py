@@ -1,4 +1,4 @@
-"""Keeps the tasks that `task.start` has started within the limits of their starter.
+"""Keeps the tasks that `task.start` has submitted within the limits of their *starter*, which made the call.
 
 While the starter is open, they share its tokens, dollars and number of subtasks, as subtasks do. When it ends, what
 is left of each limit is divided among them, and becomes their own limit. Nothing then depends on the starter's

@@ -1,4 +1,4 @@
-"""Relates a task that `task.start` has started to its starter.
+"""Defines what a task that `task.start` has submitted inherits from its *starter*, the task that made the call.
 
 The task is derived from its starter like a subtask, but has no parent. It is therefore not cancelled with its
 starter, its questions and failures are its own, and it is listed, retried and removed like a submitted task.

@@ -1,4 +1,4 @@
-"""Stores the parts of large steps (see `large_steps.py`), and checks that a lender can read them."""
+"""Stores the parts of large steps (see `messages/large_steps.py`), and checks that a lender can read them."""
 
 from __future__ import annotations
 

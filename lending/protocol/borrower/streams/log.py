@@ -1,4 +1,4 @@
-"""A task's stream as its borrower stores it: one segment for each stream ID (`lending.protocol.common.streams`).
+"""Stores a task's stream at its borrower, as one segment for each stream ID (`lending.protocol.common.streams`).
 
 A cursor names a segment and an offset in the lender's data, as `ID-OFFSET`. It therefore stays valid if this node
 loses unsaved data and receives it again. A bare `ID` is the position before the segment's restart marker.

@@ -1,1 +1,1 @@
-"""Serves the calls that a running task makes through its socket: shared memory and subtasks."""
+"""Serves the calls that a running task makes through its socket: shared memory, topics and subtasks."""
