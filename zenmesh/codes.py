@@ -99,6 +99,7 @@ class Code(StrEnum):
     CANCEL_UNCONFIRMED = auto()
     CANCEL_TOO_LATE = auto()
     ANSWER_UNUSED = auto()
+    TURN_LOST = auto()
     MESSAGES_UNRECEIVED = auto()
     MESSAGES_LOST = auto()
     BACKUP_BEHIND = auto()

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from lending.protocol.effects.archive_io import (
+    NEVER_EXPIRES,
     SESSION_HEAD,
     SESSION_PREFIX,
     STEP_PREFIX,
@@ -467,12 +468,12 @@ def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
     for retention in Retention:
         values = {"retention": retention, "oldest": order.oldest_ms}
         database.execute(_deletion("tasks", "retention = :retention AND ended_ms < :oldest"), values)
-    query = """
-        SELECT task_key FROM effects AS old WHERE at_ms < :oldest
+    query = f"""
+        SELECT task_key FROM effects AS old WHERE at_ms > {NEVER_EXPIRES} AND at_ms < :oldest
         AND NOT EXISTS (SELECT 1 FROM effects WHERE task_key = old.task_key AND at_ms >= :oldest)
     """
     keys = {key for (key,) in database.execute(query, {"oldest": order.oldest_ms})}
-    _forget_effects(database, keys.difference(order.busy_keys))
+    _forget_effects(database, keys.difference(order.busy_keys), f"at_ms != {NEVER_EXPIRES}")
 
 
 def _forget_effects(database: sqlite3.Connection, keys: set[str], which: str = "TRUE") -> None:

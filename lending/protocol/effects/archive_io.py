@@ -17,6 +17,7 @@ from wire.ids import sha256
 STEP_PREFIX = "\x1estep:"  # starts the key of an effect that only holds the result of a repeatable step
 SESSION_PREFIX = "\x1esession:"  # starts the task key of the effects that store a session
 SESSION_HEAD = "head"  # the key of the effect that every stored session has
+NEVER_EXPIRES = -1  # as `ArchivedEffect.at_ms`; a time in the future would count as the age of the whole archive
 
 
 def subtask_prefix(key: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -71,9 +72,19 @@ class Admission:
         self._today: Counter[tuple[bytes, str]] = Counter()  # by caller and type; it restarts with the node
 
     def accept(
-        self, peer: PeerId, caller: SwarmId, key: str, request: HostedRequest, now: Instant, out: Outbox
+        self,
+        peer: PeerId,
+        caller: SwarmId,
+        key: str,
+        request: HostedRequest,
+        on_admitted: Callable[[], None],
+        now: Instant,
+        out: Outbox,
     ) -> Task:
-        """Queue a task with `key` for a request that has `work`. Raises Refusal and StoreError."""
+        """Queue a task with `key` for a request that has `work`. Raises Refusal and StoreError.
+
+        `on_admitted` is called once the request is within all limits, before its task is created.
+        """
         assert request.work is not None, "only a request with work can start a task"
         work, me = request.work, self._context.me.swarm
         _check_work(work)
@@ -81,6 +92,7 @@ class Admission:
         account = self._check_room(caller, key, pool, len(work.input), now)
         if work.session:
             self._check_sessions(caller, now)
+        on_admitted()
         origin = Request(key=request.key, id=request.id, size=len(work.input))
 
         def prepare(task: Task) -> None:

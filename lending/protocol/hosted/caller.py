@@ -19,7 +19,7 @@ from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import YEAR_S, Task
 from lending.protocol.borrower.scheduling.tasks import RESTORED, Tasks
-from lending.protocol.borrower.sessions.records import Head
+from lending.protocol.borrower.sessions.records import Head, is_applied
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import Allowance
 from lending.protocol.hosted.attempts import HostedAttempts
@@ -181,12 +181,13 @@ class HostedCalls(Service):
             choice = load_choice(self._store, task.key)
             head = self._tasks.sessions.head_of(task)
             why_ordinary = "" if choice else self._why_ordinary(task, head)
+            owner = SwarmId(head.owner) or owner if choice is None else choice.owner
+            obstacle = self._obstacle(task, owner, head)
         except StoreError:
             return False
-        owner = SwarmId(head.owner) or owner if choice is None else choice.owner
         if why_ordinary and self._offers.matching(want._replace(hosted=False)):
             self._tasks.queue.put(task, want._replace(hosted=False))
-        elif why := why_ordinary or self._obstacle(task, owner, head):
+        elif why := why_ordinary or obstacle:
             self._tasks.terminate(task, TaskState.FAILED, why, now, out)
         elif self._awaits_cancel(task) or now < self._busy_until.get((owner, task.type), 0):
             return False
@@ -242,7 +243,7 @@ class HostedCalls(Service):
         return owners[min(two, key=lambda peer: self._offers.terms(peer, want.type))] if two else None
 
     def _obstacle(self, task: Task, owner: SwarmId, head: Head) -> str:
-        """Return why a task can never be sent to the owner of its key, or ""."""
+        """Return why a task can never be sent to the owner of its key, or "". Raises StoreError."""
         name, membership = self._context.name_of(owner), self._context.chain.state.membership
         if task.restored:
             return RESTORED
@@ -259,6 +260,9 @@ class HostedCalls(Service):
         if is_barred:
             why = f"this key was sent to a hosted agent of {name}, which this task may not use: use a new key"
             return Coded(Code.KEY_REUSED, why)
+        if task.terms.session and not head.owner and self._tasks.sessions.is_name_taken(task, owner):
+            why = f"{name} already has a session of this name, which serves another caller of this swarm"
+            return Coded(Code.NO_LENDER, f"{why}: include the caller in the session's name")
         return ""
 
     # requests
@@ -303,6 +307,7 @@ class HostedCalls(Service):
             stream=None if task is None else self._mirror.position(task),
             messages=() if task is None else call.messages.build(task),
             deadline_passed=cancel is not None and cancel.deadline_passed,
+            lost=call.lost,
         )
 
     def _work_of(self, task: Task, now: Instant) -> HostedWork:
@@ -324,7 +329,8 @@ class HostedCalls(Service):
             tracestate=tracestate,
             hops=task.terms.hops,
             session=task.terms.session,
-            resets_session=bool(task.terms.session) and (head.was_removed or not head.task),  # a removal expires too
+            resets_session=head.was_removed,
+            removals=head.removals if head.was_removed else (),
         )
 
     def _answers(self, call: Call, task: Task) -> list[HostedAnswer]:
@@ -410,6 +416,8 @@ class HostedCalls(Service):
             for other in channel.calls.values():
                 other.seen = 0
         try:
+            if (is_answer or report.version > call.seen) and self._cancel_lost_turn(call, report, now, out):
+                is_answer &= report.status not in REFUSALS  # the repeated request may be accepted
             if report.status not in REFUSALS:
                 self._note_messages(call, report, now, out, is_answer=is_answer)
             if report.status in REFUSALS and is_answer:
@@ -420,6 +428,24 @@ class HostedCalls(Service):
             self._context.timers.set(("hosted", call.id), now + RETRY_AFTER, partial(self._ask_again, call))
         if not had_room or call.is_cancelled or report.status in REFUSALS:
             self._tasks.may_begin(now, out)
+
+    def _cancel_lost_turn(self, call: Call, report: HostedReport, now: Instant, out: Outbox) -> bool:
+        """Return True if the request is repeated, so that the owner cancels a turn that this node is not following.
+
+        After a takeover or a restore, nobody else could answer or cancel that turn. Raises StoreError.
+        """
+        blocker, task = report.blocker, self._store.active(call.task)
+        if blocker is None or task is None or blocker.key in self._calls or blocker.id == call.lost:
+            return False
+        if self._store.with_key(blocker.key) is None:
+            why = (
+                f"{task.at} still had an earlier turn with the key {blocker.key!r}, which this node has lost"
+            )
+            task.warn(Code.TURN_LOST, f"{why}, and was asked to cancel it: submit it again if you still need it")
+            self._store.save(task, now)
+        call.lost = blocker.id
+        self._channel(call.owner).send(call, now)
+        return True
 
     def _ask_again(self, call: Call, now: Instant, out: Outbox) -> None:
         if self._calls.get(call.key) is call:
@@ -467,6 +493,8 @@ class HostedCalls(Service):
         choice = load_choice(self._store, call.key) if not call.is_accepted or report.usage.total else None
         if (found := self._store.get(call.task)) is not None and not (choice and choice.paid_task == report.task):
             self._mirror.record_cost(found, call.run, report, now, out)
+        if found is not None:
+            self._confirm_removal(found, call, report, now, out, is_new=choice is not None and not choice.is_accepted)
         if choice is not None:
             paid_task = report.task if report.status in ENDS and report.usage.total else choice.paid_task
             if (accepted := Choice(call.owner, call.run, True, paid_task)) != choice:
@@ -484,6 +512,19 @@ class HostedCalls(Service):
         elif report.status in ENDS:
             self._confirm_cancel(call, report, now, out)
         self._acknowledge(peer, report, call, now, out)
+
+    def _confirm_removal(
+        self, task: Task, call: Call, report: HostedReport, now: Instant, out: Outbox, *, is_new: bool
+    ) -> None:
+        """Stop sending a session's removal once the owner has applied it. `is_new`: it has just accepted the key."""
+        if not (head := self._tasks.sessions.head_of(task)).was_removed:
+            return
+        if head.removals and report.removals is not None:
+            is_confirmed = is_applied(head.removals[-1], report.removals)
+        else:  # either node has used 0.10, whose removals have no IDs and apply whenever a request starts a task
+            is_confirmed = not task.ended and (is_new or report.status is Status.DONE)
+        if is_confirmed:
+            self._tasks.sessions.confirm_removal(task.session_key, call.owner, now, out)
 
     def _note_messages(self, call: Call, report: HostedReport, now: Instant, out: Outbox, *, is_answer: bool) -> None:
         """Store the owner's receipts, and send the messages that it still lacks."""

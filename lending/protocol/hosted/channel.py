@@ -39,6 +39,7 @@ class Call:
     questions: tuple[str, ...] = ()  # that the owner has asked, and has not received an answer to
     answering: tuple[str, ...] = ()  # those whose answers the unanswered request carries
     reason: str = ""  # why the owner has postponed it
+    lost: bytes | None = None  # the ID of a request that blocks its session, and that this node does not know
 
 
 @dataclass(slots=True)

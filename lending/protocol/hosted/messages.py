@@ -12,6 +12,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from lending.protocol.borrower.sessions.records import MAX_REMOVALS
 from lending.protocol.common.error_types import MAX_ERROR_TYPE
 from lending.protocol.common.streams import StreamData
 from lending.protocol.costs.spending import NO_USAGE, MicroUsd, Tokens, Usage
@@ -28,6 +29,7 @@ Token = Annotated[bytes, Meta(max_length=16)]
 QuestionId = Annotated[str, Meta(min_length=1, max_length=64)]
 TaskId = Annotated[str, Meta(max_length=32, pattern=r"^[0-9a-f]*\Z")]
 TraceHeader = Annotated[str, Meta(max_length=1024)]
+Removals = Annotated[tuple[Natural, ...], Meta(max_length=MAX_REMOVALS)]
 
 
 class HostedWork(Struct, frozen=True, array_like=True):
@@ -46,7 +48,8 @@ class HostedWork(Struct, frozen=True, array_like=True):
     tracestate: TraceHeader = ""
     hops: Natural = 0  # how many hosted agents the calling task is already serving
     session: User = ""
-    resets_session: bool = False  # the caller has no such session, so any old state must not be used
+    resets_session: bool = False  # the caller has removed the session. 0.10 also sets it for one that it lacks
+    removals: Removals = ()  # with `resets_session`: the IDs of that removal and of earlier ones, oldest first
 
 
 class HostedAnswer(Struct, frozen=True, array_like=True):
@@ -95,6 +98,7 @@ class HostedRequest(Struct, frozen=True, array_like=True, kw_only=True):
     stream: StreamPosition | None = None  # the end of the stream that the caller has, unless `number` is 0
     messages: Annotated[tuple[HostedMessage, ...], Meta(max_length=MAX_MESSAGES)] = ()  # those without a receipt
     deadline_passed: bool = False  # with `cancel`: the task fails instead, so that its steps are not undone
+    lost: Bytes16 | None = None  # the ID of a reported `blocker` that the caller does not know: cancel it
 
     @property
     def size(self) -> int:
@@ -128,6 +132,13 @@ class HostedQuestion(Struct, frozen=True, array_like=True):
     question: StepQuestion
 
 
+class HostedTurn(Struct, frozen=True, array_like=True):
+    """The request that has a session's turn."""
+
+    id: Bytes16
+    key: Annotated[str, Meta(max_length=128)]
+
+
 class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     """The body of HOSTED_REPORT: all that the caller may know about a request.
 
@@ -156,3 +167,5 @@ class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     may_retry: bool = False  # a new request with this key would run the task again
     stored: Natural = 0  # how many of the request's first messages the owner has
     receipts: Annotated[tuple[HostedReceipt, ...], Meta(max_length=MAX_MESSAGES)] = ()  # until they are acknowledged
+    removals: Removals | None = None  # the IDs of those that the owner has applied to the session; None from 0.10
+    blocker: HostedTurn | None = None  # the caller's other request that this one waits for in its session

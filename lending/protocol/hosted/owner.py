@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 
 from msgspec import Struct
@@ -33,10 +34,12 @@ from lending.protocol.hosted.messages import (
     HostedAnswer,
     HostedReport,
     HostedRequest,
+    HostedTurn,
     HostedWork,
     Status,
     StreamPosition,
 )
+from lending.protocol.hosted.sessions import CallerSessions
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.notices import Reconfigured
 from lending.protocol.messages.senders import guarded
@@ -59,6 +62,7 @@ MAX_EARLIER = 16  # how many earlier requests with one key are recognized
 
 BY_CALLER = Coded(Code.CALL_CANCELLED, "the caller has cancelled the request")
 OVERDUE = Coded(Code.DEADLINE_PASSED, "the task's deadline has passed at the caller")
+LOST = Coded(Code.CALL_CANCELLED, "the caller has lost the request, which was blocking its session")
 BLOCKED = Coded(Code.CANCELLED, "the caller was blocked")
 
 
@@ -106,6 +110,7 @@ class Hosting(Service):
         self._admission = admission
         self._lending = lending
         self._mailboxes = mailboxes
+        self._sessions = CallerSessions(store, tasks)
         self._token = b""
         self._refused: set[tuple[bytes, bytes]] = set()  # by caller and request ID
         self._versions = count(1)
@@ -144,6 +149,8 @@ class Hosting(Service):
                 self._on_acknowledgement(peer, request, now, out)
                 return
             known = self._known_task(key := owner_key(namespace, request.key), request)
+            if request.lost is not None:
+                self._cancel_lost(_session_of(caller, request, known), request.lost, now, out)
             try:
                 task = self._task_for(peer, caller, key, known, request, now, out)
             except Refusal as refusal:
@@ -187,11 +194,20 @@ class Hosting(Service):
             raise Refusal(Status.STALE, "")
         if work is None or request.cancel or (caller, request.id) in self._refused:
             raise Refusal(Status.BUSY, "it has already refused this request")
-        if work.session and work.resets_session:
-            if self._tasks.sessions.count(session := session_key(work.type, work.session, caller)):
-                raise Refusal(Status.BUSY, "the removed session still has unfinished tasks")
-            self._tasks.sessions.remove(session, now, out)
-        return self._admission.accept(peer, caller, key, request, now, out)
+        apply_removal = partial(self._sessions.apply_removal, _session_of(caller, request, None), work, now, out)
+        apply_removal(is_admitted=False)  # the caller may be over its storage limit
+        return self._admission.accept(peer, caller, key, request, partial(apply_removal, is_admitted=True), now, out)
+
+    def _blocker(self, session: str) -> HostedTurn | None:
+        """Return the request that has a session's turn, with the ID that its caller last used. Raises StoreError."""
+        if (task := self._sessions.blocker(session)) is None or (origin := task.terms.request) is None:
+            return None
+        return HostedTurn(watch.request if (watch := self._watches.get(task.id)) else origin.id, origin.key)
+
+    def _cancel_lost(self, session: str, request: bytes, now: Instant, out: Outbox) -> None:
+        blocker, task = self._blocker(session), self._tasks.sessions.holder(session)
+        if task is not None and blocker is not None and blocker.id == request:
+            self._tasks.terminate(task, TaskState.CANCELLED, LOST, now, out)
 
     def _refuse(
         self,
@@ -212,6 +228,7 @@ class Hosting(Service):
             task=known.id if known is not None and known.terms.caller == caller else "",
             error=str(refusal.message),
             error_code=code_in(refusal.message),
+            blocker=self._blocker(_session_of(caller, request, None)) if refusal.status is Status.BUSY else None,
         )
         self._direct.send(peer, MessageType.HOSTED_REPORT, report, now, out)
         if refusal.status is not Status.STALE and (request.cancel or (request.may_leave and not report.task)):
@@ -306,6 +323,10 @@ class Hosting(Service):
             watch.task = task
             is_urgent = task.ended or bool(self._store.live(task).stream)
             self._report_soon(watch, now, 1 if is_urgent else REPORT_WITHIN)
+        if self._tasks.sessions.holder(task.session_key) is task:  # the waiting requests report it as their blocker
+            for other in self._tasks.sessions.open_tasks(task.session_key)[1:]:
+                if other.id in self._watches:
+                    self._report_soon(self._watches[other.id], now, REPORT_WITHIN)
 
     def _report_soon(self, watch: _Watch, now: Instant, within: int) -> None:
         self._changed[watch] = None
@@ -337,7 +358,8 @@ class Hosting(Service):
             self._forget(watch)
             return
         report = self._build(watch, task, now)
-        shown = report.status, report.permille, report.note, report.usage, [one.id for one in report.questions]
+        asked = [one.id for one in report.questions]
+        shown = report.status, report.permille, report.note, report.usage, asked, report.blocker
         if shown == watch.shown and not (report.stream or report.receipts or watch.number):
             return
         if report.status in ENDS or watch.shown is None:
@@ -369,6 +391,8 @@ class Hosting(Service):
             usage=watch.usage,
             late=watch.late,
             stored=watch.messages.stored,
+            removals=self._tasks.sessions.head_of(task).applied_removals,
+            blocker=self._blocker(task.session_key) if task.awaits_session and not task.ended else None,
             receipts=watch.messages.report(task),
         )
         if not task.cleans_up:
@@ -379,6 +403,13 @@ class Hosting(Service):
                 report, task, StreamLog(task.lines) if task.ended else live.stream, watch.stream
             )
         return views.with_outcome(report, task, self._context.me.name) if report.status in ENDS else report
+
+
+def _session_of(caller: SwarmId, request: HostedRequest, known: Task | None) -> str:
+    """Return the key of a request's session, or "" if it has none."""
+    if (work := request.work) is not None:
+        return work.session and session_key(work.type, work.session, caller)
+    return known.session_key if known is not None and known.terms.caller == caller else ""
 
 
 def _is_same(task: Task, work: HostedWork) -> bool:

@@ -28,7 +28,9 @@ from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import Event, Plan, Question
 from lending.protocol.config import config_of
 from lending.protocol.effects.archive_io import (
+    NEVER_EXPIRES,
     SESSION_HEAD,
+    SESSION_PREFIX,
     STEP_PREFIX,
     ArchivedEffect,
     ArchivedTask,
@@ -595,7 +597,7 @@ class TaskStore(Service):
         self._writing = WriteArchive(
             tasks=tuple(map(_for_archive, self._unarchived.values())),
             effects=tuple(
-                ArchivedEffect(effect.task_key, effect.key, wall_ms, cbor.encode_struct(effect))
+                _effect_for_archive(effect, wall_ms)
                 for effect in self._effects.values()
                 if effect.step or effect.task_key not in self._by_key or self._by_key[effect.task_key].ended
             ),
@@ -667,6 +669,12 @@ class TaskStore(Service):
                 del self._by_key[task.key]
         for key in archived.effects:
             self._effects.pop(key, None)
+
+
+def _effect_for_archive(effect: Effect, wall_ms: int) -> ArchivedEffect:
+    is_pending_removal = effect.task_key.startswith(SESSION_PREFIX) and not effect.done
+    at_ms = NEVER_EXPIRES if is_pending_removal else wall_ms
+    return ArchivedEffect(effect.task_key, effect.key, at_ms, cbor.encode_struct(effect))
 
 
 def _decoded(decoder: msgpack.Decoder[_Part], data: bytes, with_id: bytes) -> _Part:

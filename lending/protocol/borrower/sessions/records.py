@@ -20,6 +20,7 @@ from wire.time import Instant
 
 NO_STATE = b"null"
 SLOTS = "state0", "state1"
+MAX_REMOVALS = 16  # that a session remembers
 
 
 class Head(Struct, frozen=True, array_like=True, kw_only=True):
@@ -33,7 +34,30 @@ class Head(Struct, frozen=True, array_like=True, kw_only=True):
     size: int = 0  # of the state; 0 if no task has stored one
     may_be_running: bool = False  # that task ended before its lender reported the end of its run
     owner: bytes = b""  # the swarm whose hosted agent has the session's state
-    was_removed: bool = False  # an owner may have the state from before a removal, until a task succeeds
+    was_removed: bool = False  # the next request to an owner must carry the removal
+    removals: tuple[int, ...] = ()  # the IDs of the latest removals, which are increasing timestamps
+    removed_from: tuple[bytes, ...] = ()  # the owners that had the state, and have not confirmed its removal
+    applied_removals: tuple[int, ...] = ()  # at an owner: the highest IDs of the caller's removals, sorted
+
+    def removed(self, wall_ms: int, applies: tuple[int, ...]) -> Head:
+        """Return the head after a removal. At an owner, `applies` has the IDs that the caller has sent."""
+        id_ = max(wall_ms, 1 + max(self.removals, default=0))
+        return Head(
+            turn=self.turn,
+            updated_ms=wall_ms,
+            was_removed=True,
+            removals=(*self.removals, id_)[-MAX_REMOVALS:],
+            removed_from=tuple(sorted({*self.removed_from, self.owner} - {b""})),
+            applied_removals=tuple(sorted({*self.applied_removals, *applies}))[-MAX_REMOVALS:],
+        )
+
+
+def is_applied(removal: int, applied: tuple[int, ...]) -> bool:
+    """Return True if an owner's `applied_removals` include a removal, or did until newer ones replaced it.
+
+    A lower ID alone does not show this, because the caller's clock may have been set back.
+    """
+    return removal in applied or (len(applied) == MAX_REMOVALS and removal < applied[0])
 
 
 _HEAD = msgpack.Decoder(Head)
@@ -52,7 +76,9 @@ class SessionRecords:
         return _NOT_COPIED if is_expected(self._store, key) else Head()
 
     def write_head(self, key: str, head: Head, now: Instant, out: Outbox) -> None:
-        self._write(key, SESSION_HEAD, msgpack.encode(head), now, out)
+        # A head must not expire before its removal is confirmed. One with a local state expires with that state.
+        expires = not head.removed_from or bool(head.size)
+        self._write(key, SESSION_HEAD, msgpack.encode(head), now, out, expires=expires)
 
     def read_state(self, key: str, head: Head) -> bytes | None:
         """Return the state as JSON, or None if it is missing, as on a backup that took over during a copy."""
@@ -77,17 +103,18 @@ class SessionRecords:
             self._write(key, SLOTS[head.slot], b"", now, out)
         return switched
 
-    def remove(self, key: str, head: Head, wall_ms: int, now: Instant, out: Outbox) -> Head:
-        """Erase a session. An empty head remains until it expires, so that a backup learns of the removal."""
-        self.write_head(key, empty := Head(turn=head.turn, updated_ms=wall_ms, was_removed=True), now, out)
+    def remove(self, key: str, empty: Head, now: Instant, out: Outbox) -> None:
+        """Erase a session. The head `empty` remains, so that backups and owners learn of the removal."""
+        self.write_head(key, empty, now, out)
         for slot in SLOTS:
             self._write(key, slot, b"", now, out)
-        return empty
 
     def _read(self, key: str, name: str) -> bytes | None:
         effect = self._store.effect(key, name)
         return None if effect is None or effect.step is None else effect.step.result.value
 
-    def _write(self, key: str, name: str, data: bytes, now: Instant, out: Outbox, run: str = "") -> None:
+    def _write(
+        self, key: str, name: str, data: bytes, now: Instant, out: Outbox, run: str = "", *, expires: bool = True
+    ) -> None:
         step = StoredStep(StepResult(data, run, "session"), 0, 0)  # `Effect.run` is a grant, which never changes
-        self._store.save_effect(Effect(task_key=key, key=name, run="", number=0, done=True, step=step), now, out)
+        self._store.save_effect(Effect(task_key=key, key=name, run="", number=0, done=expires, step=step), now, out)

@@ -11,6 +11,7 @@ the state, the task, the session's head. The task's record is the commit point: 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,6 +22,7 @@ from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import STOP_MS, Task
 from lending.protocol.borrower.sessions.records import Head, SessionRecords
 from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.effects.archive_io import session_key
 from lending.protocol.messages.step_messages import state_digest
 from lending.protocol.messages.task_messages import TaskResult
 from mesh.protocol.core.context import Context
@@ -89,13 +91,24 @@ class SessionTurns:
         what = "the previous task to stop" if holder is None else holder.label
         return Coded(Code.WAITS_FOR_SESSION, f"it waits for {what} in its session")
 
-    def remove(self, key: str, now: Instant, out: Outbox) -> bool:
-        """Erase a session that has no open tasks. Return False if it does not exist. Raises StoreError."""
+    def remove(self, key: str, now: Instant, out: Outbox, applies: tuple[int, ...] = ()) -> bool:
+        """Erase a session that has no open tasks. Return False if this node did not have it. Raises StoreError.
+
+        The removal is recorded even then: after a restore or a takeover, an owner may have the session.
+        """
         line = self._lines.get(key, _Line())
-        if not self._write_head(key, line, now, out) or not (head := self._head(key, line)).task:
-            return False
-        line.head = self.records.remove(key, head, self._context.wall_ms(now), now, out)
-        return True
+        self._end_turn(key, line, now, out)
+        head = self._head(key, line)
+        line.head = head.removed(self._context.wall_ms(now), applies)
+        self.records.remove(key, line.head, now, out)
+        return bool(head.task)
+
+    def confirm_removal(self, key: str, owner: bytes, now: Instant, out: Outbox) -> None:
+        """Record that `owner` has applied a session's latest removal. Raises StoreError."""
+        head = self._head(key, line := self._lines.get(key, _Line()))
+        others = tuple(one for one in head.removed_from if one != owner)
+        line.head = replace(head, was_removed=False, removed_from=others)
+        self.records.write_head(key, line.head, now, out)
 
     # taking turns
 
@@ -150,8 +163,24 @@ class SessionTurns:
 
     def head_of(self, task: Task) -> Head:
         """Return the head of a task's session. It is empty if the task has none. Raises StoreError."""
-        key = task.session_key
-        return self._head(key, self._lines.get(key, _Line())) if key else Head()
+        return self.read_head(task.session_key) if task.terms.session else Head()
+
+    def read_head(self, key: str) -> Head:
+        """Raises StoreError."""
+        return self._head(key, self._lines.get(key, _Line()))
+
+    def is_name_taken(self, task: Task, owner: bytes) -> bool:
+        """Return True if `owner` has a session of the same name that serves another caller. Raises StoreError.
+
+        A hosted agent has separate sessions for each of its callers, but is itself a single caller to `owner`.
+        """
+        prefix = session_key(task.type, task.terms.session, b"")
+        keys = {*self._store.session_keys(prefix, "", sys.maxsize), *(k for k in self._lines if k.startswith(prefix))}
+        for key in sorted(keys - {task.session_key}):
+            head, holder = self.read_head(key), self.holder(key)
+            if owner in (head.owner, *head.removed_from) or (holder is not None and holder.terms.owner == owner):
+                return True
+        return False
 
     def read_state(self, task: Task) -> bytes | None:
         """Return the state that a task started from, or None if this node no longer has it. Raises StoreError."""
@@ -208,25 +237,26 @@ class SessionTurns:
 
     def _write_head(self, key: str, line: _Line, now: Instant, out: Outbox) -> bool:
         """Record the end of the line's holder, if it has ended. Return False if the archive cannot be read."""
-        if (task := line.holder) is None or not task.ended:
-            return True
         try:
-            head, state = self._head(key, line), line.new_state
-            if state is None and task.state is TaskState.DONE:  # a crash may have followed `before_end`
-                state = self.records.read_spare(task, head)
+            self._end_turn(key, line, now, out)
         except StoreError:
             return False
+        return True
+
+    def _end_turn(self, key: str, line: _Line, now: Instant, out: Outbox) -> None:
+        if (task := line.holder) is None or not task.ended:
+            return
+        head, state = self._head(key, line), line.new_state
+        if state is None and task.state is TaskState.DONE:  # a crash may have followed `before_end`
+            state = self.records.read_spare(task, head)
         line.holder = line.new_state = None
         if head.turn < task.terms.turn:
             ended = replace(head, turn=task.terms.turn, task=task.id, updated_ms=task.ended_ms)
-            was_removed = head.was_removed and task.state is not TaskState.DONE
-            ended = replace(ended, owner=head.owner or task.terms.owner, was_removed=was_removed)
-            line.head = replace(ended, may_be_running=_may_be_running(task))
+            line.head = replace(ended, owner=head.owner or task.terms.owner, may_be_running=_may_be_running(task))
             if state is None:
                 self.records.write_head(key, line.head, now, out)
             else:
                 line.head = self.records.switch_state(key, line.head, state, now, out)
-        return True
 
 
 def _rank(task: Task) -> tuple[bool, bool, int]:
