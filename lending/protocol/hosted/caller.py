@@ -438,9 +438,7 @@ class HostedCalls(Service):
         if blocker is None or task is None or blocker.key in self._calls or blocker.id == call.lost:
             return False
         if self._store.with_key(blocker.key) is None:
-            why = (
-                f"{task.at} still had an earlier turn with the key {blocker.key!r}, which this node has lost"
-            )
+            why = f"{task.at} still had an earlier turn with the key {blocker.key!r}, which this node has lost"
             task.warn(Code.TURN_LOST, f"{why}, and was asked to cancel it: submit it again if you still need it")
             self._store.save(task, now)
         call.lost = blocker.id
