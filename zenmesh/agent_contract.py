@@ -31,6 +31,10 @@ MESSAGE = f"{TIMER}\x1fmessage:"  # starts the name of a message. A wait for one
 HISTORY = f"{_RESERVED}history:"  # starts the name of a page of the task's history
 HAS_HANDLERS = f"{HISTORY}handlers"  # the worker has registered a cancellation handler
 CANCELLED = f"{HISTORY}cancelled"  # the borrower has started a task that runs those handlers
+WARNING = f"{HISTORY}warning:"  # starts the name of a replay warning. A borrower that shows it answers with `found`
+ACCEPTED = f"{HISTORY}accepted:"  # followed by a task ID: a person has accepted the warning that stopped that task
+MAX_WARNINGS = 20  # replay warnings that a task lists
+MAX_WARNING = 1000  # characters
 
 
 def page_name(number: int) -> str:

@@ -105,6 +105,23 @@ class Code(StrEnum):
     BACKUP_BEHIND = auto()
     LIMIT_UNENFORCED = auto()
 
+    # replay warnings, which a worker adds to its task
+    ACTION_SKIPPED = auto()
+    CALL_REPLACED = auto()
+    STALE_ANSWER = auto()
+    ORDER_CHANGED = auto()
+    FAILURE_RETRIED = auto()
+    CHANGE_LOST = auto()
+    OUTCOME_CHANGED = auto()
+    MESSAGE_IGNORED = auto()
+    MESSAGE_SKIPPED = auto()
+    INPUT_IGNORED = auto()
+    TOOL_CHANGE_LOST = auto()
+    TOOL_RESULT_REUSED = auto()
+    TOOL_ERROR_HIDDEN = auto()
+    RUNS_AMBIGUOUS = auto()
+    NOT_DURABLE = auto()
+
     # client warnings
     LEFT_OUT = auto()
     IGNORED_FILES = auto()
@@ -180,6 +197,7 @@ class Code(StrEnum):
     OTHER_PEER = auto()
 
 
+OF_REPLAY = tuple(Code)[list(Code).index(Code.ACTION_SKIPPED) : list(Code).index(Code.LEFT_OUT)]
 OF_FILES = (Code.LEFT_OUT, Code.IGNORED_FILES)  # warnings about files that were not transferred
 
 
