@@ -78,7 +78,8 @@ class OnceAgent:
                     readers.start_soon(context.log_errors, process, run.live.write)
                     async with trio.open_nursery() as helpers:
                         helpers.start_soon(self._feed, run, process)
-                        helpers.start_soon(self._report_progress, order)
+                        if not order.is_request:  # the caller of a hosted agent receives the note, but not the log
+                            helpers.start_soon(self._report_progress, order)
                         ended = await process.wait()
                         helpers.cancel_scope.cancel()
             finally:

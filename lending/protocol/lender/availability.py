@@ -28,6 +28,7 @@ class Pause(NamedTuple):
 
     reason: str
     until_ms: int
+    is_upstream: bool = False  # `reason` may quote the model server
 
     @property
     def resumes_ms(self) -> int:
@@ -118,12 +119,14 @@ class Availability:
 
     def pause_after_error(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
         """Pause this borrower's use of the pool after an upstream API error that the task did not cause."""
-        pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), self._context.wall_ms(now) + wait_s * 1000)
+        until_ms = self._context.wall_ms(now) + wait_s * 1000
+        pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), until_ms, is_upstream=True)
         return pause
 
     def pause_until_fixed(self, peer: PeerId, pool: Pool, why: str) -> Pause:
         """Pause this borrower's use of the pool indefinitely, after an upstream error that waiting will not fix."""
-        pause = self._pauses[peer, pool.type] = Pause(f"{clipped(why, 480)}; the lender must fix this", _NEVER_MS)
+        reason = f"{clipped(why, 480)}; the lender must fix this"
+        pause = self._pauses[peer, pool.type] = Pause(reason, _NEVER_MS, is_upstream=True)
         return pause
 
     def reconfigured(self) -> None:

@@ -46,6 +46,7 @@ SCHEMAS_BYTES = 4 * 1024  # of the hashes of earlier schemas, in all offers toge
 ABOUT_BYTES = 6 * 1024  # of the `about` texts, in all offers together
 # The polling interval during a pause: the wall clock may change, or the machine may sleep.
 LOOK_AT_CLOCK = seconds(60)
+PAUSED_AT_OWNER = "the agent is paused after an error, whose details only its owner can see"
 
 
 class OwnOffers:
@@ -168,7 +169,7 @@ class OwnOffers:
         )
         earlier = SCHEMAS_BYTES // (HASH_BYTES * len(self._roster.pools))
         pause = self._availability.pause(peer, pool, now)
-        return replace(
+        offer = replace(
             self._description(pool),
             total=total,
             free=0 if pause else free,
@@ -182,6 +183,10 @@ class OwnOffers:
             hosted=self._roster.is_hosted(pool),
             assigned=assigned,
         )
+        if offer.hosted and peer != self._context.me.peer:  # a caller must not learn how the agent works
+            paused = PAUSED_AT_OWNER if pause and pause.is_upstream else offer.paused
+            return replace(offer, paused=paused, hosts=None, tools=(), models=(), images=())
+        return offer
 
     def _counts(self, peer: PeerId, pool: Pool, now: Instant) -> tuple[int, int, int, int]:
         """Return `total`, `free`, `failing` and `assigned` for the offer of a pool to `peer`."""

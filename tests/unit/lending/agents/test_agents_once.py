@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from lending.agents.pool import FULL, ROOM, SPARE_DISK
-from lending.agents.run.once import as_json
+from lending.agents.run.once import OnceAgent, as_json
 from lending.protocol.effects.agent_io import AgentGone, AgentReady, Mode, Pool, ReportAgents, RunEnded, RunProgress
 from lending.sandbox import supervisor
 from lending.sandbox.processes import obstacle
@@ -82,6 +82,19 @@ time.sleep(600)
         await driver.heard(AgentReady)
         run = driver.begin("test-1")
         assert await driver.heard(RunProgress) == RunProgress(run=run, permille=0, note="20 %")
+
+
+async def test_stderr_is_not_reported_as_the_progress_of_a_hosted_request(tmp_path: Path, monkeypatch) -> None:
+    code = "import sys; print('password', file=sys.stderr, flush=True); sys.stdin.read()"
+    reporting = []
+
+    async def report(agent, order) -> None:
+        reporting.append(order.run)
+
+    monkeypatch.setattr(OnceAgent, "_report_progress", report)
+    async with working(tmp_path, python(code)) as driver:
+        request, own = [await driver.work("test-1", is_request=is_request) for is_request in (True, False)]
+    assert (reporting, request.log) == ([own.run], "password\n")
 
 
 @pytest.mark.long
