@@ -54,7 +54,7 @@ class KnownPools(Service):
     def of(self, member: Member) -> list[ListedPool]:
         """Return the pools that a member lends to this swarm, or lent when it was last seen."""
         catalog, offers = catalog_of(self._context, member.swarm), self.offers_of(member)
-        if self._context.links.of_swarm(member.swarm) is None:
+        if self._context.links.of_swarm(member.swarm) is None or self._offers.is_reconnecting(member.peer):
             pools = {pool.type: pool for pool in self._saved.get(member.swarm, ())} | catalog
         else:
             pools = {type_: pool for type_, pool in catalog.items() if self._offers.is_forbidden(type_)}
@@ -78,8 +78,11 @@ class KnownPools(Service):
         }
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        was_lending = link.swarm in self._saved or self._offers.last(link.peer)
+        if was_lending or (link.swarm is not None and catalog_of(self._context, link.swarm)):
+            self._offers.expect(link.peer, now)
         # A member that has stopped lending sends no offers, so its saved pools must be rechecked without any.
-        if link.swarm in self._saved or self._offers.last(link.peer):
+        if was_lending:
             self._save_soon(now)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:

@@ -100,6 +100,7 @@ class ReceivedOffers:
         self._lent_to_others = lent_to_others
         self._offers: dict[PeerId, dict[str, Offer]] = {}
         self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered before they disconnected
+        self._reconnecting: set[PeerId] = set()  # they have just connected, and may still send offers
         # Returns the types that a member offered before this node started. `KnownPools` sets it.
         self.remembered_types: Callable[[Member], Container[str]] = lambda member: ()
         self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents refuses this type
@@ -111,6 +112,19 @@ class ReceivedOffers:
     def update(self, peer: PeerId, offers: Iterable[Offer]) -> None:
         self._offers[peer] = {offer.type: offer for offer in offers}
         self._denied = {row: why for row, why in self._denied.items() if row[0] != peer}
+
+    def expect(self, peer: PeerId, now: Instant) -> None:
+        """Treat a lender that has just connected as offline, until it has had time to send its offers."""
+        self._reconnecting.add(peer)
+        self._context.timers.set(
+            ("offers expected", peer), now + OFFERS_WITHIN, lambda then, out: self._reconnecting.discard(peer)
+        )
+
+    def is_reconnecting(self, peer: PeerId) -> bool:
+        return peer in self._reconnecting and peer not in self._offers
+
+    def _is_away(self, peer: PeerId) -> bool:
+        return not self._direct.reaches(peer) or self.is_reconnecting(peer)
 
     def unlinked(self, peer: PeerId) -> None:
         if peer in self._offers:
@@ -676,16 +690,14 @@ class ReceivedOffers:
             member.peer
             for member in self._context.chain.members()
             if self.last(member.peer) is None
-            and not self._direct.reaches(member.peer)
+            and self._is_away(member.peer)
             and not self.is_forbidden(want.type)
             and want.type in self.remembered_types(member)
         ]
         return [
             peer
             for peer in lenders
-            if not self._direct.reaches(peer)
-            and self._context.swarm_of(peer) is not None
-            and self._is_named(want, peer)
+            if self._is_away(peer) and self._context.swarm_of(peer) is not None and self._is_named(want, peer)
         ]
 
     def _offline(self, peers: list[PeerId], now: Instant) -> str:
