@@ -423,7 +423,10 @@ class Client:
 
     def remove_tasks(self, ids: Sequence[str]) -> int:
         """Delete up to 1,000 finished tasks, with their subtasks, results and keys. Return the number deleted."""
-        return int(self.call("task/rm", {"tasks": ids})["removed"]) if ids else 0
+        removed = self.call("task/rm", {"tasks": ids}) if ids else {"removed": 0}
+        for warning in removed.get("warnings", ()):
+            self._session.warn(warning)
+        return int(removed["removed"])
 
     def map(
         self,

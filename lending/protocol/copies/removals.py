@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from lending.protocol.borrower.api.failures import keep_resolved
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.notices import TasksRemoved
+from lending.protocol.borrower.records.attempt import Attempt
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import ENDED, Task
 from lending.protocol.commands.task_commands import MAX_WAIT_S, Id, TaskRemove, TaskState
@@ -314,6 +315,9 @@ class Removals(Service):
             return
         queen = self._context.successors().get(self._context.me.peer)
         yield from self._ask_queen(removal, tasks, queen, now)
+        for owner in {one.swarm: None for task in tasks for one in task.attempts if _was_hosted(task, one)}:
+            why = f"{owner} hosts the agent, and keeps its own record of each request, including the input"
+            removal.warnings.append(f"{why}: ask {owner} to delete that")
         named = tuple(dict.fromkeys(map(_conversation, tasks))) if removal.withdraws else ()
         for peer in self._backups():
             yield replace(self._request(peer, _backup_name(peer), ids, (), now), whole=named)
@@ -387,11 +391,12 @@ class Removals(Service):
         return request.swarm != _backup_name(request.lender) or self._context.swarm_of(request.lender) is not None
 
     def _lenders(self, task: Task) -> dict[PeerId, str]:
-        """Return the nodes that received a task or its conversation, with their names."""
+        """Return the nodes that received a task or its conversation, with their names. An owner is not a lender."""
         if not self._context.speaks_for(self._context.me.peer) or (task.copied and self._context.backup()):
             return {}  # only the queen may ask them
         last = {PeerId(peer): self._context.name_of_peer(PeerId(peer)) for peer in (task.lender, task.keeper) if peer}
-        return last | {PeerId(attempt.lender): attempt.swarm for attempt in task.attempts}
+        last = {} if task.attempts and _was_hosted(task, task.attempts[-1]) else last
+        return last | {PeerId(one.lender): one.swarm for one in task.attempts if not _was_hosted(task, one)}
 
     def _erase(self, removal: _Removal, now: Instant, out: Outbox, again: Sequence[str] = ()) -> None:
         """Erase the removed tasks' remaining data on this node: free archive space, chunks and journal records.
@@ -463,6 +468,11 @@ class Removals(Service):
 
 def _backup_name(peer: PeerId) -> str:
     return f"the backup {peer[-8:]}"
+
+
+def _was_hosted(task: Task, attempt: Attempt) -> bool:
+    """An owner does not name its agent, so the attempt has the type instead of a name such as `refund-1`."""
+    return attempt.agent == task.type
 
 
 def _nothing(now: Instant, out: Outbox) -> None:

@@ -3,15 +3,28 @@
 import pytest
 
 from lending.protocol.borrower.api.tree import ShowTree
-from lending.protocol.commands.task_commands import Drain, RequestAgents, TaskAnswer, TaskLogs, TaskStream, TaskSubmit
+from lending.protocol.borrower.leases.offers import Requirements
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import (
+    Drain,
+    GetAgents,
+    RequestAgents,
+    TaskAnswer,
+    TaskLogs,
+    TaskRemove,
+    TaskStream,
+    TaskSubmit,
+)
 from lending.protocol.common.streams import Written
 from lending.protocol.effects.agent_io import AgentReady, RunOutput, RunProgress, StepAsked, StepResult
 from lending.protocol.hosted.messages import HostedAnswer, HostedRequest
 from mesh.protocol.features import Feature
 from tests.support.borrower import pool, refused, submit, wait
 from tests.support.hosting import World, hosted
-from tests.support.lenders import ask, forge, tell
+from tests.support.lenders import ask, forge, restart, tell
+from tests.support.outcomes import mentions
 from wire.ids import sha256
+from wire.time import SECOND
 from wire.types import MessageType
 
 
@@ -170,3 +183,42 @@ def test_an_older_node_is_not_offered_a_hosted_agent():
     link.features = tuple(one for one in link.features if one != Feature.HOSTED)
     tell(world.sim, "beta", AgentReady(agent="indexer-1", type="indexer"))
     assert refused(world.sim, "alpha", TaskSubmit(type="indexer")).message.code == "unknown_agent_type"
+
+
+def test_the_offer_and_a_refusal_do_not_reveal_the_pools_hosts_or_its_model_servers_error():
+    world = World(beta=(hosted(allow_hosts=("SECRET.test:443",), tools=("/bin/SECRET",), model_api="openai"),))
+    heard, world.agents.takes = overheard(world), SECOND
+    world.agents.ends = lambda run: {"value": None, "error": "SECRET", "lost": True, "trouble": True}
+    submit(world.sim)
+    world.run(5)
+    (offer,) = ask(world.sim, "alpha", GetAgents())["offers"]
+    assert (bool(offer["paused"]), offer["hosts"], offer["tools"]) == (True, None, [])
+    assert "paused" in world.show(submit(world.sim))["reason"]
+    assert b"paused" in heard
+    assert b"SECRET" not in heard
+
+
+def test_removing_a_request_says_that_the_owner_keeps_its_record():
+    world = World()
+    task = wait(world.sim, submit(world.sim))
+    removed = ask(world.sim, "alpha", TaskRemove(tasks=(task["id"],)))
+    assert (removed["removed"], removed["lenders"], len(world.tasks())) == (1, [], 1)
+    assert mentions(removed["warnings"][0], "beta", "keeps")
+
+
+@pytest.mark.parametrize("has_forgotten", [False, True], ids=["running caller", "restarted caller"])
+def test_a_request_is_accepted_until_the_returning_owner_has_sent_its_offers(has_forgotten):
+    world = World(beta=(hosted(lend_to=("alpha",)),))
+    world.run(1)
+    world.cut()
+    world.run(60)
+    if has_forgotten:
+        restart(world.sim, "alpha")
+        world.run(60)
+    alpha, beta = world.sim.node("alpha"), world.sim["beta"].peer
+    world.sim.world.heal()
+    world.sim.world.run_until(lambda: (link := alpha.context.links.get(beta)) and link.established, 120 * SECOND)
+    offers = alpha.services.find(Tasks).offers
+    assert not offers.current(beta)
+    assert offers.refusal(Requirements("", "indexer"), world.sim.world.now) is None
+    assert offers.refusal(Requirements("", "indexxer"), world.sim.world.now) is not None
