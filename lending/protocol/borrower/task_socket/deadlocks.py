@@ -4,12 +4,15 @@ The search starts with all tasks that are blocked in a call, and repeatedly drop
 Any tasks that remain are deadlocked. To break the deadlock, the node fails the queued subtasks of the newest
 deadlocked task. That task then receives an error, and the other tasks can continue.
 
-This node sees only its own tasks, so it cannot detect a deadlock among the tasks of several borrowers.
+This node sees only its own tasks, so it cannot detect a deadlock among the tasks of several borrowers, unless they
+call each other as hosted agents (`lending.protocol.hosted.deadlocks`).
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
+from typing import NamedTuple
 
 from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.records.task import Task
@@ -22,6 +25,14 @@ from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
 
 CHECK_EVERY = seconds(1)
+CHECK_SOON = seconds(0.1)
+
+
+class Waits(NamedTuple):
+    """The running tasks that are blocked in a call, and their subtasks, both by the ID of the blocked task."""
+
+    blocked: dict[str, Task]
+    awaited: dict[str, list[Task]]
 
 
 class Deadlocks:
@@ -32,6 +43,8 @@ class Deadlocks:
         self._offers = offers
         self._tasks = tasks
         self._waiting: dict[int, Task] = {}  # by request
+        # These run after each check that has found no deadlock, including the first one without a blocked task.
+        self.observers: list[Callable[[Waits, Instant, Outbox], None]] = []
 
     def watch(self, request_id: int, parent: Task, now: Instant) -> None:
         """Start checking for deadlocks that involve this call from `parent`.
@@ -42,6 +55,11 @@ class Deadlocks:
             if not self._waiting:
                 self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)
             self._waiting[request_id] = parent
+
+    def check_soon(self, now: Instant) -> None:
+        """Bring the next check forward, because another node has reported what a subtask is waiting for."""
+        if (planned := self._context.timers.when("deadlocks")) is not None and planned > now + CHECK_SOON:
+            self._context.timers.set("deadlocks", now + CHECK_SOON, self._check)
 
     def _check(self, now: Instant, out: Outbox) -> None:
         awaited: dict[str, list[Task]] = {}
@@ -54,10 +72,15 @@ class Deadlocks:
         if self._waiting:
             self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)
         blocked = {parent.id: parent for parent in self._waiting.values()}
+        waits = Waits(blocked, awaited)
         while len(stuck := self._still_stuck(blocked, awaited)) < len(blocked):
             blocked = stuck
         youngest = max(blocked.values(), key=lambda parent: parent.number, default=None)
-        for task in () if youngest is None else awaited[youngest.id]:
+        if youngest is None:
+            for observe in self.observers:
+                observe(waits, now, out)
+            return
+        for task in awaited[youngest.id]:
             why = (
                 f"deadlock: every {task.type} agent that could run this task is held by a task that is waiting for a"
                 " subtask"
@@ -74,12 +97,13 @@ class Deadlocks:
             if (group := self._tasks.queue.group_of(task)) is None:
                 return task.id in blocked
             if id(group) not in starved:
-                starved[id(group)] = self._is_starved(group, blocked)
+                starved[id(group)] = self.is_starved(group, blocked)
             return starved[id(group)]
 
         return {id_: parent for id_, parent in blocked.items() if all(map(is_stuck, awaited[id_]))}
 
-    def _is_starved(self, group: Group, blocked: dict[str, Task]) -> bool:
+    def is_starved(self, group: Group, blocked: dict[str, Task]) -> bool:
+        """Return True if the blocked tasks hold every agent that the group could use."""
         held = Counter((parent.lender, parent.type) for parent in blocked.values())
         runs = {parent.run for parent in blocked.values()}
         pools = [(peer, offer) for peer, offer in self._offers.matching(group.want) if offer.total]
