@@ -101,6 +101,7 @@ class Code(StrEnum):
     ANSWER_UNUSED = auto()
     TURN_LOST = auto()
     MESSAGES_UNRECEIVED = auto()
+    FIELDS_IGNORED = auto()
     MESSAGES_LOST = auto()
     BACKUP_BEHIND = auto()
     LIMIT_UNENFORCED = auto()

@@ -2,7 +2,8 @@
 
 A pool *honors* its current schema, and each earlier one that the current one is compatible with. A task that was
 submitted for a schema runs only in a pool that honors it. A task that began under a schema may also continue in
-another pool, provided that its input fits there. Any task's input is checked for fields that the pool has removed.
+another pool, provided that its input fits there. Any task's input is checked for fields that the pool has removed,
+and the input of a task with a schema for all fields that the pool ignores.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ class PublishedSchemas:
         self._honored: dict[str, tuple[bytes, ...]] = {}  # hashes, the current one first
         self._history: dict[str, list[bytes]] = {}  # the newest first
         self._removed: dict[str, RemovedFields] = {}  # if the current schema does not honor all earlier ones
+        self._undeclared: dict[str, RemovedFields] = {}  # if the agent ignores the fields that its schema lacks
 
     def restore(self, body: bytes) -> None:
         record = cbor.decode_as(body, SchemaRecord)
@@ -73,6 +75,9 @@ class PublishedSchemas:
         self._current[type_] = text
         self._honored[type_] = honored = honored_by(text, self.history(type_))
         self._removed.pop(type_, None)
+        self._undeclared.pop(type_, None)
+        if self.ignores_undeclared(type_) and (declared := parse_schema(text).input):
+            self._undeclared[type_] = RemovedFields(declared, [declared])
         if text and (replaced := [one for one in self.history(type_) if hash_schema(one) not in honored]):
             current, *earlier = (parse_schema(one).input or {} for one in (text, *replaced))
             self._removed[type_] = RemovedFields(current, earlier)
@@ -106,13 +111,21 @@ class PublishedSchemas:
         return f"its agents of type {type_} have a different schema: {problems[0]}" if problems else ""
 
     def why_outdated(self, type_: str, order: TaskOrder, began: bytes | None) -> str:
-        """Return which fields of an order's input an earlier release declared and the current one lacks, or ""."""
-        removed, is_protected = self._removed.get(type_), order.schema or began in self.honored(type_)
-        if removed is None or is_protected or order.raw or not self.current(type_):
+        """Return which fields of an order's input an earlier release declared and the current one lacks, or "".
+
+        An order with a schema asks for its whole input to be read, so any ignored field counts.
+        """
+        if order.raw or not self.current(type_) or (began in self.honored(type_) and not order.schema):
             return ""
-        paths = [escaped(path[:MAX_PROBLEM]) for path in islice(removed.find(order.input), NAMED_FIELDS + 1)]
+        if order.schema and type_ in self._undeclared:
+            found, what = self._undeclared[type_].find(order.input, never_declared=True), "ignores"
+        elif type_ in self._removed:
+            found, what = self._removed[type_].find(order.input), "no longer declares"
+        else:
+            return ""
+        paths = [escaped(path[:MAX_PROBLEM]) for path in islice(found, NAMED_FIELDS + 1)]
         fields = ", ".join(paths[:NAMED_FIELDS]) + (", …" if paths[NAMED_FIELDS:] else "")
-        return fields and f"the input has fields that the agent no longer declares: {fields}"
+        return fields and f"the input has fields that the agent {what}: {fields}"
 
     def ignores_undeclared(self, type_: str) -> bool:
         """Return True if a pool's agent is certain to ignore the input fields that its schema lacks."""

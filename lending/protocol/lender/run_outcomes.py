@@ -83,6 +83,7 @@ class RunOutcomes:
             others_wait=self._wanted_back(run.lent, now),
             exit_status=ended.exit_status,
             warning="; ".join(filter(None, (run.warning, ended.warning)))[:512],
+            input_warning=run.warning[:512] if run.order.schema or run.order.request_key else "",
             output=ended.output,
             output_files=ended.output_files,
             check=ended.check,

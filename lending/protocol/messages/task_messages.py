@@ -628,6 +628,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     # The `state_digest` of the session's new state, which the run has sent as a step. Empty if it is unchanged.
     session_state: Annotated[bytes, Meta(max_length=16)] = b""
     shows_error: bool = False  # the caller of a hosted agent may read `error`
+    input_warning: Sentence = ""  # the start of `warning`, if that names fields of the input that the agent ignores
 
     EARLIER_FIELDS = 16
 

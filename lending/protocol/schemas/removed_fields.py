@@ -52,15 +52,19 @@ class RemovedFields:
         self._places: dict[tuple[int, ...], _Place] = {}  # by the identities of their subschemas
         self._inner: dict[tuple[_Place, str | int | None], _Place | None] = {}
 
-    def find(self, data: bytes) -> Iterator[str]:
-        """Yield the path of each removed field in a JSON input, outermost first. Invalid JSON has none."""
+    def find(self, data: bytes, *, never_declared: bool = False) -> Iterator[str]:
+        """Yield the path of each removed field in a JSON input, outermost first. Invalid JSON has none.
+
+        With `never_declared`, a field counts even if no earlier schema had it.
+        """
         try:
             pending: list[tuple[str, Any, _Place, _Place]] = [("", msgspec.json.decode(data), *self._top)]
         except (ValueError, msgspec.MsgspecError, RecursionError):
             return
         for prefix, value, now, before in pending:
             for key, item in _entries(value):
-                if key in before.fields and key not in now.fields and not now.reads_any_field:
+                counts = isinstance(key, str) if never_declared else key in before.fields
+                if counts and key not in now.fields and not now.reads_any_field:
                     yield f"{prefix}{key}"
                 elif (
                     isinstance(item, dict | list)

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.common.error_types import with_type
+from lending.protocol.common.task_events import escaped
 from lending.protocol.messages.task_messages import TaskResult
 from mesh.protocol.features import Feature, needed_for
 from zenmesh.codes import Code, Coded
@@ -28,8 +29,9 @@ def keep_result(task: Task, result: TaskResult) -> None:
         task.result_files = result.files
     if result.shows_error:
         task.terms = replace(task.terms, shows_error=True)
-    if result.warning:
-        task.warn(Code.LENDER_WARNING, f"the lender reports: {result.warning}")
+    task.warn(Code.FIELDS_IGNORED, escaped(result.input_warning))
+    if rest := result.warning.removeprefix(result.input_warning).removeprefix("; "):
+        task.warn(Code.LENDER_WARNING, f"the lender reports: {rest}")
     task.turn.keep_state(result)
 
 

@@ -186,9 +186,17 @@ class SubtaskSteps:
             }
             value = msgspec.json.encode(failure, enc_hook=str)
         result = StepResult(value, call.arguments, "call", failed, max(0, subtask.ended_ms - subtask.submitted_ms))
+        self._warn_of_ignored_fields(task, subtask, now)
         stored = self._steps.settle(task, request.name, result, now, out)
         self._store.mark_fetched(subtask, now)
         return stored
+
+    def _warn_of_ignored_fields(self, task: Task, subtask: Task, now: Instant) -> None:
+        """Repeat the warning on the calling task, because few users look at a subtask that has succeeded."""
+        for ignored in (one for one in subtask.own_warnings if one.code == Code.FIELDS_IGNORED):
+            code = Code.LENDER_WARNING if task.terms.request else Code.FIELDS_IGNORED  # a caller sees the latter
+            task.warn(code, f"in the call to {subtask.type!r} (task {subtask.id[:8]}), {ignored}")
+            self._store.save(task, now)
 
 
 def call_key(store: TaskStore, task: Task, name: str, arguments: str) -> str:

@@ -196,7 +196,21 @@ def test_a_rollback_does_not_affect_a_task_that_began_on_that_release(rollout, p
     for schema in (EXTENDED, OLD):
         tell(world.sim, "beta", SchemaDeployed(type="indexer", schema=schema))
     task = ended(world.sim, task)
-    assert (task["state"], task["attempt"], task["warnings"]) == ("DONE", 2, [])
+    assert (task["state"], task["attempt"], task["warning_codes"]) == ("DONE", 2, ["fields_ignored"] * bool(pin))
+
+
+@pytest.mark.parametrize(
+    ("schema", "input_", "ignored"),
+    [
+        (OLD, b'{"user": "u1"}', []),
+        (OLD, b'{"user": "u1", "usd": 5}', ["usd"]),
+        (json.dumps({**json.loads(OLD), "reads_undeclared": True}).encode(), b'{"usd": 5}', []),
+    ],
+)
+def test_a_task_with_a_schema_is_warned_of_any_ignored_field(rollout, schema, input_, ignored):
+    sim = rollout(beta=schema).sim
+    task = ended(sim, submit(sim, input=input_, schema=hashlib.sha256(schema).hexdigest()[:32]))
+    assert (task["state"], [one.rpartition(": ")[2] for one in task["warnings"]]) == ("DONE", ignored)
 
 
 def test_a_deploy_replaces_the_schema_while_the_agent_is_busy(rollout):
