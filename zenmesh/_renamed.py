@@ -334,6 +334,7 @@ MODULES = {
         for folder, names in _FILES.items()
         for name in names.split()
     },
+    "zenmesh.agent.values": "zenmesh.agent.conversion.typed_json",  # for a pickled `InvalidValue`
     "zenmesh.files.exposure": "zenmesh._exposure",
 }
 

@@ -24,6 +24,8 @@ _OBJECTS = ("model", "model-fields", "dataclass", "dataclass-args", "typed-dict"
 class InvalidValue(ValueError):
     """A value does not match its type. The message names the invalid fields, but does not quote their values."""
 
+    __module__ = "zenmesh.agent.values"  # the name in stored histories, which workers of other versions replay too
+
 
 def to_json(value: object, annotation: Any = Any, *, exact: bool = True, allow_masks: bool = True) -> Any:
     """Return a copy of `value` that consists only of JSON data. With an `annotation`, validate the value first.

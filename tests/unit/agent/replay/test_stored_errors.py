@@ -6,6 +6,7 @@ import datetime
 import enum
 import io
 import json
+import pickle
 import subprocess
 import traceback
 from contextlib import suppress
@@ -22,6 +23,7 @@ import pytest
 
 from zenmesh import TaskFailed
 from zenmesh.agent import Failed, Task
+from zenmesh.agent.conversion.typed_json import InvalidValue
 from zenmesh.agent.replay.stored_errors import describe_error, find_missing_class, rebuild_error
 from zenmesh.codes import Code, Coded
 from zenmesh.testing import run_worker
@@ -227,3 +229,13 @@ def test_a_class_that_no_longer_exists_is_reported() -> None:
     stored = describe_error(Declined(detail=1))
     stored["classes"][0][1] = "Renamed"
     assert (find_missing_class(stored), find_missing_class(describe_error(KeyError()))) == (f"{__name__}.Renamed", "")
+
+
+def test_invalid_value_keeps_the_name_that_earlier_releases_store() -> None:
+    classes = [["zenmesh.agent.values", "InvalidValue"], ["builtins", "ValueError"], ["builtins", "Exception"]]
+    stored = {"classes": classes, "text": "bad", "state": {"args": {"tuple": ["bad"]}}}
+    error = rebuild_error(stored, "step", pytest.fail)
+    assert type(error) is InvalidValue
+    assert find_missing_class(stored) == ""
+    assert describe_error(error) == stored
+    assert type(pickle.loads(pickle.dumps(error))) is InvalidValue
