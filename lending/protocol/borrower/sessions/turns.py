@@ -1,4 +1,4 @@
-"""Gives the tasks of a session their turns, and commits the session's state with each successful result.
+"""Runs the tasks of a session one at a time, and commits the session's state with each successful result.
 
     a task is ready ──► it joins its session's line ──► it has the turn ──it ends──► the next task has the turn
 
