@@ -6,7 +6,8 @@
     check: 1b7e…            SHA-256 (hex) of everything before this line
 
 To verify a file, the reader parses it, serializes the fields again and compares the bytes. The serialization is
-canonical, so every change is detected, even in whitespace and line endings.
+canonical, so every change is detected. `read` tolerates only another encoding, other line endings, and any number of
+final newlines, because editors and secret stores change those.
 """
 
 from __future__ import annotations
@@ -75,9 +76,9 @@ def read(path: Path, kind: str, remedy: str) -> dict[str, str]:
 
 
 def _as_written(raw: bytes) -> bytes:
-    """Return the file's bytes as `render` wrote them, even if an editor or shell has changed the encoding."""
+    """Return the file's bytes as `render` wrote them, even if an editor or a secret store has re-saved it."""
     try:
-        return saved_text(raw).encode()
+        return saved_text(raw).rstrip("\r\n").encode() + b"\n"
     except UnicodeError:
         return raw
 

@@ -155,6 +155,8 @@ def _supports_chmod(path: Path) -> bool:
     To find out, this function temporarily changes the file's mode.
     """
     found = path.stat()
+    if os.statvfs(path).f_flag & os.ST_RDONLY:  # as for a mounted secret, which belongs to root
+        return False
     if os.geteuid() not in (0, found.st_uid):
         return True
     try:

@@ -16,7 +16,7 @@ from wire.errors import ZenmeshError
 from zenmesh.common import launch
 
 LOG = "node.log"  # in the home
-STOP_S = 60.0
+STOP_S = 60.0  # in addition to the node's time for once-only actions
 _LOOK_S = 0.05
 
 
@@ -45,14 +45,21 @@ def stop(home: Path) -> bool:
     """
     if (pid := _node_of(home)) is None:
         return False
-    deadline = time.monotonic() + STOP_S
+    began = time.monotonic()
     with suppress(ProcessLookupError):
         os.kill(pid, signal.SIGTERM)
     while _node_of(home) == pid:
-        if time.monotonic() > deadline:
-            raise ZenmeshError(f"the node did not stop within {STOP_S:.0f} s: it is safe to run `kill -9 {pid}`")
+        if (waited_s := time.monotonic() - began) > STOP_S and waited_s > STOP_S + _stop_timeout_s(home):
+            raise ZenmeshError(f"the node did not stop within {waited_s:.0f} s: it is safe to run `kill -9 {pid}`")
         time.sleep(_LOOK_S)
     return True
+
+
+def _stop_timeout_s(home: Path) -> int:
+    from bootstrap.home.home import Home  # lazy imports: they take longer than most stops
+    from bootstrap.home.running_settings import running_setting
+
+    return running_setting(Home(home), "stop_timeout_s", 0)
 
 
 def _node_of(home: Path) -> int | None:

@@ -9,8 +9,9 @@ import time
 from pathlib import Path
 from xml.parsers.expat import ExpatError
 
-from bootstrap.system.service import STOP_S, Service, ServiceState, manage
+from bootstrap.system.service import Service, ServiceState, manage
 from wire.errors import UsageError
+from zenmesh.common.directories import user_home
 
 _LOOK_AGAIN_S = 0.2
 
@@ -22,11 +23,11 @@ class LaunchdService(Service):
         super().__init__(home)
         self._domain = f"gui/{os.geteuid()}"
         self._target = f"{self._domain}/{self.name}"
-        self._log = Path.home() / "Library" / "Logs" / f"{self.name}.log"
+        self._log = user_home() / "Library" / "Logs" / f"{self.name}.log"
 
     @staticmethod
     def directory() -> Path:
-        return Path.home() / "Library" / "LaunchAgents"
+        return user_home() / "Library" / "LaunchAgents"
 
     @staticmethod
     def command_in(file: Path) -> list[str]:
@@ -54,7 +55,7 @@ class LaunchdService(Service):
             "ProgramArguments": self.command,
             "RunAtLoad": True,
             "KeepAlive": {"SuccessfulExit": False},
-            "ExitTimeOut": STOP_S,
+            "ExitTimeOut": self.stop_s,
             "EnvironmentVariables": {"ZENMESH_ROTATE_LOG": str(self._log)},  # launchd never rotates the log
             "StandardOutPath": str(self._log),
             "StandardErrorPath": str(self._log),
@@ -110,6 +111,6 @@ class LaunchdService(Service):
         `launchctl bootout` may return early, and `launchctl bootstrap` fails while the old node is still running.
         """
         manage(["launchctl", "bootout", self._target], check=False)
-        deadline = time.monotonic() + 2 * STOP_S
+        deadline = time.monotonic() + 2 * self.stop_s
         while self._printed() is not None and time.monotonic() < deadline:
             time.sleep(_LOOK_AGAIN_S)

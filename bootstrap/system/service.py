@@ -1,7 +1,7 @@
 """Runs a node as a user service. This module contains what systemd and launchd have in common.
 
-The service file contains no user settings: it just runs `zenmesh run` for a home. Settings come from config.toml, and
-environment variables from `service.env`. An upgrade can therefore rewrite the service file safely.
+The service file just runs `zenmesh run` for a home. Settings come from config.toml, and environment variables from
+`service.env`. An upgrade can therefore rewrite the service file safely.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import subprocess
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -23,7 +24,8 @@ from bootstrap.system.service_variables import FILE
 from mesh.storage.files import replace_file
 from wire.errors import UsageError, ZenmeshError
 
-STOP_S = 30  # from SIGTERM to SIGKILL: `FINISH_ACTIONS_S`, and 20 s to stop the agents and flush the writes
+CLOSE_S = 20  # after the once-only actions: the time to stop the agents and flush the writes
+STOP_S = 30  # from SIGTERM to SIGKILL: `FINISH_ACTIONS_S` and `CLOSE_S`
 MANAGER_S = 150  # the timeout of a manager's command; a restart is a stop, then a start of up to 90 s
 _START = 'set -a; [ ! -e "$0" ] || . "$0"; exec "$@"'
 
@@ -50,7 +52,7 @@ class Service(ABC):
             )
         self.home = home
         self.name = "zenmesh"
-        if home != Path(DEFAULT_HOME).expanduser().resolve():
+        if home != Path(os.path.expanduser(DEFAULT_HOME)).resolve():
             words = re.findall(r"[A-Za-z0-9]+", home.name[:40])
             self.name = "-".join([self.name, *words, hashlib.sha256(os.fsencode(home)).hexdigest()[:8]])
 
@@ -62,6 +64,15 @@ class Service(ABC):
         if current := versions.current():
             zenmesh = [str(current / "bin" / "zenmesh")]
         return ["/bin/sh", "-c", _START, str(self.home / FILE), *zenmesh, "run", "--home", str(self.home)]
+
+    @property
+    def stop_s(self) -> int:
+        """The time from SIGTERM to SIGKILL, which depends on the home's `stop_timeout_s`."""
+        from bootstrap.home.home import Home
+
+        with suppress(ZenmeshError):  # a service can outlive its home
+            return Home(self.home).config().stop_timeout_s + CLOSE_S
+        return STOP_S
 
     @classmethod
     def installed(cls, environments: Collection[Path] = ()) -> Iterator[Self]:
@@ -163,16 +174,18 @@ class Service(ABC):
         return manage(self.log_command(lines, follow=False), check=False).stdout.splitlines()
 
 
-def manage(command: Sequence[str], *, check: bool = True) -> subprocess.CompletedProcess[str]:
+def manage(
+    command: Sequence[str], *, check: bool = True, timeout_s: int = MANAGER_S
+) -> subprocess.CompletedProcess[str]:
     """Run a service manager command. Raises ZenmeshError."""
     try:
         ran = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", timeout=MANAGER_S
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", timeout=timeout_s
         )
     except OSError as error:
         ran = subprocess.CompletedProcess(command, 127, "", error.strerror or "")
     except subprocess.TimeoutExpired:
-        ran = subprocess.CompletedProcess(command, 124, "", f"timed out after {MANAGER_S} s")
+        ran = subprocess.CompletedProcess(command, 124, "", f"timed out after {timeout_s} s")
     if check and ran.returncode:
         raise ZenmeshError(f"`{' '.join(command)}` failed: {' '.join(ran.stderr.split())}")
     return ran

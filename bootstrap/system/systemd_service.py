@@ -9,7 +9,7 @@ import shlex
 from pathlib import Path
 
 from bootstrap.system.platforms import Platform, platform_of
-from bootstrap.system.service import STOP_S, Service, ServiceState, manage
+from bootstrap.system.service import MANAGER_S, Service, ServiceState, manage
 from wire.errors import UsageError
 from zenmesh.common.directories import config_directory
 
@@ -89,7 +89,7 @@ class SystemdService(Service):
     def content(self) -> bytes:
         command = " ".join(map(_quoted, self.command))
         return _UNIT.format(
-            stop_s=STOP_S, head=_HEAD, name=self.name, home=str(self.home).replace("%", "%%"), command=command
+            stop_s=self.stop_s, head=_HEAD, name=self.name, home=str(self.home).replace("%", "%%"), command=command
         ).encode()
 
     def check_manager(self) -> None:
@@ -146,7 +146,8 @@ class SystemdService(Service):
         return manage(["systemctl", "--user", "show", "--property=Version"], check=False).returncode == 0
 
     def _systemctl(self, *words: str, check: bool = True) -> str:
-        return manage(["systemctl", "--user", *words], check=check).stdout
+        timeout_s = MANAGER_S + (self.stop_s if words[0] in ("stop", "restart") else 0)
+        return manage(["systemctl", "--user", *words], check=check, timeout_s=timeout_s).stdout
 
 
 def _quoted(word: str) -> str:

@@ -27,6 +27,7 @@ from zenmesh.coding.conversation import mentions
 from zenmesh.coding.conversation.offers import Offer, coding_offers, who_pays
 from zenmesh.coding.conversation.opening import ConversationOptions
 from zenmesh.coding.conversation.words import UserMessage
+from zenmesh.common.directories import user_home
 from zenmesh.common.settings import SETTINGS
 from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
 
@@ -251,7 +252,7 @@ class ChatController:
         self.close()
         conversation.options["attached"] = True
         self.conversation, self.follower = conversation, Follower(self.view, self.client, conversation)
-        path, home = Path(directory), Path.home()
+        path, home = Path(directory), user_home()
         self.directory = path if path.is_absolute() else None
         shown = f"~/{path.relative_to(home)}" if path.is_relative_to(home) else directory
         title = Text.assemble(("zenmesh chat", "bold"), "  ", plain(agent), overflow="fold")

@@ -23,6 +23,7 @@ from bootstrap.streams import keep_open, write_out
 from frontends.cli import failures
 from frontends.cli.helping import Command, Group
 from frontends.cli.misuse import usage_failure
+from frontends.cli.options import prepare_directories
 from frontends.text import complaints
 from wire.errors import FailureKind
 from zenmesh.common.option_names import keeping_options
@@ -303,6 +304,8 @@ def _run(given: list[str]) -> int:
     given = renamed(given)
     if given[:1] == ["--version"]:  # people try this spelling first
         given[0] = "version"
+    if given[:1] in (["demo"], ["chaos"]):  # other commands do this when they parse --home
+        prepare_directories(None)
     if given[:1] == ["review"] and _asked(given) is None and {*given}.isdisjoint(_HELP_OPTIONS["help_option_names"]):
         given[1:1] = _short_review(given[1:])
     try:

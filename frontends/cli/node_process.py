@@ -18,6 +18,7 @@ from typing import NoReturn
 
 import msgspec
 
+from bootstrap.home.writable import fall_back_to_home, remove_stale_files
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.streams import keep_open, write_out
 from frontends.cli import failures
@@ -84,6 +85,8 @@ def _crashed(error: Exception, home: Path) -> complaints.FailureReport:
 
 
 def _run(order: Order) -> None:
+    fall_back_to_home(Path(order.home))
+    remove_stale_files(Path(order.home))
     own_files.watch()
     from mesh.runtime.stubs import import_libp2p_lean
 

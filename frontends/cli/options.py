@@ -5,17 +5,28 @@ from __future__ import annotations
 import os
 import re
 import sys
+from contextlib import suppress
 from typing import Annotated
 
 import typer
 
-from wire.errors import UsageError
+from wire.errors import UsageError, ZenmeshError
 
 
 def _note_unused_url(context: typer.Context, home: str | None) -> str | None:
     """If $ZENMESH_URL is set, warn that it is ignored. Used by commands that only work on a local home."""
     if not home and os.environ.get("ZENMESH_URL") and not context.resilient_parsing:
         print("zenmesh: this command acts on the local home and ignores $ZENMESH_URL", file=sys.stderr)
+    return prepare_directories(home)
+
+
+def prepare_directories(home: str | None) -> str | None:
+    """Make the command write to the home if the machine has no other writable directory."""
+    from bootstrap.home.format import locate
+    from bootstrap.home.writable import fall_back_to_home
+
+    with suppress(ZenmeshError):  # it is a URL, or the command reports the problem
+        fall_back_to_home(locate(home))
     return home
 
 
@@ -40,6 +51,7 @@ NodeOption = Annotated[
             " ~/.zenmesh."
         ),
         show_default=False,
+        callback=prepare_directories,
     ),
 ]
 CredentialsOption = Annotated[

@@ -46,6 +46,8 @@ def start(module: str, *arguments: str) -> int:
 
 
 def main() -> int:
+    if os.getpid() == 1:
+        import_module("frontends.cli.init_process").continue_in_child()
     codes: list[int] = []
     atexit.register(_skip_teardown, codes)  # registered first, so it runs last
     codes.append(start("main"))

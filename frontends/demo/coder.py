@@ -21,7 +21,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 SESSION = "demo"
-HISTORY = Path.home() / "requests"
+HISTORY = Path(os.path.expanduser("~/requests"))
 PAUSE_S = 2  # the pause between the agent's actions in the plan, so that a person can watch them
 CLIENTS = ("checkout.py", "invoices.py")
 WAIT_S = 300  # how long to wait for the migration before continuing in place

@@ -290,6 +290,8 @@ class Setup:
             shown += [Mount(to, link, link=True) for link, to in links.items() if self.image is None]
         else:
             shown = read_only([space.sockets, self.shared / "python", _PACKAGE])
+            if (temporary := os.environ.get("TMPDIR")) and is_below(Path(temporary), self.sandbox.hidden):
+                own[space.tmp] = Path(temporary)  # the node's temporary directory is in its home
         return [*shown, *(Mount(source, target, writable=True) for source, target in own.items())]
 
     def _release_mounts(self) -> list[Mount]:

@@ -22,6 +22,7 @@ from pathlib import Path
 
 from lending.sandbox.sandbox import is_below
 from lending.sandbox.system import SYSTEM
+from zenmesh.common.directories import user_home
 
 _MARKS = (  # paths that identify an installation whose directory name has no version
     "lib/rustlib", "lib/python*/os.py", "pyvenv.cfg", "conda-meta", "include/node", "src/runtime", "lib/modules",
@@ -146,7 +147,7 @@ def _installation(program: Path) -> Iterator[Path]:
         yield packages[-1]
         return
     top = program.parent.parent
-    if program.parent.name not in ("bin", "condabin") or top.name == ".local" or is_below(Path.home(), [top]):
+    if program.parent.name not in ("bin", "condabin") or top.name == ".local" or is_below(user_home(), [top]):
         return
     if _VERSION.search(top.name) or any(any(top.glob(mark)) for mark in _MARKS):
         yield program.parent

@@ -5,6 +5,19 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+_NO_HOME = "/nonexistent"  # by convention, the home directory of a user who has none
+
+
+def user_home() -> Path:
+    """Return the user's home directory. Unlike `Path.home`, this works without $HOME and a passwd entry."""
+    found = os.path.expanduser("~")
+    return Path(_NO_HOME if found == "~" else found)
+
+
+def state_directory() -> Path:
+    """Return zenmesh's state directory for the current user."""
+    return _base("XDG_STATE_HOME", ".local/state") / "zenmesh"
+
 
 def data_directory() -> Path:
     """Return the directory for programs that zenmesh downloads. `install.sh` uses the same one."""
@@ -22,4 +35,4 @@ def settings_file() -> Path:
 
 def _base(variable: str, default: str) -> Path:
     given = os.environ.get(variable, "")
-    return Path(given) if os.path.isabs(given) else Path.home() / default
+    return Path(given) if os.path.isabs(given) else user_home() / default

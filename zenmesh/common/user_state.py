@@ -9,6 +9,8 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
+from zenmesh.common.directories import state_directory as state_directory
+
 KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files
 
 
@@ -40,8 +42,3 @@ def remove_old(notes: Iterable[Path]) -> None:
             with suppress(OSError):
                 if note.stat().st_mtime < time.time() - KEPT_S:
                     note.unlink()
-
-
-def state_directory() -> Path:
-    """Return zenmesh's state directory for the current user."""
-    return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "zenmesh")

@@ -21,6 +21,7 @@ from bootstrap.daemon.releases.private_keys import contains_private_key
 from lending.sandbox.sandbox import is_below
 from wire.errors import UsageError
 from zenmesh.common import own_files
+from zenmesh.common.directories import user_home
 from zenmesh.common.release_imports import split_search_path
 
 MAX_FILES = 100_000
@@ -131,7 +132,7 @@ class Contents:
         if self._unused_namespaces() and any(_COMPUTED_IMPORT.search(path.read_bytes()) for path in self._sources()):
             for path in sorted(self._unused_namespaces()):
                 # The user's home directory contains other projects, which the worker must not see.
-                if not is_below(Path.home().resolve(), [path.parent.resolve()]) and _has_code(path):
+                if not is_below(user_home().resolve(), [path.parent.resolve()]) and _has_code(path):
                     self._add_entry(path, with_data=False)
 
     def _sources(self) -> set[Path]:

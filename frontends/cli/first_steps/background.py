@@ -25,7 +25,7 @@ _LOOK_S = 0.1
 def down(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Stop the node. Its conversations and tasks are kept.
 
-    Running once-only actions have 10 seconds to finish. To skip that wait, run the command again.
+    Running once-only actions have the time of `up --stop-timeout` to finish. To skip it, run the command again.
 
     If the node is installed as a service, it starts again at your next login unless you run
     `zenmesh service uninstall`.

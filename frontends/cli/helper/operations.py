@@ -84,10 +84,12 @@ class Operations:
         self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str], force: bool = False
     ) -> Lent:
         """Add or update a pool. This is equivalent to running `zenmesh lend` in the directory `cwd`."""
+        from bootstrap.home.writable import fall_back_to_home
         from chaos.live.local import problems_of, wait_for_pool
         from frontends.cli.asking import home_of
         from frontends.cli.lending.lend_change import change_pool
 
+        fall_back_to_home(Path(home))
         os.chdir(cwd)
         given |= {name: _absolute(given[name]) for name in _PATHS if isinstance(given.get(name), str)}
         if "readable" in given:

@@ -23,6 +23,7 @@ from typing import Any
 
 from bootstrap.daemon.hooks import find_program
 from bootstrap.daemon.pools import images_of, pools_of, sandbox_of, status_of
+from bootstrap.daemon.pools_file import config_with_all_pools
 from bootstrap.daemon.secret_watch import SecretFile
 from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
@@ -315,7 +316,7 @@ def _with_root_key(home: Home, arguments: str) -> str:
 
 
 def _agents(subject: _Subject) -> Iterator[Check]:
-    config = subject.home.config()
+    config = config_with_all_pools(subject.home)
     if not config.agents:
         return
     sandbox = sandbox_of(subject.home, config)
@@ -325,12 +326,12 @@ def _agents(subject: _Subject) -> Iterator[Check]:
         missing = missing or (key_problem(pool) if pool.key_file else "")  # only the node sees key_env
         missing = missing or token_problem(pool.index_tokens) or mirror_problem(pool.indexes)
         if missing:
-            advice = "fix this, or change the setting in config.toml"
+            advice = f"fix this, or change the setting in {config.pools_file if pool.declared else 'config.toml'}"
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
         else:
             yield _pool(subject, pool)
     for warning in warnings_in(subject.status or {}):  # the node has its own proxy and certificates
-        if warning.code in (Code.POOL_TROUBLE, Code.NOTIFY_FAILED):
+        if warning.code in (Code.POOL_TROUBLE, Code.POOL_REFUSED, Code.SOURCE_CHANGED, Code.NOTIFY_FAILED):
             yield Check(name="agents", state=State.WARNING, found=str(warning))
     running = (subject.status or {}).get("pools")  # a service may have fewer permissions than this shell
     for row in running or [status_of(pool, sandbox) for pool in pools]:
@@ -373,7 +374,7 @@ def _images(subject: _Subject) -> Iterator[Check]:
     """
     running = {row["type"]: row["images"] for row in (subject.status or {}).get("pools", ()) if "images" in row}
     stored = stored_in(subject.home.agents / ".private" / IMAGES).values()
-    for pool in (pool for pool in subject.home.config().agents if pool.images):
+    for pool in (pool for pool in config_with_all_pools(subject.home).agents if pool.images):
         own = [one for one in stored if allows(pool.images, one.name)]
         row = running.get(pool.type) or images_of(pool, own, offered=not missing_programs())
         found = f"{pool.type} allows {', '.join(row['allowed'])}"
@@ -389,16 +390,21 @@ def _images(subject: _Subject) -> Iterator[Check]:
 
 
 def _lending(subject: _Subject) -> Iterator[Check]:
-    return (_check_of("lending", one) for one in lending_findings(subject.home.config(), subject.status or {}))
+    return (
+        _check_of("lending", one)
+        for one in lending_findings(config_with_all_pools(subject.home), subject.status or {})
+    )
 
 
 def _hosts(subject: _Subject) -> Iterator[Check]:
-    findings = host_findings(subject.home.path, subject.home.config().agents, (subject.status or {}).get("pid"))
+    findings = host_findings(
+        subject.home.path, config_with_all_pools(subject.home).agents, (subject.status or {}).get("pid")
+    )
     return (_check_of("hosts", one) for one in findings)
 
 
 def _models(subject: _Subject) -> Iterator[Check]:
-    config = subject.home.config()
+    config = config_with_all_pools(subject.home)
     pools = [pool for pool in config.agents if pool.model_api]
     if not pools:
         yield Check(name="model", state=State.OK, found="no agent uses a model")
@@ -510,7 +516,9 @@ def _platform(subject: _Subject) -> Iterator[Check]:
 
 
 def _service(subject: _Subject) -> Iterator[Check]:
-    return (_check_of("service", one) for one in service_findings(subject.home.path, subject.home.config()))
+    return (
+        _check_of("service", one) for one in service_findings(subject.home.path, config_with_all_pools(subject.home))
+    )
 
 
 def _check_of(name: str, finding: Finding) -> Check:

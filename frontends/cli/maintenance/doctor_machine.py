@@ -60,8 +60,8 @@ def platform_findings(home: Path, root: Path = Path("/")) -> Iterator[Finding]:
                 "the home and its keys will be lost when this container is removed", "keep the home in a volume"
             )
         if (sandbox := find_sandbox()).problem:
-            advice = f"to lend, {sandbox_remedy(sandbox.problem, root, is_installed=sandbox.is_installed)}"
-            yield Finding(f"you can only borrow agents in this container: {sandbox.problem}", advice)
+            advice = f"to use the sandbox, {sandbox_remedy(sandbox.problem, root, is_installed=sandbox.is_installed)}"
+            yield Finding(f"only trusted, open agents can run in this container: {sandbox.problem}", advice)
 
 
 def _wsl_findings(root: Path) -> Iterator[Finding]:

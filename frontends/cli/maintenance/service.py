@@ -155,10 +155,11 @@ def _start(service: Service, home: Home) -> None:
     If a newly installed service fails to start, it is removed, because the service manager would otherwise restart it
     forever.
     """
+    from bootstrap.daemon.pools_file import with_declared
     from bootstrap.home.format import holder_of
     from bootstrap.system.service_variables import FILE, named_by_pools, save_variables, saved_names
 
-    config, is_new = home.config(), not service.file.exists()
+    config, is_new = with_declared(home.config()), not service.file.exists()
     service.check_manager()
     service.check_own()
     if (holder := holder_of(home.path)) not in (None, service.state().pid):

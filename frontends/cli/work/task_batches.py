@@ -28,6 +28,7 @@ from frontends.cli.work.user_settings import NoSettingsOption
 from wire.errors import FailureKind
 from wire.text import saved_text
 from zenmesh import TaskFailed, TaskOptions, UsageError
+from zenmesh.common.directories import state_directory
 
 _BLANK = object()  # stands for a blank line of text, which runs no task
 _LISTED = 10  # the most line numbers in a warning
@@ -126,8 +127,7 @@ def _batch_key(given: str | None, work: object, scope: list[str]) -> Iterator[tu
 
     The key is stored on disk until the batch finishes.
     """
-    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
-    record = Path(state, "zenmesh", "batches", sha256(json.dumps([given, work]).encode()).hexdigest())
+    record = state_directory() / "batches" / sha256(json.dumps([given, work]).encode()).hexdigest()
     key, resumed, how = given or os.urandom(6).hex(), False, "the same command"
     try:
         record.parent.mkdir(parents=True, exist_ok=True)

@@ -23,6 +23,7 @@ from bootstrap.daemon.releases.contents import Contents, Imports, SearchDirector
 from bootstrap.daemon.releases.deployment import Deployment
 from bootstrap.daemon.releases.early_start import guess_concurrency
 from bootstrap.daemon.releases.private_keys import contains_private_key
+from bootstrap.daemon.releases.source_watch import SourceWatch
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import FUNCTION_AGENT
 from bootstrap.home.config import Config
@@ -305,3 +306,28 @@ def test_a_closed_ray_worker_reads_the_original_files_except_secrets(project: Pa
     (pool,) = Deployment(store, Sandbox()).resume([pool_of(project, closed=True, engine=Engine.RAY)])
     exposed = [path for path in pool.libraries if path.startswith(str(project))]
     assert (pool.release, exposed) == ("", [str(project / "app/__init__.py"), str(project / "app/prompts")])
+
+
+def test_changed_source_is_reported_even_with_the_same_size_and_time(project: Path, store: ReleaseStore) -> None:
+    source = project / "app/__init__.py"
+
+    def build_image(result: int) -> list[str]:
+        source.unlink()
+        source.write_text(f"def work(task): return {result}")
+        os.utime(source, (1, 1))
+        pools[:] = Deployment(store, Sandbox()).resume([pool_of(project)])
+        watch.compare()
+        return watch.warnings()
+
+    pools: list[Pool] = []
+    watch = SourceWatch(store, lambda: pools)
+    assert build_image(1) == []
+    (warning,) = build_image(22)
+    assert str(source) in warning
+    assert pools[0].code_version in warning
+    watch = SourceWatch(store, lambda: pools)  # the node restarts
+    assert build_image(2) == [warning]
+    assert build_image(1) == []
+    source.unlink()
+    watch.compare()
+    assert watch.warnings() == [warning]

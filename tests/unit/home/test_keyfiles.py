@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import random
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -154,3 +156,22 @@ def test_queen_terms_are_read_from_key_file_names(tmp_path: Path) -> None:
     for stranger in ("queen-01.key", "queen-x.key", "queen-3.key.bak"):
         (tmp_path / stranger).touch()
     assert queen_terms(tmp_path) == [2, 10]
+
+
+@pytest.mark.parametrize("ending", [b"", b"\n\n", b"\r\n", b"\n\r\n"])
+def test_a_key_is_read_whatever_its_final_newline(tmp_path: Path, ending: bytes) -> None:
+    write_key(tmp_path, ROOT, KEY)
+    (file := tmp_path / "root.key").write_bytes(file.read_bytes()[:-1] + ending)
+    assert read_key_file(file, ROOT).seed == KEY.seed
+
+
+def test_a_root_key_is_read_from_another_users_read_only_mount(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_key(tmp_path, ROOT, KEY)
+    (file := tmp_path / "root.key").chmod(0o644)
+    monkeypatch.setattr(os, "geteuid", lambda: file.stat().st_uid + 1)
+    with pytest.raises(ConfigError, match="readable by others"):
+        read_key_file(file, ROOT)
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
+    assert read_key_file(file, ROOT).seed == KEY.seed

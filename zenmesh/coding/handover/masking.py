@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from zenmesh.common.directories import user_home
 from zenmesh.common.manifest import MIB
 from zenmesh.files.borrower.secret_files import TOKEN, looks_secret
 from zenmesh.files.borrower.survey import DirectoryScan
@@ -88,7 +89,7 @@ class Secrets:
         for path in paths:
             if path in refused or not (include or path in listed):
                 self._add_file(directory / os.fsdecode(path))
-        for file in filter(os.path.isfile, (Path.home() / name for name in _IN_HOME)):
+        for file in filter(os.path.isfile, (user_home() / name for name in _IN_HOME)):
             self._add_file(file)
 
     def add_untracked_files(self, directory: Path) -> None:
@@ -198,7 +199,7 @@ def without_places(text: str, directory: Path) -> str:
 
     Absolute paths would reveal the username, and are invalid on the lender.
     """
-    for place, short in ((directory, "."), (Path.home(), "~")):
+    for place, short in ((directory, "."), (user_home(), "~")):
         if place.name:
             text = re.sub(rf"(?<![\w.~-]){re.escape(str(place))}(?![\w-]|\.\w)", short, text)
     return text

@@ -59,7 +59,7 @@ def _program_for(registry: str) -> str:
     )
     for file in files:
         with suppress(*_UNUSABLE):
-            settings = json.loads(Path(file).expanduser().read_bytes())
+            settings = json.loads(Path(os.path.expanduser(file)).read_bytes())
             if name := settings.get("credHelpers", {}).get(registry) or settings.get("credsStore"):
                 return str(name)
             if settings["auths"][registry]:

@@ -20,6 +20,7 @@ from hashlib import sha1
 from pathlib import Path
 from typing import IO
 
+from zenmesh.common.directories import user_home
 from zenmesh.common.manifest import KIB, MIB, Checkout, shown
 from zenmesh.files.git.command import git_command, scratch_command
 from zenmesh.files.trees.blobs import Blob
@@ -168,7 +169,7 @@ def checkout_of(directory: Path, *, for_sending: bool = True) -> Checkout:
     working tree is then skipped, because the symlink may point to a secret.
     """
     top, prefix = top_of(directory), _line(directory, "rev-parse", "--show-prefix")
-    default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "git/ignore")
+    default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or user_home() / ".config", "git/ignore")
     users = _line(top, "config", "--path", "--default", default, "core.excludesFile")
     parts = Path(prefix).parts
     inner = [top.joinpath(*parts[:depth], ".gitignore") for depth in range(len(parts))]

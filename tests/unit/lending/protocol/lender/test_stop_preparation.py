@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.system import background, service
+from bootstrap.system.systemd_service import SystemdService
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.effects.agent_io import (
     FINISH_ACTIONS_S,
@@ -185,3 +186,8 @@ def test_a_shared_tasks_action_is_replicated_before_its_lender_stops(stopping: s
     world.tamper = lambda host, peer, send: send.message
     world.run(3 * SECOND)
     assert ReadyToStop() in orders
+
+
+def test_a_service_allows_for_the_configured_wait(tmp_path: Path) -> None:
+    (tmp_path / "config.toml").write_text('swarm = "shop"\nproject = "shop"\nstop_timeout_s = 300\n')
+    assert b"TimeoutStopSec=320\n" in SystemdService(tmp_path).content()
