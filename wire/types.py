@@ -124,6 +124,8 @@ class MessageType(IntEnum):
     COPIES_DELETED = 138
     WORK_COPY = 140
     WORK_COPIED = 141
+    BACKUP_LAG = 142
+    BACKUP_LAG_ACK = 143
     STREAM_PARTS = 145
     STREAM_ACKS = 146
     REQUEST_REPORT = 150
@@ -316,4 +318,6 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.COPIES_DELETED: Spec((Channel.MESH,), 36 * KIB, _LINK, work=True),
     MessageType.WORK_COPY: Spec((Channel.MESH,), 513 * KIB, _LINK, work=True),
     MessageType.WORK_COPIED: Spec((Channel.MESH,), 68 * KIB, _LINK, work=True),
+    MessageType.BACKUP_LAG: Spec((Channel.MESH,), 48 * KIB, _LINK, work=True),
+    MessageType.BACKUP_LAG_ACK: Spec((Channel.MESH,), 48 * KIB, _LINK, work=True),
 }

@@ -11,6 +11,7 @@ from lending.protocol.backups.copy import Copy
 from lending.protocol.backups.extras import Extras
 from lending.protocol.backups.handover import TaskTransfer
 from lending.protocol.backups.holding import ToLenders
+from lending.protocol.backups.lag import LagRecords
 from lending.protocol.backups.receiver import Receiver
 from lending.protocol.backups.takeovers import Takeovers
 from lending.protocol.borrower.api.operations import TaskOperations
@@ -43,6 +44,7 @@ from lending.protocol.borrower.scheduling.reports import Reports
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.service import Sessions
 from lending.protocol.borrower.steps.durable_steps import Steps
+from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.borrower.steps.subtask_steps import SubtaskSteps
 from lending.protocol.borrower.streams.groups import StreamGroups
 from lending.protocol.borrower.streams.reading import StreamPages
@@ -103,6 +105,7 @@ class BorrowerServices(NamedTuple):
     tasks: Tasks
     known_pools: KnownPools
     removals: Removals
+    missed: MissedGrants
 
 
 def work_services(
@@ -158,7 +161,9 @@ def work_services(
     handover = TaskTransfer(context, work.store, files)
     receiver = Receiver(context, copy, work.store, files, borrower.removals, extras, handover)
     deletions = Deletions(context, direct, parts, runs, quota, receiver.has_erased, borrower.removals.remove_too)
-    backups = copy, receiver, handover, Copier(context, work, files, to_lenders, may_be_replaced, handover)
+    lags = LagRecords(context, borrower.missed)
+    copier = Copier(context, work, files, to_lenders, may_be_replaced, handover, lags, borrower.missed)
+    backups = copy, receiver, handover, lags, copier
     moving = retries, moves, arrivals, draining
     return [takeovers, files, ledger, *lender, *reviews, *borrower.services, *moving, deletions, *backups]
 
@@ -200,9 +205,10 @@ def build_borrower(
     submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
     consents = Consents(context, store, tasks)
     operations = TaskOperations(context, store, tasks, answers, sent.cancel)
-    reports = Reports(context, direct, files, ledger, store, tasks)
+    missed = MissedGrants(context, store, tasks)
+    reports = Reports(context, direct, files, ledger, store, tasks, missed)
     stream_groups = StreamGroups(context, store, tasks.waiters, StreamPages(store, tasks, answers))
-    steps = Steps(context, direct, store)
+    steps = Steps(context, direct, store, missed)
     questions = DurableQuestions(context, store, tasks, answers, steps)
     mailboxes = Mailboxes(store, tasks, answers, steps, questions)
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)
@@ -253,6 +259,7 @@ def build_borrower(
         borrowing,
         *of_agents,
         *of_tasks,
+        *(() if is_fleet else (missed,)),
         reports.streams,
         stream_groups,
         StandbyRequests(context, direct, offers, borrowing, answers),
@@ -275,4 +282,4 @@ def build_borrower(
         removals,
         notifications,
     ]
-    return BorrowerServices(services, borrowing, store, tasks, known, removals)
+    return BorrowerServices(services, borrowing, store, tasks, known, removals, missed)

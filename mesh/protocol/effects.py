@@ -56,6 +56,8 @@ class RecordKind(IntEnum):
     LENT_BOOKING = 39
     OFFERED = 40
     COPIED = 41
+    BACKUP_LAG = 42
+    GAP = 43
     ABSENCE = 45
     EARLIER_MEMBER = 46
     CARRIED_ENTRY = 47

@@ -123,6 +123,11 @@ class Feature(StrEnum):
     SESSIONS = "sessions", "0.10", "sessions"
     SCHEMA_CHECKS = "schema-checks", "0.10", "`--schema`, and checking a moved task against its agent's schema"
     TASK_MESSAGES = "task-messages", "0.10", "`task.receive` and `zenmesh task send`"
+    BACKUP_LAG = (
+        "backup-lag",
+        "0.11",
+        "protecting once-only actions and reporting losses if a lagging backup takes over",
+    )
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from mesh.protocol.commands import Outcome
+from mesh.protocol.commands import Operation, Outcome
 from mesh.protocol.effects import Disconnect, Effect, Excuse, Persist, RecordKind, Reply, Send, Trace
 from mesh.protocol.trace import TraceKind, TraceRecord
 from wire import cbor
@@ -26,13 +26,14 @@ def pack(kind: MessageType, body: msgspec.Struct | bytes) -> bytes:
 class Outbox:
     """Collects a step's effects in execution order, and the offences to penalize at the end of the step."""
 
-    __slots__ = ("blamed", "effects", "grew", "notices")
+    __slots__ = ("blamed", "effects", "grew", "notices", "request")
 
     def __init__(self) -> None:
         self.effects: list[Effect] = []
         self.blamed: list[tuple[PeerId | None, Offence, str]] = []
         self.grew = False  # the chain grew: the node calls `chain_grew` of all services
         self.notices: list[msgspec.Struct] = []
+        self.request: tuple[int, Operation] | None = None  # the command that this step handles, with its ID
 
     def add(self, effect: Effect) -> None:
         self.effects.append(effect)

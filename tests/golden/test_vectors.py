@@ -25,7 +25,7 @@ from consensus.bft import messages as bft
 from consensus.bft import replica
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync
-from lending.protocol.backups.messages import WorkCopied, WorkCopy
+from lending.protocol.backups.messages import BackupLag, WorkCopied, WorkCopy
 from lending.protocol.hosted.messages import HostedReport, HostedRequest
 from lending.protocol.messages import request_messages
 from lending.protocol.messages import task_messages as work_messages
@@ -127,6 +127,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.COPIES_DELETED: work_messages.CopiesDeleted,
     MessageType.WORK_COPY: WorkCopy,
     MessageType.WORK_COPIED: WorkCopied,
+    MessageType.BACKUP_LAG: BackupLag,
+    MessageType.BACKUP_LAG_ACK: BackupLag,
     MessageType.EFFECT: work_messages.EffectRequest,
     MessageType.EFFECT_ANSWER: work_messages.EffectAnswer,
     MessageType.MOVE_REQUEST: migration_messages.MoveRequest,

@@ -153,6 +153,8 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.COPIES_DELETED: "CopiesDeleted",
         MessageType.WORK_COPY: "WorkCopy",
         MessageType.WORK_COPIED: "WorkCopied",
+        MessageType.BACKUP_LAG: "BackupLag",
+        MessageType.BACKUP_LAG_ACK: "BackupLag",
     },
     "[The fleet as a borrower](fleet-borrower.md)": {
         MessageType.FLEET_HOST: "FleetHosting",

@@ -17,6 +17,7 @@ from zenmesh.client.slots import Slots
 from zenmesh.client.tracing import SUBMISSIONS, submit_traced
 from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.old_sentences import gaps_in, recognise
 from zenmesh.common.option_names import for_python
 from zenmesh.common.shared_tasks import is_shareable
@@ -85,9 +86,11 @@ class Session:
 
     def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:
         """Send an operation once, and return its result."""
-        return _operation_result(
-            operation, *self._post(operation, encode(self._with_shared(operation, fields or {})))
-        )
+        body = encode(self._with_shared(operation, fields or {}))
+        result = _operation_result(operation, *self._post(operation, body))
+        if Code.BACKUP_BEHIND in result.get("warning_codes", ()):  # no later response repeats it
+            self.warn(warnings_in(result, result.get("id", ""))[result["warning_codes"].index(Code.BACKUP_BEHIND)])
+        return result
 
     def call_waiting(self, operation: str, fields: Fields) -> dict[str, Any]:
         """Like `call`, but on the connection that this process's waits share, which is cheaper for each request."""

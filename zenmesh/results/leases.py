@@ -5,6 +5,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 from msgspec import Meta
 
 from zenmesh.results.common import Cost, Priority
+from zenmesh.results.tasks import WorkChange
 
 # The class syntax does not allow keywords as field names.
 _From = TypedDict("_From", {"from": Annotated[str, Meta(description="The source swarm.")]})
@@ -82,7 +83,7 @@ class BookingRefusal(TypedDict):
     """Why it made no offer."""
 
 
-class Negotiation(TypedDict):
+class Negotiation(WorkChange):
     """The lenders' responses to a booking request, and what was booked."""
 
     bookings: list[Booking]

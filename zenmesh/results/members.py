@@ -7,7 +7,7 @@ from msgspec import Meta
 from zenmesh.results.common import Hash, Hex, Id, PeerId
 from zenmesh.results.memory import Written
 
-CopyState = Literal["linked", "copying", "unreachable", "too_old", "expired"]
+CopyState = Literal["linked", "copying", "connecting", "unreachable", "too_old", "expired"]
 JoinState = Literal["asking", "pending", "rejected"]
 MemberState = Literal["LEARNER", "ACTIVE", "LEFT", "SUSPENDED", "QUARANTINED", "EXPELLED", "TAKING_OVER", "EXPIRED"]
 PresentState = Literal["LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED"]
@@ -58,13 +58,16 @@ class BackupCopy(TypedDict):
     """The replication status of a backup: how far its copy of the queen's work lags behind."""
 
     state: CopyState
-    """The replication status. While it is `copying`, the backup may be missing ended tasks."""
+    """The replication status. While it is `copying`, the backup may be missing ended tasks. While it is
+    `connecting`, the backup reaches too few voters to take over."""
     changes: int | None
     """The number of changes that the backup is missing; null if it has not responded since the queen started."""
     behind_s: float | None
     """An upper bound on the age of the oldest missing change, in seconds; null if unknown."""
     missing_directories: int
     """The number of task directories that could not be copied."""
+    obstacle: NotRequired[str]
+    """Why the other voters could not confirm a takeover now. Omitted if they could."""
 
 
 class Backup(TypedDict):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, TypedDict
 
+from zenmesh.results.tasks import WorkChange
+
 
 class SessionInfo(TypedDict):
     """A session, without its state."""
@@ -44,7 +46,7 @@ class SessionList(TypedDict):
     """The `after` cursor of the next page; null on the last page. A page before it may be empty."""
 
 
-class RemovedSession(TypedDict):
+class RemovedSession(WorkChange):
     """The outcome of deleting a session."""
 
     removed: bool

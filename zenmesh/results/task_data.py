@@ -2,7 +2,7 @@
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-from zenmesh.results.tasks import MessageState, TaskEvent, TaskInfo
+from zenmesh.results.tasks import MessageState, TaskEvent, TaskInfo, WorkChange
 
 
 class TaskOutput(TypedDict):
@@ -30,7 +30,8 @@ class TaskMessage(TypedDict):
     sent_ms: int
     """When it was stored."""
     state: MessageState
-    """Whether the worker has received it. An invalid message was skipped, because it has the wrong type."""
+    """Whether the worker has received it. An invalid message was skipped, because it has the wrong type. A lost
+    message never reached the backup that took over, and is not delivered."""
     error: str | None
     """Why it is invalid; otherwise null."""
 
@@ -72,7 +73,7 @@ class RetriedTask(TypedDict):
     """Why the task cannot be retried; otherwise null."""
 
 
-class Retried(TypedDict):
+class Retried(WorkChange):
     """The result of retrying tasks."""
 
     started: int
@@ -139,7 +140,7 @@ class StreamPages(TypedDict):
     """The readers that have left the group because of an error, which `task/stream` reports."""
 
 
-class CancelledBatch(TypedDict):
+class CancelledBatch(WorkChange):
     """The result of cancelling a batch."""
 
     batch: str

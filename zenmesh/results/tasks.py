@@ -5,7 +5,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 from zenmesh.results.common import Id, Priority, ReviewState, TaskState
 
 EntryKind = Literal["task", "attempt", "step", "once", "question", "message"]
-MessageState = Literal["unreceived", "received", "invalid"]
+MessageState = Literal["unreceived", "received", "invalid", "lost"]
 CleanupState = Literal["pending", "done", "failed", "abandoned"]
 EntryState = Literal[
     "queued",
@@ -591,7 +591,16 @@ class TaskWithTree(TaskInfo):
     """The task's tree. Absent if the node is older than 0.9, or if the command runs inside a task."""
 
 
-class TaskList(TypedDict):
+class WorkChange(TypedDict):
+    """The result of a request that may have changed this node's work."""
+
+    warnings: NotRequired[list[str]]
+    """Present if a backup has not received the change."""
+    warning_codes: NotRequired[list[str]]
+    """The code of each entry in `warnings`, in the same order."""
+
+
+class TaskList(WorkChange):
     """Tasks that this node submitted."""
 
     tasks: list[TaskInfo]

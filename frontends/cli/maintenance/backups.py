@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, node_of, print_result
+from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
 from frontends.cli.maintenance.certificates import RootOption, own_row, reissue
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
@@ -22,7 +22,11 @@ _NO_COPY = {
     "too_old": f"no copy: requires {needed_for(Feature.TAKEOVERS)}",
     "expired": "no copy: the backup's registration has expired",
 }
-_STATES = {"unreachable": "unreachable", "copying": "copying finished tasks"}
+_STATES = {
+    "unreachable": "unreachable",
+    "copying": "copying finished tasks",
+    "connecting": "cannot take over until it reaches the other voters",
+}
 _FIRST_COPY_S, _LOOK_S = 15, 0.2
 
 
@@ -47,7 +51,7 @@ def add(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Add a backup for this swarm's queen. Waits up to 15 s for the backup to receive a copy of the queen's work."""
+    """Add a backup for this swarm's queen. Waits up to 15 s for the backup to be ready to take over."""
     from bootstrap.identity.backup_request import read_request
     from bootstrap.identity.backups import named
     from mesh.runtime import clock
@@ -56,10 +60,10 @@ def add(
     until_ms = clock.wall_ms() + int(between("--expires", expires, "1m", "365d") * 1000)
     row = reissue(home, root_key, lambda row, fed: named(row, fed, asked, rank, until_ms))
     node, end = node_of(home, None), time.monotonic() + _FIRST_COPY_S
-    while _awaits_copy((copies := _copies(node)).get(asked.peer)) and time.monotonic() < end:
+    while _is_starting((copies := _copies(node)).get(asked.peer)) and time.monotonic() < end:
         time.sleep(_LOOK_S)
     _report(row, copies, as_json)
-    if _awaits_copy(copies.get(asked.peer)) and not as_json:
+    if _has_no_copy(copies.get(asked.peer)) and not as_json:
         say(
             "\nThe backup has not received any work yet. Start it with `zenmesh up`, then check `zenmesh backup"
             " list`."
@@ -92,7 +96,11 @@ def _copies(node: Client) -> Result:
     return copies
 
 
-def _awaits_copy(copy: Result | None) -> bool:
+def _is_starting(copy: Result | None) -> bool:
+    return _has_no_copy(copy) or (copy is not None and copy["state"] == "connecting")
+
+
+def _has_no_copy(copy: Result | None) -> bool:
     return copy is not None and copy["changes"] is None and copy["state"] not in _NO_COPY
 
 
@@ -100,6 +108,8 @@ def _report(row: Result, copies: Result, as_json: bool) -> None:
     rows = [{**one, "copy": copies[one["peer_id"]]} if one["peer_id"] in copies else one for one in row["backups"]]
     result = {"swarm": row["swarm"], "term": row["term"], "queen": row["peer_id"], "backups": rows}
     print_result(result, as_json, _show)
+    for obstacle in dict.fromkeys(copy["obstacle"] for copy in copies.values() if "obstacle" in copy):
+        warn(f"a backup could not take over now, because {obstacle}")
 
 
 def _show(result: Result) -> None:
@@ -128,7 +138,7 @@ def copy_text(copy: Result) -> str:
         parts.append("nothing acknowledged since this node started")
     elif copy["changes"]:
         parts.append(f"{counted(copy['changes'], 'change')} behind ({copy['behind_s']:,.0f} s)")
-    elif copy["state"] != "copying":
+    elif copy["state"] not in ("copying", "connecting"):
         parts.append("up to date")
     if copy["missing_directories"]:
         parts.append("some files are missing")

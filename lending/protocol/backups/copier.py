@@ -5,27 +5,43 @@
 The queen stops waiting for a backup that has been behind or disconnected for `PATIENCE`. However, the queen keeps
 waiting if that backup may have taken over and has a copy of an open task. The queen must not spend that task's budget
 or grant an effect without the backup's knowledge.
+
+Before the queen starts a task or grants it an effect without a backup that may have that task's key, it records the
+lag with the voters (see `lag.py`). It also records a cancellation, but does not wait for that.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec import Struct
 
 from lending.protocol.backups.borrowed import BorrowedWork
 from lending.protocol.backups.handover import TaskTransfer
-from lending.protocol.backups.holding import ToLenders
-from lending.protocol.backups.messages import WorkCopied
+from lending.protocol.backups.holding import MAX_HELD, ToLenders, Verdict
+from lending.protocol.backups.lag import LagRecords, gap_record, reaches_other_voters, why_no_takeover
+from lending.protocol.backups.messages import Record, WorkCopied
+from lending.protocol.backups.replies import HeldReplies
 from lending.protocol.backups.stream import Stream, is_older
-from lending.protocol.borrower.notices import TasksRemoved
+from lending.protocol.borrower.notices import TaskEnded, TasksRemoved
+from lending.protocol.borrower.records.attempt import task_of
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.steps.missed_grants import ALL_KEYS, MissedGrants, filter_of, is_known, lineage
+from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.effects.agent_io import Before
+from lending.protocol.hosted.messages import HostedRequest
+from lending.protocol.messages.task_messages import EffectAnswer, TaskOrder
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
@@ -48,6 +64,10 @@ class _Backup:
     confirmed: int | None = None  # the position of its last record; None until it has a snapshot
     stream: Stream | None = None
     sent: tuple[int, Instant] = (0, 0)  # the position and send time of the parcel in flight
+    sent_task: int = 0  # `newest_task` when the parcel in flight was sent
+    confirmed_task: int = 0  # it has received the open tasks up to this number
+    lags_until: int = 0  # the position at which its lag is over
+    lacks_voters: bool = False
     missing: int = 0  # the number of directories that it failed to fetch
     too_old: bool = False
 
@@ -63,6 +83,8 @@ class Copier(Service):
         held: ToLenders,
         may_be_replaced: MayBeReplaced,
         handover: TaskTransfer,
+        lags: LagRecords,
+        missed: MissedGrants,
     ) -> None:
         self._context = context
         self._work = work
@@ -70,9 +92,16 @@ class Copier(Service):
         self._held = held
         self._may_be_replaced = may_be_replaced
         self._handover = handover
+        self._lags = lags
+        self._missed = missed
+        self._replies = HeldReplies()
+        self._new_cancelled: list[Task] = []  # in this step
+        self._cancelled: deque[tuple[int, Task]] = deque(maxlen=MAX_HELD)  # with their positions
+        self._paused_since: Instant | None = None  # while a message is waiting for a lag to be recorded
         self._backups: dict[PeerId, _Backup] = {}
         self._position = 0  # the number of records written since startup
         work.store.older_successor = self._older_backup
+        held.is_premature = self._is_premature
 
     def _older_backup(self) -> str:
         older = (peer for peer in self._backups if is_older(self._context, peer))
@@ -82,12 +111,14 @@ class Copier(Service):
         return {MessageType.WORK_COPIED: Inbound(WorkCopied, self._on_copied)}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
-        return {TasksRemoved: self._on_removed}
+        return {TasksRemoved: self._on_removed, TaskEnded: self._on_ended}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Update the set of backups from the chain."""
         context = self._context
         named = {PeerId(backup.peer): backup.not_after_ms for backup in context.own_backups()}
+        if self._backups and not named:  # this node may have been replaced, so the replies need their warnings
+            self._release_replies(self._position, now, out)
         for peer in [peer for peer in self._backups if peer not in named]:
             self._end_stream(self._backups.pop(peer))
         for peer, not_after_ms in named.items():
@@ -105,7 +136,10 @@ class Copier(Service):
             self._end_stream(backup)
             backup.away_since, backup.too_old = None, Feature.TAKEOVERS not in link.features
             if not backup.too_old:
-                backup.stream = Stream(self._context, link.peer, self._work.store, self._files, self._work.snapshot)
+                gap = partial(self._gap, link.peer)
+                backup.stream = Stream(
+                    self._context, link.peer, self._work.store, self._files, self._work.snapshot, gap
+                )
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         if (backup := self._backups.get(link.peer)) is not None:
@@ -119,44 +153,74 @@ class Copier(Service):
         unsent, because a backup might not have stored the records that they depend on.
         """
         self._held.hold_messages(self._position)
-        self._held.release(-1 if self._backups else self._position, now + PATIENCE, out)
+        self._held.release(-1 if self._backups else self._position, self._judge, now, out)
+        self._release_replies(self._position, now, out)
         self._held.holds = bool(self._backups)
 
     def end_step(self, now: Instant, out: Outbox) -> None:
         if not self._backups:
             return
         streams = [(one, one.stream) for one in self._backups.values() if one.stream and self._is_valid(one, now)]
-        if self._held.has_new or self._work.written(out) or any(stream.has_news for _, stream in streams):
+        replies_to_change = self._replies.note_request(out)
+        has_news = self._held.has_new or self._new_cancelled or any(stream.has_news for _, stream in streams)
+        if has_news or replies_to_change or self._work.written(out):
             self._work.store.commit(now, out)  # a parcel must include all changes so far
         if records := self._work.written(out):
             self._position += len(records)
             for backup in self._backups.values():
                 backup.behind_since = now if backup.behind_since is None else backup.behind_since
-            if self._safe(now) < self._position:
-                self._held.hold_replies(self._position, now + PATIENCE, out)
+        holds_all = bool(records) and self._safe(now) < self._position
+        if holds_all or replies_to_change:
+            self._replies.hold(self._position, now + PATIENCE, out, only_changes=not holds_all)
         for backup, stream in streams:
             stream.add(records)
             if stream.has_news:
                 backup.sent, backup.newest_task = (self._position, now), self._work.store.last_number
+                backup.sent_task = backup.newest_task
                 stream.send_next(now, out)
-        if not self._held.is_empty:
+        if self._is_holding:
             self._release(now, out)
 
+    @property
+    def _is_holding(self) -> bool:
+        return not self._held.is_empty or bool(self._replies or self._cancelled or self._new_cancelled)
+
     def _release(self, now: Instant, out: Outbox) -> None:
+        safe = self._safe(now)
         self._held.hold_messages(self._position)
-        self._held.release(self._safe(now), now, out)
-        if not self._held.is_empty and self._context.timers.when("held") is None:
+        self._cancelled += ((self._position, task) for task in self._new_cancelled)
+        self._new_cancelled.clear()
+        while self._cancelled and self._cancelled[0][0] <= safe:
+            self._record_lag(*self._cancelled.popleft(), now, out)
+        if self._held.release(safe, self._judge, now, out):
+            self._paused_since = None
+        elif self._paused_since is None:
+            self._paused_since = now
+        self._release_replies(safe, now, out)
+        if self._is_holding and self._context.timers.when("held") is None:
             self._context.timers.set("held", now + LOOK_AGAIN, _wake)
+
+    def _release_replies(self, position: int, now: Instant, out: Outbox) -> None:
+        self._replies.release(position, lambda held_for: bool(self._lacking(held_for, now)), now, out)
 
     def _on_copied(self, link: Link, answer: WorkCopied, now: Instant, out: Outbox) -> None:
         backup = self._backups.get(link.peer)
         if backup is None or backup.stream is None or backup.stream.id != answer.stream:
             self._handover.on_copied(link, answer, now, out)
-        elif answer.unknown:
+            return
+        backup.lacks_voters = answer.lacks_voters
+        if answer.unknown:
             self.linked(link, now, out)
         elif backup.stream.confirmed(answer, now, out):
             (backup.confirmed, sent), backup.missing = backup.sent, answer.missing
             backup.behind_since = None if backup.confirmed == self._position else sent
+            backup.confirmed_task = backup.sent_task
+            if backup.confirmed >= backup.lags_until and not backup.stream.is_copying:
+                self._lags.clear(link.peer, now, out)
+
+    def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
+        if self._backups and notice.task.state is TaskState.CANCELLED and notice.task.code != Code.QUEEN_REPLACED:
+            self._new_cancelled.append(notice.task)
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
         """Send each backup a new snapshot, because the backup's records may contain text from the removed tasks."""
@@ -188,6 +252,57 @@ class Copier(Service):
     def _has_open_task(self, backup: _Backup) -> bool:
         return any(task.number <= backup.newest_task for task in self._work.store.all_active())
 
+    # lags
+
+    def _lacking(self, position: int, now: Instant) -> list[PeerId]:
+        """Return the backups that could take over without the record at `position`."""
+        valid = ((peer, one.confirmed) for peer, one in self._backups.items() if self._is_valid(one, now))
+        return [peer for peer, confirmed in valid if confirmed is None or confirmed < position]
+
+    def _gap(self, backup: PeerId, is_partial: bool) -> Record:
+        """Until a backup has the ended tasks, it would repeat the subtasks of the open ones."""
+        parents = (task for task in self._work.store.all_active() if task.subtasks)
+        return gap_record(self._context, backup, filter_of(parents) if is_partial else 0)
+
+    def _is_premature(self, body: Struct) -> bool:
+        """Return True for a request to a hosted agent that the previous queen may have sent to another owner."""
+        is_unsure = isinstance(body, HostedRequest) and bool(self._missed.incomplete())
+        return is_unsure and (task := self._acting_task(body)) is not None and self._missed.awaits_voters(task)
+
+    def _acting_task(self, body: Struct) -> Task | None:
+        """Return the task that a message starts, or allows to perform a once-only action."""
+        with suppress(StoreError):  # only an ended task is in the archive
+            match body:
+                case TaskOrder(run=run) | EffectAnswer(run=run, granted=True):
+                    return self._work.store.get(task_of(run))
+                case EffectAnswer(run=run, before=Before.UNKNOWN):
+                    return self._work.store.get(task_of(run))
+                case HostedRequest(key=key, work=work) if work is not None:
+                    return self._work.store.with_key(key)
+        return None
+
+    def _judge(self, position: int, body: Struct, now: Instant, out: Outbox) -> Verdict:
+        task = self._acting_task(body) if self._lacking(position, now) else None
+        if task is None or self._record_lag(position, task, now, out):
+            return Verdict.SEND
+        return Verdict.DROP if task.ended else Verdict.WAIT
+
+    def _record_lag(self, position: int, task: Task, now: Instant, out: Outbox) -> bool:
+        """Return True if no backup could repeat the task without knowing that it lacks the record at `position`."""
+        is_recorded, store = True, self._work.store
+        for peer in self._lacking(position, now):
+            backup = self._backups[peer]
+            try:
+                tasks = lineage(store, task, backup.confirmed_task)
+                keys = filter_of(tasks) if any(is_known(store, one, backup.newest_task) for one in tasks) else 0
+            except StoreError:
+                keys = ALL_KEYS
+            if keys:
+                backup.lags_until = max(backup.lags_until, position)
+                # A new queen waits for the actions that were granted before this node's lease ended, but no others.
+                is_recorded &= self._lags.add(peer, keys, now, out) and not self._may_be_replaced(0, now)
+        return is_recorded
+
     # reports
 
     def status(self, now: Instant) -> Mapping[str, object]:
@@ -201,19 +316,27 @@ class Copier(Service):
             state = "expired"
         elif backup.too_old or stream is None:
             state = "too_old" if backup.too_old else "unreachable"
+        elif backup.lacks_voters and reaches_other_voters(self._context):
+            state = "connecting"
         else:
             state = "copying" if stream.is_copying else "linked"
-        return {
+        row: results.BackupCopy = {
             "state": state,
             "changes": None if backup.confirmed is None else self._position - backup.confirmed,
             "behind_s": None if backup.confirmed is None else round((now - since) / SECOND, 1),
             "missing_directories": backup.missing,
         }
+        if why := why_no_takeover(self._context):
+            row["obstacle"] = why
+        elif not reaches_other_voters(self._context):
+            row["obstacle"] = "too few of the other voters are online"
+        return row
 
     def warnings(self, now: Instant) -> Iterator[str]:
         for peer, backup in self._backups.items():
             behind = 0 if backup.behind_since is None else now - backup.behind_since
-            if behind > PATIENCE and self._is_awaited(backup, now) and not self._held.is_empty:
+            is_paused = self._paused_since is not None and now > self._paused_since + PATIENCE
+            if behind > PATIENCE and (is_paused or self._is_awaited(backup, now)) and not self._held.is_empty:
                 yield Coded(
                     Code.BACKUP_NOT_READY,
                     f"tasks are paused because the backup {peer} may have taken over; they resume when that backup"

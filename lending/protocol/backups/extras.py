@@ -9,19 +9,23 @@ on the task's state at the successor:
 - Done: the task keeps its result. If it is also done at the old queen, both runs are counted.
 - Removed: the task stays removed.
 
+A task that the takeover has interrupted changes nothing, except that `lost_work.py` reports what is missing.
+
 The successor knows that a task was removed because its request to delete the old queen's copy is still pending. The
 old queen does not confirm deletion requests until the transfer is complete.
 """
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Sequence, Set
 from contextlib import suppress
 from itertools import count
 
 from msgspec.structs import replace
 
+from lending.protocol.backups.lost_work import keep_lost_messages, keep_lost_task, mailbox_keys, stored_messages
 from lending.protocol.backups.messages import Parcel
+from lending.protocol.borrower.mailbox.records import Message, message_in
 from lending.protocol.borrower.notices import TasksHandedOver
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import MAX_ATTEMPTS, Effect, Task
@@ -31,7 +35,7 @@ from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.config import config_of
 from lending.protocol.costs.spending import NO_USAGE
 from lending.protocol.costs.usage import DAY_MS, KEEP_DAYS
-from lending.protocol.effects.archive_io import Search
+from lending.protocol.effects.archive_io import STEP_PREFIX, Search
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
@@ -42,6 +46,7 @@ from zenmesh.codes import Code, Coded
 
 PASSED_OVER = "after a takeover, the conversation continued from an earlier turn, so this turn was skipped"
 NOT_IN_SESSION = "after a takeover, the session continued from an earlier state, without this task's changes"
+TOO_LATE = "the task was cancelled at the previous queen, but its backup took over and completed it"
 
 _OUTCOME = (  # the fields of a task that come with its result
     *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
@@ -68,18 +73,40 @@ class Extras:
         tasks = [cbor.decode_as(body, Task, len(body)) for kind, body in parcel.records if kind == RecordKind.TASK]
         effects = [cbor.decode_as(body, Effect) for kind, body in parcel.records if kind == RecordKind.EFFECT]
         tasks = [task for task in tasks if task.ended and task.id not in removed and self._is_recent(task, now)]
-        keys = {task.key for task in tasks}
+        lost: dict[str, list[Message]] = {}
         # Effects come first, because a task that was stored before a crash is not requested again.
-        for effect in effects:
+        for task in tasks:
             with suppress(StoreError):
-                if effect.task_key in keys and self._store.effect(effect.task_key, effect.key) is None:
-                    self._store.keep_effect(effect, now, out)
+                lost[task.id] = self._take_effects(
+                    task, [one for one in effects if one.task_key == task.key], now, out
+                )
         for task in sorted(tasks, key=self._rank):
             with suppress(StoreError):
                 if missing.isdisjoint(task.roots):
                     self._take(task, now, out)
+                if lost.get(task.id) and (warned := keep_lost_messages(self._store, task, lost[task.id], now, out)):
+                    self._tasks.changed(warned, now, out)
         self._store.commit(now, out)
         out.notify(TasksHandedOver())
+
+    def _take_effects(self, extra: Task, effects: Sequence[Effect], now: Instant, out: Outbox) -> list[Message]:
+        """Store the effects that this node lacks. Return the messages that may be lost instead of storing them.
+
+        Messages are stored only together with the outcome that they led to. An open task would receive them late.
+        """
+        store, is_interrupted = self._store, extra.code == Code.QUEEN_REPLACED
+        messages = list(dict.fromkeys(filter(None, (message_in(extra, effect) for effect in effects))))
+        if (known := store.get(extra.id)) is None:
+            is_final, fits = not is_interrupted, store.with_key(extra.key) is None
+        else:
+            is_final = fits = _is_better(extra, known) and set(stored_messages(store, extra)) <= set(messages)
+        withheld = () if is_final and fits else messages
+        skipped = {key for one in withheld for key in mailbox_keys(extra, one.name, one.position)}
+        for effect in effects:
+            is_skipped = effect.key in skipped or (is_interrupted and effect.key.startswith(STEP_PREFIX))
+            if not is_skipped and store.effect(effect.task_key, effect.key) is None:
+                store.keep_effect(effect, now, out)
+        return [] if is_final else messages
 
     def _is_recent(self, task: Task, now: Instant) -> bool:
         """Return True if the task ended within this node's retention period.
@@ -88,7 +115,14 @@ class Extras:
         a task that the user removed, since the record of that removal expires too.
         """
         days = min(KEEP_DAYS, config_of(self._context).archive_days)
-        return task.ended_ms >= self._context.wall_ms(now) - days * DAY_MS
+        since_ms = task.submitted_ms if self._may_have_expired(task) else task.ended_ms
+        return since_ms >= self._context.wall_ms(now) - days * DAY_MS
+
+    def _may_have_expired(self, task: Task) -> bool:
+        """An interrupted task may have ended on this node long before the old queen learned of the takeover."""
+        with suppress(StoreError):
+            return task.code == Code.QUEEN_REPLACED and self._store.get(task.id) is None
+        return True
 
     def _rank(self, extra: Task) -> tuple[bool, bool]:
         """Return a sort key that determines the order in which transferred tasks are merged.
@@ -100,7 +134,12 @@ class Extras:
         return own is not None, own is not None and own.state is TaskState.RUNNING
 
     def _take(self, extra: Task, now: Instant, out: Outbox) -> None:
-        if (known := self._store.get(extra.id)) is None:
+        known = self._store.get(extra.id)
+        if extra.code == Code.QUEEN_REPLACED:
+            if known is None:
+                self._place(extra)
+                keep_lost_task(self._store, extra, now)
+        elif known is None:
             self._place(extra)
             if extra.terms.session and extra.state is TaskState.DONE:
                 extra.warn(Code.LATER_WORK, NOT_IN_SESSION)
@@ -108,8 +147,11 @@ class Extras:
         elif extra.state is TaskState.CANCELLED and extra.code != Code.PARENT_ENDED:
             # PARENT_ENDED is excluded because such a subtask is cancelled only if its parent also ends on this node.
             self._tasks.terminate(known, TaskState.CANCELLED, Coded(extra.code, extra.error), now, out)
+            if known.state is TaskState.DONE and (own := self._store.whole(known)) is not None:
+                own.warn(Code.CANCEL_TOO_LATE, TOO_LATE)
+                self._store.save(own, now)
         elif extra.state is TaskState.DONE and (own := self._store.whole(known)) is not None:
-            if own.state is not TaskState.DONE and not own.terms.session:  # its session's state is not transferred
+            if _is_better(extra, own):
                 self._finish(own, extra, now, out)
             elif own.lacks_runs_of(extra):
                 _count_runs(own, extra)
@@ -148,6 +190,11 @@ class Extras:
         own.state, own.error, own.lines = TaskState.DONE, "", extra.lines  # even if it had already ended
         self._store.save(own, now)
         self._tasks.changed(own, now, out)
+
+
+def _is_better(extra: Task, own: Task) -> bool:
+    """Return True if the old queen's result replaces this node's outcome. A session's state is not transferred."""
+    return extra.state is TaskState.DONE and own.state is not TaskState.DONE and not own.terms.session
 
 
 def _count_runs(own: Task, extra: Task) -> None:

@@ -1,8 +1,8 @@
 """The replaced queen's side of a task transfer after a failover. `extras.py` is the successor's side.
 
-The replaced queen offers the tasks that ended on this node, and persists nothing about the transfer. On each new
-connection, this node lists all of those tasks, and the successor requests the tasks that it is missing. After a crash
-on either side, the list is simply sent again.
+The replaced queen offers the tasks that ended on this node, including those that the takeover has interrupted, and
+persists nothing about the transfer. On each new connection, this node lists all of those tasks, and the successor
+requests the tasks that it is missing. After a crash on either side, the list is simply sent again.
 """
 
 from __future__ import annotations
@@ -12,8 +12,9 @@ from contextlib import suppress
 
 from msgspec import Struct
 
-from lending.protocol.backups.messages import MAX_LISTED, Parcel, WorkCopied
-from lending.protocol.backups.stream import ENDED_PER_PARCEL, Parts
+from lending.protocol.backups.lost_work import mailbox_records
+from lending.protocol.backups.messages import IF_UNKNOWN, MAX_LISTED, Parcel, Record, WorkCopied
+from lending.protocol.backups.stream import ENDED_PER_PARCEL, STEPS_PER_PARCEL, Parts
 from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.borrower.records.store import TaskStore, checksum
 from lending.protocol.borrower.records.task import Task
@@ -42,6 +43,7 @@ class TaskTransfer(Service):
         self._files = files
         self._queen: PeerId | None = None
         self._parts: Parts | None = None
+        self._reports_losses = False  # an older successor would treat an interrupted task as cancelled
         self._page: Search | None = None  # the next page to list
         self._listed: dict[str, int] = {}  # the tasks listed in the parcel in flight, with their checksums
         self._wanted: list[str] = []  # the newest first
@@ -95,7 +97,7 @@ class TaskTransfer(Service):
         link = None if self._queen is None else self._context.links.get(self._queen)
         if link is not None and link.established and Feature.EXTRAS in link.features:
             self._parts = Parts(self._context, link.peer, self._store, self._files, extras=True)
-            self._page, self._wanted = Search(), []
+            self._page, self._wanted, self._reports_losses = Search(), [], Feature.BACKUP_LAG in link.features
             self._send_next(self._parts, now, out)
 
     def _send_next(self, parts: Parts, now: Instant, out: Outbox) -> None:
@@ -110,15 +112,28 @@ class TaskTransfer(Service):
             self._list(self._page)
             parts.send(Parcel(listed=tuple(self._listed.items())), now, out)
         elif self._wanted:
-            ids = [self._wanted.pop() for _ in self._wanted[:ENDED_PER_PARCEL]]
-            parts.send(Parcel(tuple(record for id_ in ids for record in self._store.records_of(id_))), now, out)
+            parts.send(Parcel(tuple(self._next_records())), now, out)
         else:
             self._end()
+
+    def _next_records(self) -> list[Record]:
+        records: list[Record] = []
+        for _ in self._wanted[:ENDED_PER_PARCEL]:
+            records += self._store.records_of(id_ := self._wanted.pop())
+            with suppress(StoreError):
+                if self._reports_losses and (task := self._store.get(id_)) is not None:
+                    records += mailbox_records(self._store, task)
+            if sum(len(body) for _, body in records) > STEPS_PER_PARCEL:
+                break
+        return records
 
     def _list(self, page: Search) -> None:
         tasks: list[Task] = []
         with suppress(StoreError):
             tasks = self._store.search(page, MAX_LISTED)
         self._page = Search(before=tasks[-1].number) if len(tasks) == MAX_LISTED else None
-        own = (task for task in tasks if task.ended and not task.copied and task.code != Code.QUEEN_REPLACED)
-        self._listed = {task.id: checksum(task) for task in own}
+        for task in tasks:
+            is_interrupted = task.code == Code.QUEEN_REPLACED
+            if task.ended and not task.copied and (self._reports_losses or not is_interrupted):
+                has_news = task.terms.has_messages or not is_interrupted
+                self._listed[task.id] = checksum(task) if has_news else IF_UNKNOWN

@@ -1,4 +1,4 @@
-"""Delays a queen's messages and replies until the backups have stored all earlier journal records.
+"""Delays a queen's messages until the backups have stored all earlier journal records.
 
 This extends the "persist before send" rule to replication: a record counts as persisted once the backups have it. All
 outgoing messages wait in a single queue and keep their order, so a lender only notices higher latency.
@@ -7,13 +7,13 @@ outgoing messages wait in a single queue and keep their order, so a lender only 
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple
+from collections.abc import Callable
+from enum import Enum, auto
 
 import msgspec
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Wrapped
-from mesh.protocol.effects import Reply
 from mesh.protocol.features import NEEDS
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
@@ -25,10 +25,15 @@ MAX_HELD = 10_000  # further messages are dropped, as on a full channel
 Message = tuple[PeerId, MessageType, msgspec.Struct]
 
 
-class _HeldReply(NamedTuple):
-    position: int
-    until: Instant
-    reply: Reply
+class Verdict(Enum):
+    """What to do with a held message whose turn has come."""
+
+    SEND = auto()
+    WAIT = auto()
+    DROP = auto()
+
+
+Judge = Callable[[int, msgspec.Struct, Instant, Outbox], Verdict]  # takes the message's position and body
 
 
 class ToLenders(Wrapped):
@@ -41,9 +46,9 @@ class ToLenders(Wrapped):
     def __init__(self, context: Context, inner: Direct) -> None:
         super().__init__(context, inner)
         self.holds = False  # True if this node is a queen with backups
+        self.is_premature: Callable[[msgspec.Struct], bool] = lambda body: False  # its sender will repeat it
         self._new: list[Message] = []  # the messages of the current step
         self._messages: deque[tuple[int, Message]] = deque()
-        self._replies: deque[_HeldReply] = deque()
 
     @property
     def has_new(self) -> bool:
@@ -51,7 +56,7 @@ class ToLenders(Wrapped):
 
     @property
     def is_empty(self) -> bool:
-        return not (self._new or self._messages or self._replies)
+        return not (self._new or self._messages)
 
     def reaches(self, peer: PeerId) -> bool:
         return super().reaches(peer) and self._context.successors().get(self._context.me.peer) in (None, peer)
@@ -63,6 +68,8 @@ class ToLenders(Wrapped):
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
         if not self._may_send(peer, kind) or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
             return False
+        if self.is_premature(body):
+            return True
         if not self.holds:
             return super().send(peer, kind, body, now, out)
         if len(self._messages) < MAX_HELD:
@@ -74,21 +81,13 @@ class ToLenders(Wrapped):
         self._messages += ((position, message) for message in self._new)
         self._new.clear()
 
-    def hold_replies(self, position: int, until: Instant, out: Outbox) -> None:
-        """Hold this step's replies until the record at `position` is replicated, or until the time `until`."""
-        effects, out.effects = out.effects, []
-        for effect in effects:
-            # A reply with `until` acknowledges a shared memory write.
-            if type(effect) is Reply and effect.until is None:
-                self._replies.append(_HeldReply(position, until, effect))
-            else:
-                out.add(effect)
-
-    def release(self, position: int, now: Instant, out: Outbox) -> None:
-        """Send the held messages and replies, now that the records up to `position` have been replicated."""
+    def release(self, position: int, judge: Judge, now: Instant, out: Outbox) -> bool:
+        """Send the messages that were held for the records up to `position`. Return False if one must wait."""
         while self._messages and self._messages[0][0] <= position:
-            peer, kind, body = self._messages.popleft()[1]
-            if self._may_send(peer, kind):
+            held_for, (peer, kind, body) = self._messages[0]
+            if (verdict := judge(held_for, body, now, out)) is Verdict.WAIT:
+                return False
+            self._messages.popleft()
+            if verdict is Verdict.SEND and self._may_send(peer, kind):
                 super().send(peer, kind, body, now, out)
-        while self._replies and (self._replies[0].position <= position or self._replies[0].until <= now):
-            out.add(self._replies.popleft().reply)
+        return True

@@ -1,4 +1,4 @@
-"""The messages between a queen and its backups, and the parcels of records that they carry."""
+"""The messages between a queen and its backups, the parcels that they carry, and the backups' lags."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from lending.protocol.borrower.steps.missed_grants import PackedKeys
 from mesh.protocol.messages import Bytes16, Natural
 from wire.types import KIB, MIB
 
@@ -14,6 +15,8 @@ PART = 512 * KIB  # the maximum number of parcel bytes in one message
 MAX_PARCEL = 512 * MIB  # a snapshot includes all queued tasks
 MAX_LISTED = 500
 MAX_SESSIONS = 100  # listed in one parcel; the backup reads the state of each
+MAX_LAGS = 17  # per swarm: its queen, its backups, and those that are about to replace them
+IF_UNKNOWN = 0  # instead of a listed task's checksum: the receiver needs the task only if it has no version of it
 
 Record = tuple[Natural, bytes]  # kind and body. A newer queen may write kinds that are unknown to its backup
 TaskId = Annotated[str, Meta(max_length=32)]
@@ -59,3 +62,24 @@ class WorkCopied(Struct, frozen=True, array_like=True):
     unknown: bool = False  # the receiver has not seen the start of this stream
     # The indexes of the listed sessions that the receiver is missing.
     wanted_sessions: Annotated[tuple[Natural, ...], Meta(max_length=MAX_SESSIONS)] = ()
+    lacks_voters: bool = False  # the backup is connected to too few other voters to take over
+
+
+class Lag(Struct, frozen=True, array_like=True):
+    """The tasks that a queen has started, cancelled or granted an action without the knowledge of `backup`."""
+
+    backup: Annotated[str, Meta(max_length=128)]
+    term: Natural = 0  # in which the backup last caught up
+    number: Natural = 0  # increases each time that it catches up
+    keys: PackedKeys = b""
+
+    @property
+    def version(self) -> tuple[int, int]:
+        return self.term, self.number
+
+
+class BackupLag(Struct, frozen=True, array_like=True):
+    """The body of BACKUP_LAG, with a queen's lags, and of BACKUP_LAG_ACK, with those that a voter has stored."""
+
+    term: Natural  # the queen's
+    lags: Annotated[tuple[Lag, ...], Meta(max_length=MAX_LAGS)] = ()

@@ -13,10 +13,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from lending.protocol.backups.copy import Copy
 from lending.protocol.backups.extras import Extras
 from lending.protocol.backups.handover import TaskTransfer
-from lending.protocol.backups.messages import MAX_PARCEL, Parcel, WorkCopied, WorkCopy
+from lending.protocol.backups.lag import reaches_other_voters
+from lending.protocol.backups.messages import IF_UNKNOWN, MAX_PARCEL, Parcel, WorkCopied, WorkCopy
 from lending.protocol.backups.sessions import lacks_session
 from lending.protocol.backups.stream import directories
 from lending.protocol.borrower.records.store import TaskStore, checksum
@@ -108,6 +111,17 @@ class Receiver(Service):
         """
         if link.peer in self._incoming and self._incoming[link.peer].extras:
             del self._incoming[link.peer]
+        self.chain_grew(now, out)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """Tell the queen if this backup has become able or unable to take over, by repeating the last answer."""
+        for incoming in self._incoming.values():
+            if incoming.answer is not None and incoming.answer.lacks_voters != (lacks := self._lacks_voters()):
+                incoming.answer = replace(incoming.answer, lacks_voters=lacks)
+                _answer(incoming.sender, incoming.answer, out)
+
+    def _lacks_voters(self) -> bool:
+        return self._context.backup() is not None and not reaches_other_voters(self._context)
 
     def _may_send(self, peer: PeerId, extras: bool) -> bool:
         if not extras:
@@ -122,6 +136,8 @@ class Receiver(Service):
     def _on_part(self, link: Link, part: WorkCopy, now: Instant, out: Outbox) -> None:
         if not self._may_send(link.peer, part.extras):
             return  # one side is missing a block, and the sender will resend the part
+        if self._handover.is_under_way:
+            return  # the copy would overwrite the tasks and messages that the new queen has yet to see
         incoming = self._incoming.get(link.peer)
         if incoming is None or (incoming.stream, incoming.extras) != (part.stream, part.extras):
             if part.number:
@@ -226,15 +242,14 @@ class Receiver(Service):
 
     def _lacks(self, id_: str, sum_: int) -> bool:
         with suppress(StoreError):
-            return (task := self._store.get(id_)) is None or checksum(task) != sum_
+            return (task := self._store.get(id_)) is None or sum_ not in (IF_UNKNOWN, checksum(task))
         return True
 
     def _confirm(
         self, incoming: _Incoming, wanted: tuple[str, ...], out: Outbox, sessions: tuple[int, ...] = ()
     ) -> None:
-        incoming.answer = WorkCopied(
-            incoming.stream, incoming.number, wanted, len(incoming.missing), wanted_sessions=sessions
-        )
+        answer = WorkCopied(incoming.stream, incoming.number, wanted, len(incoming.missing), wanted_sessions=sessions)
+        incoming.answer = replace(answer, lacks_voters=self._lacks_voters())
         incoming.number += 1
         _answer(incoming.sender, incoming.answer, out)
 

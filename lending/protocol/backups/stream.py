@@ -102,8 +102,16 @@ class Stream:
     """Batches records into parcels and sends them to one backup."""
 
     def __init__(
-        self, context: Context, peer: PeerId, store: TaskStore, files: Files, snapshot: Callable[[], list[Record]]
+        self,
+        context: Context,
+        peer: PeerId,
+        store: TaskStore,
+        files: Files,
+        snapshot: Callable[[], list[Record]],
+        gap: Callable[[bool], Record],
     ) -> None:
+        self._gap = gap  # takes whether the backup may lack ended tasks or steps
+        self._was_partial = False  # as stated by the latest gap
         self._store = store
         self._snapshot = snapshot
         self._parts = Parts(context, peer, store, files)
@@ -124,7 +132,7 @@ class Stream:
     def is_copying(self) -> bool:
         """True until the backup has received every archived task."""
         is_listing = self._page is not None or self._sessions_after is not None or self._has_announced
-        return is_listing or bool(self._wanted or self._steps) or self._has_ended_tasks
+        return is_listing or bool(self._wanted or self._steps) or self._has_ended_tasks or self._was_partial
 
     @property
     def has_news(self) -> bool:
@@ -156,6 +164,10 @@ class Stream:
             busy = dict.fromkeys(task.session_key for task in self._store.all_active() if task.terms.session)
             self._steps += (session_records(self._store, key) for key in busy)
             self._steps += (self._store.archived_steps(task.key) for task in self._store.all_active())
+        is_partial = self._page is not None or bool(self._wanted or self._steps)
+        if snapshot is not None or is_partial != self._was_partial:
+            (self._queue if snapshot is None else snapshot).append(self._gap(is_partial))
+            self._was_partial = is_partial
         self._has_ended_tasks = self.is_copying
         listed = () if self._wanted else self._next_page()
         ended = self._ended_tasks()

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from lending.protocol.backups.borrowed import BorrowedWork
 from lending.protocol.backups.copy import Copy
+from lending.protocol.backups.lag import gap_record
 from lending.protocol.borrower.notices import AgentsMayBeFree
 from lending.protocol.borrower.records.task import REPLACED
 from lending.protocol.borrower.scheduling.tasks import Tasks
@@ -104,12 +105,12 @@ class Takeovers(Service):
 
     def _step_down(self, now: Instant, out: Outbox) -> None:
         store = self._work.store
-        if not (tasks := store.all_active()):
-            return
+        tasks = store.all_active()
         if self._copy.is_empty:  # this node may have to take over again before its successor has sent a copy
             store.commit(now, out)
-            self._copy.replace(self._work.snapshot(), [task.id for task in store.unarchived()], now, out)
-        for task in tasks:
+            records = [*(self._work.snapshot() if tasks else ()), gap_record(self._context, self._context.me.peer)]
+            self._copy.replace(records, [task.id for task in store.unarchived()], now, out)
+        for task in sorted(tasks, key=lambda task: -task.number):  # subtasks first, or they would end as orphans
             self._tasks.terminate(task, TaskState.CANCELLED, REPLACED, now, out)
 
     # links

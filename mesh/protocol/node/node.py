@@ -64,6 +64,7 @@ class Node:
                 case GossipReceived():
                     self._dispatch.gossip(event.topic, event.message, now, out)
                 case Command():
+                    out.request = event.request_id, event.operation
                     self.services.commands[type(event.operation)](event.request_id, event.operation, now, out)
                 case Notice():
                     self.services.notice(event.body, now, out)

@@ -18,7 +18,7 @@ from consensus.secret import Secret
 from consensus.validators import Validator, ValidatorSet
 from crdt.sync import messages as sync
 from crdt.trie import Inner, Trie
-from lending.protocol.backups.messages import Parcel, WorkCopied, WorkCopy
+from lending.protocol.backups.messages import BackupLag, Lag, Parcel, WorkCopied, WorkCopy
 from lending.protocol.costs.spending import Allowance, Usage
 from lending.protocol.effects.agent_io import Check, CheckedTree, Reply, StepResult
 from lending.protocol.hosted.messages import HostedReport, HostedRequest, HostedWork, Status
@@ -397,6 +397,8 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.COPIES_DELETED: [CopiesDeleted(lease)],
         MessageType.WORK_COPY: [WorkCopy(lease, 0, cbor.encode_struct(Parcel((), (), ((task.task, 7),))), True)],
         MessageType.WORK_COPIED: [WorkCopied(lease, 0, (task.task,))],
+        MessageType.BACKUP_LAG: [BackupLag(2, (Lag("spare", 2, 7, b"\x01\x40"),))],
+        MessageType.BACKUP_LAG_ACK: [BackupLag(2)],
         MessageType.EFFECT: [
             EffectRequest(run, "mail-17", 1),
             EffectRequest(run, "mail-17", 0, True),

@@ -10,6 +10,7 @@ from msgspec import inspect
 
 from consensus.bft.messages import Heard
 from consensus.bft.replica import BODIES
+from lending.protocol.backups.messages import BackupLag
 from lending.protocol.messages.senders import SENDERS
 from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest
 from lending.protocol.shared.calls.messages import SharedCall, SharedReply
@@ -36,6 +37,8 @@ from wire.types import REGISTRY, Channel, MessageType
 
 BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     **BODIES,
+    MessageType.BACKUP_LAG: BackupLag,
+    MessageType.BACKUP_LAG_ACK: BackupLag,
     MessageType.FLEET_HOST: FleetHosting,
     MessageType.PROGRESS_COPIED: ProgressCopied,
     MessageType.ARCHIVE_REQUEST: ArchiveRequest,

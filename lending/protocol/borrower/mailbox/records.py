@@ -6,7 +6,11 @@ from typing import NamedTuple
 
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Task
+from lending.protocol.effects.agent_io import StepResult
+from lending.protocol.effects.archive_io import STEP_PREFIX
+from lending.protocol.messages.step_messages import StoredStep
 from zenmesh.agent_contract import MESSAGE, parse_message_step, receipt_step
+from zenmesh.codes import Code
 from zenmesh.results import MessageState
 
 
@@ -44,6 +48,30 @@ def message_in(task: Task, effect: Effect | None) -> Message | None:
     if (place := parse_message_step(effect.key.removeprefix(task.input_prefix))) is None:
         return None
     return Message(*place, effect.step.result.value, effect.question, effect.step.at_ms, effect.step.result.arguments)
+
+
+def lost_record(task: Task, message: Message) -> Effect:
+    """Return the record that lists a message as lost in a takeover. No worker can read it."""
+    key = f"{_lost_prefix(task)}{message.sent_ms:016}:{message.order}:{message.name}"
+    step = StoredStep(StepResult(message.value, kind="history"), 0, message.sent_ms)
+    return Effect(task_key=task.key, key=key, run="", number=0, done=True, step=step, question=message.key)
+
+
+def list_lost(store: TaskStore, task: Task) -> list[str]:
+    """Return the keys of the task's lost messages, oldest first."""
+    keys = store.effect_sizes(task.key) if any(one.code == Code.MESSAGES_LOST for one in task.noted) else ()
+    return sorted(key for key in keys if key.startswith(_lost_prefix(task)))
+
+
+def read_lost(store: TaskStore, task: Task, key: str) -> Message | None:
+    if (effect := store.effect(task.key, key)) is None or effect.step is None:
+        return None
+    _, order, name = key.removeprefix(_lost_prefix(task)).split(":", 2)
+    return Message(name, 0, effect.step.result.value, effect.question, effect.step.at_ms, order)
+
+
+def _lost_prefix(task: Task) -> str:
+    return f"{STEP_PREFIX}lost:{task.id}:"
 
 
 def read_receipt(store: TaskStore, task: Task, name: str, position: int) -> Receipt:

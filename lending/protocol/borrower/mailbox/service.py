@@ -22,7 +22,15 @@ from lending.protocol.borrower.api.failures import rerun_of
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.api.same_input import digest_json
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
-from lending.protocol.borrower.mailbox.records import Message, Receipt, list_places, message_in, read_receipt
+from lending.protocol.borrower.mailbox.records import (
+    Message,
+    Receipt,
+    list_lost,
+    list_places,
+    message_in,
+    read_lost,
+    read_receipt,
+)
 from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
 from lending.protocol.borrower.questions.service import DurableQuestions
@@ -171,7 +179,7 @@ class Mailboxes(Service):
         if task.cleans_up or not (task.terms.has_messages or task.reuses_key):
             return
         with suppress(StoreError):  # the node warns about a damaged archive
-            receipts = (read_receipt(self._store, task, *place) for place in list_places(self._store, task))
+            receipts = (self.receipt(task, one.name, one.position) for one in self._index(task))
             if count := sum(receipt.state != "received" for receipt in receipts):
                 what = f"{count:,} message{'s' * (count != 1)}"
                 advice = f"see `zenmesh task messages {task.id[:8]}`"
@@ -192,12 +200,20 @@ class Mailboxes(Service):
     def _list(self, request_id: int, operation: ListMessages, now: Instant, out: Outbox) -> None:
         task, after, room = self._answers.find(operation.task), operation.after or 0, PAGE_BYTES
         page: results.MessageList = {"messages": [], "next": None}
-        for number, message in enumerate(self.read(task, after), after):
+        for number, (message, receipt) in enumerate(self._listed(task, after), after):
             if len(page["messages"]) == operation.limit or (room := room - len(message.value)) < 0:
                 page["next"] = number
                 break
-            page["messages"].append(_row(message, self.receipt(task, message.name, message.position)))
+            page["messages"].append(_row(message, receipt))
         self._answers.reply(request_id, page, now, out)
+
+    def _listed(self, task: Task, after: int) -> Iterator[tuple[Message, Receipt]]:
+        """Yield the task's messages, and then those that a takeover has lost, without the first `after`."""
+        for message in self.read(task, after):
+            yield message, self.receipt(task, message.name, message.position)
+        for key in list_lost(self._store, task)[max(0, after - len(self._index(task))) :]:
+            if (lost := read_lost(self._store, task, key)) is not None:
+                yield lost, Receipt("lost")
 
 
 def check_message(name: str, value: bytes) -> None:

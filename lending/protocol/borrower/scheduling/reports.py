@@ -25,6 +25,7 @@ from lending.protocol.borrower.scheduling.checkpoints import Checkpoints
 from lending.protocol.borrower.scheduling.outcomes import Outcomes
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.grants import Grants
+from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.borrower.steps.started_limits import payers
 from lending.protocol.borrower.streams.receiving import Streams
 from lending.protocol.commands.task_commands import TaskState
@@ -66,7 +67,14 @@ class Reports(Service):
     """Validates lenders' reports and passes them to `Tasks`."""
 
     def __init__(
-        self, context: Context, direct: Direct, files: Files, ledger: Ledger, store: TaskStore, tasks: Tasks
+        self,
+        context: Context,
+        direct: Direct,
+        files: Files,
+        ledger: Ledger,
+        store: TaskStore,
+        tasks: Tasks,
+        missed: MissedGrants,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -78,7 +86,7 @@ class Reports(Service):
         self._resolutions = Resolutions()
         self.outcomes = Outcomes(context, direct, store, tasks)
         self.streams = Streams(context, direct, store, tasks)
-        self._grants = Grants(direct, store, tasks)
+        self._grants = Grants(context, direct, store, tasks, missed)
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {UnresolvedFound: self._resolutions.on_found}

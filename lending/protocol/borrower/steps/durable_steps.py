@@ -22,6 +22,7 @@ from lending.protocol.borrower.notices import HandlersRegistered
 from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Answerer, Effect, Task
+from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.borrower.steps.step_parts import StepParts
 from lending.protocol.effects.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.effects.archive_io import STEP_PREFIX
@@ -51,7 +52,7 @@ class StepLimit(ZenmeshError):
 class Steps(Service):
     """Stores and looks up steps for the run that currently holds a task."""
 
-    def __init__(self, context: Context, direct: Direct, store: TaskStore) -> None:
+    def __init__(self, context: Context, direct: Direct, store: TaskStore, missed: MissedGrants) -> None:
         self.on_subtask: OnSubtask = lambda *_: None  # see `subtask_steps.py`
         # Answers a request about the session's state, given `StepAnswer.count`. See `sessions/service.py`.
         self.on_session_state: Callable[[Task, StepRequest, int, Instant, Outbox], StepAnswer | None] = lambda *_: (
@@ -60,6 +61,7 @@ class Steps(Service):
         self._context = context
         self._direct = direct
         self._store = store
+        self._missed = missed
         self._parts = StepParts(context, direct, store)
         self._tallies: dict[tuple[str, str], Tally] = {}  # by task ID and run
         # Opens the question for a step that has no result, or withdraws it. It raises StepLimit.
@@ -246,6 +248,8 @@ class Steps(Service):
         knows the result.
         """
         effect = self._store.effect(task.key, request.name)
+        if effect is None and holds_task and request.result is not None:
+            effect = self._missed.missed_grant(task, request.name)
         if effect is None or effect.step is not None or request.result is None:
             return None if effect is None else effect.step
         holder = effect.holder

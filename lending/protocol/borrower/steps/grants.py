@@ -8,6 +8,9 @@ still be performing the action. A retry therefore becomes the holder only in one
 
 Until then the retry waits, and this node asks the holder's lender about the run. The holder is stored on disk. Timers
 are kept only in memory, so a restart or a takeover resets them and prolongs the wait.
+
+After a takeover by a lagging backup, the holder may be unknown (see `missed_grants.py`). Requests then get no answer
+until such a holder has had time to stop.
 """
 
 from __future__ import annotations
@@ -20,10 +23,12 @@ from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Holder, Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import Before
 from lending.protocol.effects.archive_io import STEP_PREFIX
 from lending.protocol.messages.task_messages import MAX_GRANT_AGE, EffectAnswer, EffectRequest, LeaseRenew
+from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
@@ -56,7 +61,11 @@ class _Watch:
 class Grants:
     """Answers agents' requests to perform once-only effects, and tracks which run holds each grant."""
 
-    def __init__(self, direct: Direct, store: TaskStore, tasks: Tasks) -> None:
+    def __init__(
+        self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks, missed: MissedGrants
+    ) -> None:
+        self._context = context
+        self._missed = missed
         self._direct = direct
         self._store = store
         self._tasks = tasks
@@ -72,6 +81,8 @@ class Grants:
             return
         asking = Holder(request.run, request.number, peer, request.timeout_ms, request.sent_ms)
         effect = self._store.effect(task.key, request.key)
+        if not (effect and effect.done) and self._may_have_unknown_holder(task, request, now):
+            return  # the lender repeats the request
         if effect is None:
             task.lost = 0  # the task is making progress, so it did not cause its lost attempts
             effect = Effect(task_key=task.key, key=request.key, run=request.run, number=request.number, holder=asking)
@@ -97,6 +108,8 @@ class Grants:
     def on_report(self, peer: PeerId, task: Task, report: EffectRequest, now: Instant, out: Outbox) -> None:
         """Record that an effect is done, or that its holder has released it."""
         effect = self._store.effect(task.key, report.key)
+        if effect is None and report.done and (task.run, task.lender) == (report.run, peer):
+            effect = self._missed.missed_grant(task, report.key)
         if effect is None or effect.done:
             return
         holder = effect.holder
@@ -123,6 +136,16 @@ class Grants:
         self._watches.pop((effect.task_key, effect.key), None)
         if holder.timeout_ms:
             self._watch(effect, now)
+
+    def _may_have_unknown_holder(self, task: Task, request: EffectRequest, now: Instant) -> bool:
+        """Return True if a run that only the previous queen knew may still be performing the action.
+
+        This node cancels such a run when its lender reports it. An unreachable lender stops it only at its timeout.
+        """
+        if not (task.is_uncertain and self._missed.affects(task)):
+            return self._missed.awaits_voters(task)
+        guard = self._context.config.profile.guard_of(len(self._context.chain.members()))
+        return now < self._missed.began + guard + max(STOP_MARGIN, _longest_hold(request.timeout_ms))
 
     def _may_take_over(self, effect: Effect, asking: Holder, now: Instant) -> bool:
         watch = self._watch(effect, now)
@@ -151,8 +174,7 @@ class Grants:
         if watch is None or watch.holder != holder:
             watch = self._watches[key] = _Watch(holder, None, now)
             if holder.timeout_ms:
-                timeout = holder.timeout_ms * MILLISECOND + MAX_GRANT_AGE
-                watch.free_by(now + timeout + timeout // 40 + KILL_MARGIN)  # each clock may drift by 1%
+                watch.free_by(now + _longest_hold(holder.timeout_ms))
             if len(self._watches) > MAX_WATCHED:
                 del self._watches[next(iter(self._watches))]
         if attempt is not None and attempt.answered and attempt.lender == holder.lender:
@@ -166,3 +188,9 @@ class Grants:
             " a new --key"
         )
         self._tasks.terminate(task, TaskState.FAILED, Coded(Code.UNKNOWN_OUTCOME, why), now, out)
+
+
+def _longest_hold(timeout_ms: int) -> int:
+    """Return how long after a grant with this timeout its holder is certain to have stopped."""
+    timeout = timeout_ms * MILLISECOND + MAX_GRANT_AGE
+    return timeout + timeout // 40 + KILL_MARGIN  # each clock may drift by 1%

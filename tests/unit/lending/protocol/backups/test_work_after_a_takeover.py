@@ -189,7 +189,7 @@ def test_an_isolated_queen_starts_nothing_and_abandons_its_tasks():
     assert any("tasks are paused because" in one for one in ask(sim, "alpha", GetStatus())["warnings"])
     sim.world.heal()
     sim.world.run(20 * SECOND)
-    assert [shown(sim, one)["state"] for one in (task, late)] == ["CANCELLED"] * 2
+    assert [shown(sim, one)["error_code"] for one in (task, late)] == ["queen_replaced", "lost_in_takeover"]
     assert "NotLeader" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
     assert (ended(sim, task, SPARE)["state"], len(agents.runs)) == ("DONE", 1)
     sim.world.run(SECOND)
