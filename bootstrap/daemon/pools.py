@@ -230,7 +230,7 @@ class Pools:
         """Run `check_declared`, and name the pool in its warnings and errors."""
         try:
             check = partial(self._check_declared, self._home, config, pool)
-            warnings = await trio.to_thread.run_sync(check, abandon_on_cancel=True)
+            warnings = await trio.to_thread.run_sync(check, abandon_on_cancel=True)  # type: ignore[call-arg]
         except (ZenmeshError, OSError) as error:
             raise UsageError(refusal_of(pool, str(error))) from None
         return [f"agents of type {pool.type}: {warning}" for warning in warnings]

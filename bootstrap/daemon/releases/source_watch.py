@@ -36,7 +36,7 @@ class SourceWatch:
         while True:
             began, before = trio.current_time(), self.warnings()
             if any(pool.release for pool in self._get_pools()):
-                await trio.to_thread.run_sync(self.compare, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(self.compare, abandon_on_cancel=True)  # type: ignore[call-arg]
             for warning in self.warnings():
                 if warning not in before:
                     LOGGER.warning("%s", warning)
