@@ -122,7 +122,8 @@ def _redact_response(response: Any) -> None:
 
 def _redact_message(error: Any) -> None:
     """Override the message if it comes from a value that cannot be changed, such as aiohttp's `request_info`."""
-    kind, text = type(error), text_of(error)
+    kind: Any = type(error)
+    text = text_of(error)
     members: dict[str, object] = {}
     if is_validation_error(kind):  # its message can shorten a URL until the password is no longer recognizable
         lines = error.errors()

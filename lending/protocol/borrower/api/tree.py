@@ -120,7 +120,7 @@ class _Builder:
             branches.append(_Branch(entries))
             is_in_own_usage = subtask.charged_to == task.id or (subtask.is_attempt and task.ended)
             below += Usage() if is_in_own_usage else usage
-        total = task.usage + below + _unlisted_usage(task, below)
+        total = task.usage + below + unlisted_usage(task, below)
         return [task_entry(task, total), *_indented(_by_attempt(task, branches))], total
 
     def origin_of_failure(self, task: Task) -> Task:
@@ -227,7 +227,7 @@ def _is_inherited(task: Task, effect: Effect) -> bool:
     return task.reuses_key and effect.step.at_ms <= task.submitted_ms and not effect.step.result.failed
 
 
-def _unlisted_usage(task: Task, listed: Usage) -> Usage:
+def unlisted_usage(task: Task, listed: Usage) -> Usage:
     """Return the usage of the subtasks that were omitted or have been removed."""
     tokens, micro_usd = max(0, task.subtask_tokens - listed.total), max(0, task.subtask_micro_usd - listed.micro_usd)
     return Usage(input_tokens=tokens, priced_tokens=tokens if micro_usd else 0, micro_usd=micro_usd)
