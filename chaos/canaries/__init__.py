@@ -19,7 +19,14 @@ from chaos.canaries.departures import ReviewOutlivesMembership
 from chaos.canaries.durability import SendBeforePersist, TornTailAccepted, UnwrittenRecords
 from chaos.canaries.fleet_clock import LeaderTrustsOwnClock
 from chaos.canaries.founding import PledgeEndsWithTheLink
-from chaos.canaries.hosted import CallerAnswersForOwner, PrivateErrorReported, RefusedRetryLeaves, ReportSentOnce
+from chaos.canaries.hosted import (
+    CallerAnswersForOwner,
+    LostTurnKept,
+    PrivateErrorReported,
+    RefusedRetryLeaves,
+    ReportSentOnce,
+    UnknownSessionErased,
+)
 from chaos.canaries.lending import (
     AgentLentTwice,
     GrantedAgain,
@@ -85,6 +92,7 @@ from chaos.scenarios.actions import (
     Refund,
     Refusal,
     Refuse,
+    Restore,
     Say,
     Send,
     Shuffle,
@@ -223,6 +231,15 @@ REPORTS_LOST: tuple[AnyAction, ...] = (  # requests end while their owner's mess
     *(Refund(at_ms=4_000, host="s3", key=f"lost-{number}", targets=("s2",)) for number in range(3)),
     Shuffle(at_ms=4_500, host="s2", rate=1.0, for_ms=5_000),
 )
+
+
+def turn_after_restore(messages: int) -> tuple[AnyAction, ...]:
+    """Return a session whose caller is restored after the first turn, which waits for this many messages."""
+    turn = Refund(at_ms=2_000, host="s3", key="before", targets=("s2",), takes_ms=100, session="cart")
+    first = replace(turn, messages=messages, resubmits=False)
+    return Restore(at_ms=0, host="s3", after_ms=7_000), first, replace(turn, at_ms=9_000, key="after")
+
+
 KILLED: tuple[AnyAction, ...] = (Crash(at_ms=59_000, host="s1"),)
 
 
@@ -260,6 +277,8 @@ class Canary:
         """
         if self.hosted:
             short = hosted_requests(seed, self.swarms, HOSTED_S)
+            if (short.expect or short.backups) and any(isinstance(action, Restore) for action in self.plot):
+                return None
             actions = sorted([*short.actions, *self.plot], key=lambda action: action.at_ms)
             return replace(short, canary=self.name, actions=tuple(actions), settle_s=60)
         if self.damage:
@@ -807,6 +826,20 @@ CANARIES: dict[str, Canary] = {
             what="the owner of a hosted agent does not repeat a lost report",
             rules=ReportSentOnce,
             plot=REPORTS_LOST,
+            hosted=True,
+        ),
+        Canary(
+            name="unknown-session-erased",
+            what="a restored caller erases a hosted session that it has no record of",
+            rules=UnknownSessionErased,
+            plot=turn_after_restore(0),
+            hosted=True,
+        ),
+        Canary(
+            name="lost-turn-kept",
+            what="a turn that its caller has lost blocks a hosted session forever",
+            rules=LostTurnKept,
+            plot=turn_after_restore(100),
             hosted=True,
         ),
         Canary(

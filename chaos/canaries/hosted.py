@@ -1,4 +1,4 @@
-"""Injected bugs that make a hosted agent run a request twice, reveal or accept too much, or never report."""
+"""Injected bugs that make a hosted agent run a request twice, reveal or accept too much, lose a session, or hang."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from lending.protocol.commands.task_commands import TaskAnswer
 from lending.protocol.hosted.caller import HostedCalls
 from lending.protocol.hosted.channel import Call
 from lending.protocol.hosted.choices import Choice, save_choice
-from lending.protocol.hosted.messages import HostedAnswer, HostedReport
+from lending.protocol.hosted.messages import HostedAnswer, HostedReport, HostedWork
 from lending.protocol.hosted.owner import Hosting, _Watch
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
@@ -65,3 +65,24 @@ class ReportSentOnce(Rules):
             pass
 
         plant(process.node.services.find(Hosting)._repeat, repeat)
+
+
+class UnknownSessionErased(Rules):
+    """Injected bug: a caller without a record of a session tells the owner that it has removed it."""
+
+    def booted(self, process: Running) -> None:
+        def work_of(calls: HostedCalls, task: Task, now: Instant) -> HostedWork:
+            work = HostedCalls._work_of(calls, task, now)
+            return work if calls._tasks.sessions.head_of(task).task else replace(work, resets_session=True)
+
+        plant(process.node.services.find(HostedCalls)._work_of, work_of)
+
+
+class LostTurnKept(Rules):
+    """Injected bug: the owner does not cancel a turn that its caller has lost."""
+
+    def booted(self, process: Running) -> None:
+        def cancel_lost(hosting: Hosting, session: str, request: bytes, now: Instant, out: Outbox) -> None:
+            pass
+
+        plant(process.node.services.find(Hosting)._cancel_lost, cancel_lost)

@@ -19,6 +19,7 @@ from chaos.faults.archive_damage import damage_archive, is_needed
 from chaos.faults.forged_requests import forge
 from chaos.faults.hostile import HOSTILITY
 from chaos.faults.network import LINK_FAULTS, MILLISECOND, restore, sides
+from chaos.faults.restores import restore_home
 from chaos.scenarios.actions import (
     Action,
     AnyAction,
@@ -36,6 +37,7 @@ from chaos.scenarios.actions import (
     Pay,
     Refund,
     Remove,
+    Restore,
     Send,
     Start,
     Stop,
@@ -391,6 +393,7 @@ ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
     Lag: _lag,
     **LINK_FAULTS,
     Disk: _disk,
+    Restore: restore_home,
     Clock: _clock,
     **HOSTILITY,
     Write: _write,

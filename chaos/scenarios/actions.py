@@ -150,6 +150,13 @@ class Disk(Action, frozen=True, kw_only=True, tag="disk"):
     for_ms: Millis = 5_000
 
 
+class Restore(Action, frozen=True, kw_only=True, tag="restore"):
+    """Export a host's home. After `after_ms`, restore that archive, and begin a new term."""
+
+    host: str
+    after_ms: Millis = 10_000
+
+
 class Clock(Action, frozen=True, kw_only=True, tag="clock"):
     """Inject a clock fault.
 
@@ -527,6 +534,12 @@ class Refund(Action, frozen=True, kw_only=True, tag="refund"):
     reruns: Count = 0  # how many times the user runs `task retry`
     cancel_ms: Millis | None = None  # from the submission until the user cancels the task
     owner_ms: Millis | None = None  # from the first run until the owner cancels it, or retries it if it has ended
+    session: str = ""
+    removes: bool = False  # the user first removes the session, unless it is busy
+    messages: Count = 0  # how many the agent waits for. The user sends more
+    tokens: Count = 0  # that each run uses
+    starts: bool = False  # the agent starts a task on the owner's private agent
+    resubmits: bool = True  # if the node loses the task. Otherwise the user gives up
 
 
 class Refusal(StrEnum):
@@ -571,6 +584,7 @@ AnyAction = (
     | Hangup
     | Roam
     | Disk
+    | Restore
     | Clock
     | Twin
     | Silence

@@ -2,15 +2,15 @@
 
 s1 and s2 are the owners, and s3 lends the same agent type as an ordinary agent. With four or more swarms, the last
 is a lying caller. In one seed of three, the hosts are a fleet and most requests are shared tasks. In another, one
-owner and one caller have a backup.
+owner and one caller have a backup, which is often behind when it takes over. In the third, a home is restored.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from chaos.scenarios.actions import AnyAction, Crash, Failing, Forge, Left, Refund, Refusal, Refuse, Shuffle
-from chaos.scenarios.fault_schedule import moments, successions
+from chaos.scenarios.actions import AnyAction, Crash, Failing, Forge, Left, Refund, Refusal, Refuse, Restore, Shuffle
+from chaos.scenarios.fault_schedule import lagging_takeover, moments, successions
 from chaos.scenarios.generator import AMONG, GOVERNED_SETTLE_S, KINDS
 from chaos.scenarios.scenario import Scenario, spares_of
 from chaos.scenarios.shared_tasks import shared_tasks
@@ -39,7 +39,8 @@ def hosted_requests(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenari
         request = _request(rng, Refund(at_ms=at_ms, host=host, key=f"shared-{number}" if is_shared else key))
         others = tuple(owner for owner in OWNERS if owner != host or is_shared)
         targets = rng.choice((others, others, others[:1], (*others, LENDER))) if host in OWNERS else request.targets
-        actions.append(replace(request, shared=is_shared, targets=targets))
+        request = replace(request, shared=is_shared, targets=targets)
+        actions.append(_with_extras(rng.split(f"extras/{number}"), request, others))
         if rng.random() < 0.1:  # a crash during the first messages
             soon, leaves = at_ms + rng.randbelow(3), rng.choice(list(Left))
             victim, steps = rng.choice([host, *OWNERS]), 1 + rng.randbelow(12)
@@ -64,9 +65,15 @@ def _federation(rng: Rng, seed: int, swarms: int, faults_s: int, *, has_backups:
     actions: list[AnyAction] = []
     for number in range(faults_s // _FAULT_EVERY_S):
         actions += KINDS[rng.choice(kinds)](rng.split(f"{number}"), everyone, rng.randbelow(faults_s * 1_000))
-    if backups:
+    if not backups:
+        at_ms, host = rng.randbelow(faults_s * 500 + 1), rng.choice([OWNERS[0], *hosts[1:LEAST_SWARMS], LENDER])
+        actions.append(Restore(at_ms=at_ms, host=host, after_ms=rng.randbelow(faults_s * 400 + 1)))
+    elif seed % 2:
         failures = moments(rng.split("moments"), [rng.choice(backups)], faults_s)
         actions += successions(rng.split("successions"), hosts, backups, failures, faults_s)
+    else:
+        at_ms, host = faults_s * 250 + rng.randbelow(faults_s * 250 + 1), rng.choice(backups)
+        actions += lagging_takeover(rng.split("lag"), host, hosts, spares_of(backups)[host], at_ms)
     return Scenario(
         seed=seed,
         swarms=swarms,
@@ -94,3 +101,18 @@ def _request(rng: Rng, request: Refund) -> Refund:
         cancel_ms=rng.randbelow(3_000) if rng.random() < 0.25 else None,
         owner_ms=rng.randbelow(4_000) if rng.random() < 0.25 else None,
     )
+
+
+def _with_extras(rng: Rng, request: Refund, owners: tuple[str, ...]) -> Refund:
+    """Add costs and messages to a request, and often make it a turn of one of its caller's two sessions."""
+    request = replace(
+        request,
+        tokens=rng.choice((0, 100)),
+        starts=rng.random() < 0.3,
+        messages=rng.choice((0, 0, 1, 3)),
+        resubmits=rng.random() < 0.6,
+    )
+    if rng.random() < 0.4:
+        return request
+    session, targets = rng.choice((("pinned", owners[:1]), ("free", owners)))
+    return replace(request, session=session, targets=targets, removes=rng.random() < 0.3)

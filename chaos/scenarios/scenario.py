@@ -14,7 +14,7 @@ from typing import Annotated, Any, Literal, get_args
 import msgspec
 from msgspec import Meta, Struct
 
-from chaos.scenarios.actions import AnyAction, Batch, Count, Propose, Refund, Start, Task
+from chaos.scenarios.actions import AnyAction, Batch, Count, Propose, Refund, Restore, Start, Task
 from chaos.scenarios.mistakes import JsonPath, at, expected, located, split, unknown
 from chaos.scenarios.roles import GROUPS, OTHERS, ROLES, SINGLE
 from chaos.scenarios.submissions import ARGUMENTS, listed
@@ -183,6 +183,8 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             if isinstance(action, Refund) and (not self.hosted or (action.shared and not self.expect)):
                 message = "a refund requires the hosted field, and a shared one also requires expect"
                 raise ValueError(at(message, "actions", place))
+            if isinstance(action, Restore) and (not self.govern or self.expect or self.backups):
+                raise ValueError(at("a restore requires govern, and neither expect nor backups", "actions", place))
             if isinstance(action, Task) and action.type and action.type not in types:
                 message = f"no pool has the type {action.type!r}: {expected(action.type, types)}"
                 raise ValueError(at(message, "actions", place, "type"))

@@ -16,18 +16,21 @@ from chaos.scenarios.actions import Action, Refund, Refusal, Refuse, Shuffle
 from chaos.simulator.customers import row_in
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
-from chaos.workloads.refunds import FLEET, FRAUD, REFUND, Ticket
-from lending.protocol.borrower.api.reruns import TaskRetry
+from chaos.workloads.refunds import FLEET, FRAUD, NOTE, REFUND, Removal, Ticket
+from lending.protocol.borrower.api.reruns import TaskFind, TaskRetry
+from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.sessions.service import RemoveSession
 from lending.protocol.commands.task_commands import Drain, TaskAnswer, TaskStop, TaskSubmit
 from lending.protocol.config import config_of
 from lending.protocol.effects.agent_io import PoolsChanged
-from mesh.protocol.commands import Operation, Success
+from mesh.protocol.commands import Operation, Outcome, Success
 from mesh.protocol.events import Notice
 from mesh.protocol.node.node import Node
 from mesh.protocol.parsing import Shared
 from wire.time import MILLISECOND, SECOND
+from zenmesh.codes import Code, code_in
 
 _POLL = SECOND // 2
 _TIMEOUT = 10 * SECOND
@@ -56,34 +59,72 @@ class _User:
         self._story = world.refunds.story(self._ticket)
         self._story.action, self._story.allowed = action, 1 + action.retries
         self._rng = world.rng.split(f"refund/{self._ticket}")
-        self._request: tuple[Host, int, int] | None = None  # with its time
+        self._request: tuple[Host, int, int, Callable[[Host, Outcome], None]] | None = None  # with its time
         self._cancel_at = None if action.cancel_ms is None else world.now + action.cancel_ms * MILLISECOND
         self._reruns = action.reruns
         self._is_owner_done = action.owner_ms is None
+        self._must_remove = action.removes and bool(action.session)
+        self._must_find = False  # before the next submission, which would replace a lost task
+        self._messages = 0  # that the node has acknowledged
 
     def poll(self) -> None:
         world = self._world
         if self._request is not None:
-            host, request, sent = self._request
-            if isinstance(reply := host.replies.get(request), Success):
-                self._react(host, row_in(reply))
-            if reply is not None or world.now > sent + _TIMEOUT:
+            host, request, sent, on_reply = self._request
+            if (reply := host.replies.get(request)) is not None or world.now > sent + _TIMEOUT:
                 self._request = None
+            if reply is not None:
+                on_reply(host, reply)
         elif (target := self._choose_host()) is not None:
-            action = self._action
-            given = msgspec.json.encode(action)
+            self._begin_request(target)
+        self._watch_owner()
+        if self._story.outcome is None and not self._story.is_abandoned:
+            world.later(1 + self._rng.randbelow(_POLL), self.poll)
+
+    def _begin_request(self, host: Host) -> None:
+        action, now = self._action, self._world.now
+        if self._must_remove:
+            self._must_remove = False
+            removals = self._world.refunds.removals.setdefault((self._ticket.caller, action.session), [])
+            removals.append(removal := Removal(now))
+            self._send(host, RemoveSession(type=REFUND.type, name=action.session), partial(self._on_removed, removal))
+        elif self._must_find:
+            self._send(host, TaskFind(key=action.key), self._on_found)
+        else:
+            self._story.submitted = self._story.submitted or now
             submit = TaskSubmit(
                 type=REFUND.type,
-                input=given,
+                input=msgspec.json.encode(action),
                 key=action.key,
                 swarms=action.targets,
                 retries=action.retries,
                 rerun=False,
+                session=action.session or None,
             )
-            self._request = target, self._ask(target, submit), world.now
-        self._watch_owner()
-        if self._story.outcome is None:
-            world.later(1 + self._rng.randbelow(_POLL), self.poll)
+            self._send(host, submit, self._on_task)
+
+    def _send(self, host: Host, operation: Operation, on_reply: Callable[[Host, Outcome], None]) -> None:
+        self._request = host, self._ask(host, operation), self._world.now, on_reply
+
+    def _on_removed(self, removal: Removal, host: Host, reply: Outcome) -> None:
+        if isinstance(reply, Success):
+            removal.confirmed = self._world.now
+        elif code_in(reply.message) == Code.SESSION_BUSY and not self._action.shared:  # that may be a repetition
+            self._world.refunds.removals[self._ticket.caller, self._action.session].remove(removal)
+
+    def _on_task(self, host: Host, reply: Outcome) -> None:
+        if isinstance(reply, Success):
+            self._must_find = not self._action.resubmits
+            self._react(host, row_in(reply))
+
+    def _on_found(self, host: Host, reply: Outcome) -> None:
+        if isinstance(reply, Success):
+            self._must_find = False
+        elif code_in(reply.message) == Code.UNKNOWN_TASK:
+            self._story.is_abandoned = True
+
+    def _on_message_sent(self, host: Host, reply: Outcome) -> None:
+        self._messages += isinstance(reply, Success)
 
     def _choose_host(self) -> Host | None:
         if not self._action.shared:
@@ -106,6 +147,11 @@ class _User:
         elif (question := row["question"]) and not self._rng.randbelow(3):
             value = answer_of("caller", self._ticket.caller)
             self._ask(host, TaskAnswer(task=row["id"], id=question["id"], value=value))
+        elif self._action.messages and (self._messages <= self._action.messages or not self._rng.randbelow(5)):
+            number = b"%d" % self._messages  # the extra ones replace those that a takeover or a restore loses
+            self._send(
+                host, TaskSend(task=row["id"], name=NOTE, value=number, key=number.decode()), self._on_message_sent
+            )
 
     def _watch_owner(self) -> None:
         runs = () if self._is_owner_done else self._world.refunds.executions
@@ -123,6 +169,7 @@ class _User:
             self._world.ask(host, TaskStop(task=id_))
         else:
             self._story.allowed += 1
+            self._story.has_owners_retry = True
             self._world.ask(host, TaskRetry(tasks=(id_,)))
 
 
@@ -152,7 +199,8 @@ def _refuse(world: World, action: Refuse) -> None:
     process = host.process
     if action.reason is Refusal.DRAIN:
         world.ask(host, Drain())
-        world.later(action.for_ms * MILLISECOND, partial(_end_drain, world, host, 0))
+        for delay in action.for_ms * MILLISECOND, world.scenario.faults_s * SECOND - world.now:  # after any restore
+            world.later(delay, partial(_end_drain, world, host, 0))
         return
 
     def configure(requests_per_day: int) -> None:

@@ -17,6 +17,7 @@ import msgspec
 
 from chaos.scenarios.actions import Failing, Refund
 from chaos.scenarios.scenario import Scenario
+from chaos.workloads.sessions import tasks_in
 from chaos.workloads.workers import Behaviour, Site, Workers
 from lending.protocol.common.streams import Written
 from lending.protocol.effects.agent_io import (
@@ -33,18 +34,22 @@ from lending.protocol.effects.agent_io import (
     RunOutput,
     RunProgress,
     RunTask,
+    RunUsage,
     StepAsked,
     StepQuestion,
     StepResult,
     StopRun,
     SubtaskRequest,
 )
+from lending.protocol.messages.step_messages import state_digest
 from wire.time import MILLISECOND, SECOND
+from zenmesh.agent_contract import FROM_CALLER, SESSION_STATE, message_step, receipt_step
 
 REFUND = Pool(type="refund", command=("simulated",), count=3, mode=Mode.LINES)
 FRAUD = replace(REFUND, type="fraud", count=2)
 MARKER = rb"<<only ([a-z0-9 ]+)>>"
 FLEET = "@fleet"  # the caller of a shared task
+NOTE = "note"  # the name of the messages, whose values count from 0
 _PAYMENT = "pay"
 _POLL = SECOND // 2
 _LOOKUPS = 3  # an agent suspends its task after this many lookups without an answer
@@ -96,13 +101,37 @@ class Answer(NamedTuple):
     value: bytes
 
 
+class Turn(NamedTuple):
+    """A run that has read its session's state, which lists the owner's tasks."""
+
+    ticket: Ticket
+    owner: str
+    session: str
+    task: str
+    state: list[str]
+
+
+@dataclass(slots=True, eq=False)
+class Removal:
+    """The times of a user's request to remove a session, and of the reply."""
+
+    asked: int
+    confirmed: int | None = None
+
+
 @dataclass(slots=True)
 class Story:
     """What users and agents have done with one request."""
 
     action: Refund | None = None  # None: a Byzantine host made the request up
     allowed: int = 1  # the number of executions that users have asked for
+    submitted: int = 0  # when the user first did
     may_be_cancelled: bool = False
+    has_owners_retry: bool = False
+    is_abandoned: bool = False  # the caller has lost the task, and the user has given up
+    tokens: int = 0  # that all runs have used, including those of the private agent
+    read: set[tuple[int, int]] = field(default_factory=set)  # the position and value of each delivered message
+    received: set[int] = field(default_factory=set)  # the values of those whose receipts the owner has stored
     failures: int = 0
     payments: list[str] = field(default_factory=list)  # the swarms that have paid
     results: list[bytes] = field(default_factory=list)  # that agents have returned
@@ -117,6 +146,8 @@ class Refunds:
     executions: list[Execution] = field(default_factory=list)
     answers: list[Answer] = field(default_factory=list)
     payments: list[Ticket] = field(default_factory=list)
+    turns: list[Turn] = field(default_factory=list)
+    removals: dict[tuple[str, str], list[Removal]] = field(default_factory=dict)  # by caller and session
 
     def story(self, ticket: Ticket) -> Story:
         return self.stories.setdefault(ticket, Story())
@@ -125,6 +156,8 @@ class Refunds:
 class _FraudInput(msgspec.Struct):
     secret: str = ""
     asks: bool = False
+    ticket: Ticket = Ticket("", "")
+    tokens: int = 0
 
 
 class _Ended(Exception):
@@ -150,6 +183,7 @@ class _Agent:
         given = _FraudInput()
         with suppress(msgspec.DecodeError, UnicodeDecodeError):  # a liar may send any bytes
             given = msgspec.json.decode(self.order.input, type=_FraudInput)
+        self._spend(given.ticket, given.tokens)
         yield 50 * MILLISECOND
         if given.asks:  # its caller is the refund agent, so only the owner may see or answer this
             yield from self._ask(StepQuestion(f"Suspicious? {given.secret}", to_caller=True), is_public=False)
@@ -162,7 +196,9 @@ class _Agent:
         self._refunds.executions.append(Execution(self._ticket, self._swarm, self.order))
         personal = only_for(self._swarm, self.order.caller) if self.order.hosted else ""
         yield 1 + action.takes_ms * MILLISECOND // 2
+        digest = b""
         if self.order.hosted:
+            digest = yield from self._extend_session()
             yield from self._decide(action, personal)
         if story.failures < action.failures and action.failing is Failing.EARLY:
             return self._fail(story, action, personal)
@@ -171,7 +207,31 @@ class _Agent:
         if story.failures < action.failures:
             return self._fail(story, action, personal)
         story.results.append(msgspec.json.encode([self._swarm, self.order.task, self._site.now(), personal]))
-        return RunEnded(run=run, value=story.results[-1], log=self._secret)
+        return RunEnded(run=run, value=story.results[-1], log=self._secret, session_state=digest)
+
+    def _extend_session(self) -> Generator[StepAsked, Any, bytes]:
+        """Append the task to its session's state, and return the new state's digest."""
+        order = self.order
+        if not order.session:
+            return b""
+        if (answer := (yield self._step(SESSION_STATE))).result is None:
+            raise _Ended(RunEnded(run=order.run, error=answer.error))
+        state = tasks_in(answer.result.value)
+        self._refunds.turns.append(Turn(self._ticket, self._swarm, order.session, order.task, state))
+        yield self._step(SESSION_STATE, result=StepResult(new := msgspec.json.encode([*state, order.task])))
+        return state_digest(new)
+
+    def _spend(self, ticket: Ticket, tokens: int) -> None:
+        if tokens:
+            self._refunds.story(ticket).tokens += tokens
+            self._site.tell(RunUsage(run=self.order.run, input_tokens=tokens, output_tokens=0))
+
+    def _receive(self, position: int) -> Generator[int | StepAsked, Any, None]:
+        story, name = self._refunds.story(self._ticket), FROM_CALLER + NOTE
+        answer = yield from self._await(message_step(name, position), StepQuestion(NOTE))
+        story.read.add((position, number := int(answer.value)))
+        if not (yield self._step(receipt_step(name, position), result=StepResult(b"null"))).error:
+            story.received.add(number)
 
     def _decide(self, action: Refund, personal: str) -> Generator[int | StepAsked, Any, None]:
         run, secret = self.order.run, self._secret
@@ -180,8 +240,15 @@ class _Agent:
         self._site.tell(RunProgress(run=run, permille=500, note=personal))
         if (yield self._step(f"limit {secret}")).result is None:
             yield self._step(f"limit {secret}", result=StepResult(msgspec.json.encode(secret)))
+        self._spend(self._ticket, action.tokens)
+        check = partial(_FraudInput, secret, ticket=self._ticket, tokens=action.tokens)
+        if action.starts:
+            options = b'{"type":"%s","detach":true}' % FRAUD.type.encode()
+            yield self._step("audit", subtask=SubtaskRequest("start", "", options, msgspec.json.encode(check())))
         if action.calls:
-            yield from self._call(msgspec.json.encode(_FraudInput(secret, action.asks_owner)))
+            yield from self._call(msgspec.json.encode(check(asks=action.asks_owner)))
+        for position in range(action.messages):
+            yield from self._receive(position)
         if action.asks_owner:
             yield from self._ask(StepQuestion(f"Approve? {secret}"), is_public=False)
         if action.asks_caller_ms:
@@ -195,14 +262,16 @@ class _Agent:
         return _Ended(RunEnded(run=self.order.run, error=f"waiting {self._secret}", lost=True, suspended=awaited))
 
     def _ask(self, question: StepQuestion, *, is_public: bool) -> Generator[int | StepAsked, Any, None]:
+        if not (answer := (yield from self._await(question.text, question))).failed:
+            self._refunds.answers.append(Answer(self._ticket, self._swarm, is_public, answer.value))
+
+    def _await(self, name: str, question: StepQuestion) -> Generator[int | StepAsked, Any, StepResult]:
         for _ in range(_LOOKUPS):
-            answer: AnswerStep = yield self._step(question.text, question=question)
+            answer: AnswerStep = yield self._step(name, question=question)
             if answer.result is not None:
-                if not answer.result.failed:
-                    self._refunds.answers.append(Answer(self._ticket, self._swarm, is_public, answer.result.value))
-                return
+                return answer.result
             yield _POLL
-        raise self._suspend(Awaited((question.text,)))
+        raise self._suspend(Awaited((name,)))
 
     def _call(self, input_: bytes) -> Generator[int | StepAsked, Any, None]:
         start = SubtaskRequest("start", "", b'{"type":"%s"}' % FRAUD.type.encode(), input_)

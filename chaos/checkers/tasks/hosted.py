@@ -11,7 +11,8 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from chaos.checkers.base import Checker
-from chaos.checkers.federation.succession import was_replaced
+from chaos.checkers.tasks.hosted_records import ForgottenKeys, has_kept_records, is_honest
+from chaos.checkers.tasks.hosted_sessions import ErasedOnRemoval
 from chaos.faults.forged_work import FORGED
 from chaos.simulator.host import Host, Running
 from chaos.simulator.hosted_traffic import LONGEST_DELAY
@@ -19,6 +20,7 @@ from chaos.simulator.world import SECOND, World
 from chaos.workloads.refund_users import answer_of, queen_of
 from chaos.workloads.refunds import FLEET, MARKER, Story, Ticket, is_refund_agent
 from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Task
 from lending.protocol.effects.agent_io import RunTask
 from lending.protocol.messages.task_messages import LeaseGrant
 from lending.protocol.migration.messages import MoveAnswer
@@ -32,17 +34,6 @@ QUIET = LONGEST_DELAY + 2 * SECOND  # longer than the interval at which either s
 _MARKER = re.compile(MARKER)
 
 
-def _is_honest(world: World, swarm: str) -> bool:
-    return all(host.honest and not host.rotten for host in world.hosts.values() if host.swarm_name == swarm)
-
-
-def _has_kept_records(world: World, *swarms: str) -> bool:
-    """Return False if one of the swarms is Byzantine, or has had a takeover, which may lose its latest records."""
-    hosts = [world.hosts[swarm] for swarm in swarms if swarm != FLEET]
-    is_replaced = bool(world.scenario.backups) and any(was_replaced(world, host) for host in hosts)
-    return not is_replaced and all(_is_honest(world, swarm) for swarm in swarms)
-
-
 class RunsOnce(Checker):
     """Checks that a request has one owner, is paid once, and runs no more often than users have asked for."""
 
@@ -51,21 +42,23 @@ class RunsOnce(Checker):
     def __init__(self) -> None:
         self._executions = self._payments = 0  # the number that have been checked
         self._tasks: dict[Ticket, dict[str, str]] = {}  # the owner of each hosted task that has run
+        self._keys = ForgottenKeys()
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         refunds = world.refunds
+        self._keys.observe(world, process)
         for ticket, swarm, order in refunds.executions[self._executions :]:
             if order.hosted:
                 tasks, allowed = self._tasks.setdefault(ticket, {}), refunds.story(ticket).allowed
                 tasks[order.task] = swarm
                 owners = list(dict.fromkeys(tasks.values()))
-                if len(owners) > 1 and _has_kept_records(world, ticket.caller, *owners):
+                if len(owners) > 1 and self._keys.is_remembered(world, ticket, *owners):
                     yield f"{ticket} has run at both {owners[0]} and {owners[1]}"
-                if len(tasks) > allowed and _has_kept_records(world, ticket.caller, *owners):
+                if len(tasks) > allowed and has_kept_records(world, ticket.caller, *owners):
                     yield f"{ticket} has run as {len(tasks)} tasks, although users asked for {allowed}"
         for ticket in refunds.payments[self._payments :]:
             payers = refunds.story(ticket).payments
-            if len(payers) > 1 and _has_kept_records(world, ticket.caller, *payers):
+            if len(payers) > 1 and self._keys.is_remembered(world, ticket, *payers):
                 yield f"{ticket} was paid by {payers[0]}, and again by {payers[1]}"
         self._executions, self._payments = len(refunds.executions), len(refunds.payments)
 
@@ -121,7 +114,7 @@ class Concluded(Checker):
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for ticket, story in world.refunds.stories.items():
-            if story.outcome is not None and _is_honest(world, ticket.caller):
+            if story.outcome is not None and is_honest(world, ticket.caller):
                 yield from (f"{ticket} {problem}" for problem in _wrong_outcome(world, story, story.outcome))
         yield from open_requests(world, core)
 
@@ -136,11 +129,21 @@ def _wrong_outcome(world: World, story: Story, row: dict[str, object]) -> Iterat
         return
     swarm, id_, *_ = msgspec.json.decode(result)
     owner = queen_of(world, swarm)
-    if swarm in world.scenario.hosted and owner and owner.process and _has_kept_records(world, swarm):
+    if swarm in world.scenario.hosted and owner and owner.process and has_kept_records(world, swarm):
         store = owner.process.node.services.find(TaskStore)
         task = (found := store.get(id_)) and store.whole(found)
         if task is None or task.value != result:
             yield f"has the result {result.decode()}, but {swarm} has stored {task and task.value!r}"
+
+
+def _is_abandoned(world: World, task: Task) -> bool:
+    """Return True if a task waits for a message, and its caller may have lost it or never followed it."""
+    if task.terms.request is None or not task.is_suspended:
+        return False
+    key = task.terms.request.key
+    if any(story.has_owners_retry for ticket, story in world.refunds.stories.items() if ticket.key == key):
+        return True
+    return not world.scenario.expect and not has_kept_records(world, world.owner(task.terms.caller).name)
 
 
 def open_requests(world: World, core: Sequence[Host]) -> Iterator[str]:
@@ -149,13 +152,13 @@ def open_requests(world: World, core: Sequence[Host]) -> Iterator[str]:
     if not world.scenario.hosted or not all(swarm in healed for swarm in world.scenario.hosted):
         return
     for ticket, story in world.refunds.stories.items():
-        is_served = ticket.caller in (*healed, FLEET) and _is_honest(world, ticket.caller)
-        if is_served and story.action and story.outcome is None:
+        is_served = ticket.caller in (*healed, FLEET) and is_honest(world, ticket.caller)
+        if is_served and story.action and story.outcome is None and not story.is_abandoned:
             yield f"{ticket} has not ended"
     for host in core:
         if host.swarm_name in world.scenario.hosted and host.process and host is queen_of(world, host.swarm_name):
             for task in host.process.node.services.find(TaskStore).all_active():
-                if task.terms.caller:
+                if task.terms.caller and not _is_abandoned(world, task):
                     yield f"{host.name} has not finished task {task.id[:8]}, which serves a request"
     peers = {host.peer: host for host in core}
     for (sender, peer), at in world.hosted_traffic.last_sent.items():
@@ -163,4 +166,4 @@ def open_requests(world: World, core: Sequence[Host]) -> Iterator[str]:
             yield f"{sender.name} keeps sending messages about requests to {peers[peer].name}"
 
 
-HOSTED_CHECKERS: tuple[type[Checker], ...] = (RunsOnce, KeptPrivate, Concluded)
+HOSTED_CHECKERS: tuple[type[Checker], ...] = (RunsOnce, KeptPrivate, Concluded, ErasedOnRemoval)

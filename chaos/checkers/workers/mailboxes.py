@@ -46,7 +46,7 @@ class ReceivedOnce(Checker):
         self._mailboxes: dict[str, _Mailbox] = {}  # by task
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
-        if isinstance(operation, TaskSend):
+        if isinstance(operation, TaskSend) and not world.scenario.hosted:  # see `hosted_reports.py`
             self._sent.of(process)[request] = operation
             mailbox = self._mailboxes.setdefault(operation.task, _Mailbox(process.host))
             mailbox.after.setdefault(operation.value, list(mailbox.acknowledged))

@@ -56,7 +56,7 @@ class SessionsOrdered(Checker):
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         submit = operation.operation if isinstance(operation, Shared) else operation
-        if isinstance(submit, TaskSubmit) and submit.session and submit.key:
+        if isinstance(submit, TaskSubmit) and submit.session and submit.key and submit.type == POOL.type:
             session = self._sessions.setdefault(
                 submit.session, _Session(process.host if submit is operation else None)
             )
@@ -75,7 +75,7 @@ class SessionsOrdered(Checker):
         return iter(())
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
-        if not self._sessions or (store := _store_of(process, bool(world.scenario.shared_per_minute))) is None:
+        if not self._sessions or (store := store_of(process, bool(world.scenario.shared_per_minute))) is None:
             return
         started: dict[str, str] = {}  # by session
         for task in store.all_active():
@@ -89,7 +89,7 @@ class SessionsOrdered(Checker):
             host = session.borrower or world.hosts.get(leader(world) or "")
             if host is None or host.process is None:
                 continue
-            store = _store_of(host.process, session.borrower is None)
+            store = store_of(host.process, session.borrower is None)
             if store is not None and (store.is_shared or (host in core and is_bound(world, host))):
                 yield from (f"in {name}, {problem}" for problem in self._judge(world, store, name, session))
 
@@ -113,7 +113,7 @@ class SessionsOrdered(Checker):
                 yield f"task {task.id[:8]} ran before the earlier task {overtaken[0][:8]}"
 
 
-def _store_of(process: Running, is_shared: bool) -> TaskStore | None:
+def store_of(process: Running, is_shared: bool) -> TaskStore | None:
     """Return a node's own tasks, or the shared tasks if it is serving them."""
     if not is_shared:
         return process.node.services.find(TaskStore)
