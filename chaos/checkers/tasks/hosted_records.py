@@ -42,7 +42,7 @@ class ForgottenKeys:
         if world.scenario.expect or (member := context.chain.member(host.home.swarm)) is None:
             return
         term = host.swarm_name, max(member.term, host.home.term)
-        if member.peer != host.peer or term in self._terms:
+        if member.peer != host.peer or term[1] == TERM or term in self._terms:
             return
         self._terms.add(term)
         known = {
