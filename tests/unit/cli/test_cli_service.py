@@ -160,10 +160,10 @@ DISK = "/dev/sda / ext4 rw 0 0\n"
         ({"proc/sys/kernel/osrelease": "4.4.0-19041-Microsoft"}, ["WSL 1"]),
         (WSL2, ["WSL 2", "NAT", "without systemd"]),
         (WSL2 | WITH_SYSTEMD | {"proc/mounts": DISK + r"C: /my\040disk 9p rw 0 0"}, ["WSL 2", "NAT", "drive"]),
-        (WSL2 | {".dockerenv": "", "proc/mounts": DISK}, ["a container", "will be lost", "only borrow"]),
+        (WSL2 | {".dockerenv": "", "proc/mounts": DISK}, ["a container", "will be lost", "only trusted"]),
         (
             {"run/.containerenv": "", "proc/mounts": DISK + r"v /my\040disk xfs rw 0 0"},
-            ["a container", "only borrow"],
+            ["a container", "only trusted"],
         ),
     ],
 )
