@@ -22,7 +22,6 @@ from typing import Any
 from langchain_core.messages import BaseMessage
 from langgraph._internal._config import ensure_config
 from langgraph._internal._constants import CONFIG_KEY_CHECKPOINTER, ERROR, INTERRUPT
-from langgraph.channels.transcript import TranscriptChannel
 from langgraph.checkpoint.base import WRITES_IDX_MAP, BaseCheckpointSaver, CheckpointTuple, get_checkpoint_metadata
 from langgraph.pregel import Pregel
 from langgraph.pregel._checkpoint import put_writes_accepts_task_path
@@ -31,10 +30,11 @@ from zenmesh.agent import Task
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import resolve_awaitable, run_blocking
 from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.codes import Code
 from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable, read_contents
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import attempt_local, hash_variables, refuse, run_numbered
+from zenmesh.contrib._steps import attempt_local, hash_variables, refuse, run_numbered, warn
 
 Position = tuple[str, str]  # a checkpoint's namespace and ID
 
@@ -231,9 +231,10 @@ class _Thread:
             return
         await self.catch_up(access)  # the checkpointer may have been in the memory of an earlier attempt
         if unstored:
-            access.task._context.replay.warn(
+            warn(
+                Code.NOT_DURABLE,
                 f"every attempt runs these graph nodes again: {', '.join(map(repr, unstored))}. If one has a side"
-                " effect, put that in a step"
+                " effect, put that in a step",
             )
 
     async def catch_up(self, access: _Access) -> None:
@@ -340,7 +341,8 @@ class _TaskSaver(BaseCheckpointSaver):
 
 def _has_transcript(graph: Any) -> bool:
     """Return whether a graph's checkpoints refer to messages that the checkpointer stores separately."""
-    return any(isinstance(channel, TranscriptChannel) for channel in graph.channels.values())
+    kinds = (kind for channel in graph.channels.values() for kind in type(channel).__mro__)
+    return any(kind.__name__ == "TranscriptChannel" for kind in kinds)  # LangGraph 1.3.1 has no such class
 
 
 async def _refuse_transcript_replay(graph: Any, *, is_async: bool) -> None:
@@ -395,12 +397,12 @@ def read_metadata(config: Any) -> dict[str, object]:
 
 def _add_variables(graph: Any, input: Any, config: Any) -> Any:
     """Return `config` with hashes of what can tell this run from others. A node cannot see its graph's tools."""
-    if (task := CURRENT_TASK.get()) is None:
+    if CURRENT_TASK.get() is None:
         return config
     inherited, state = ensure_config(graph.config, config), read_contents(input)
     state = state if isinstance(state, dict) else {"input": input}
     variables = {f"state.{name}": value for name, value in state.items() if name != "messages"}
-    hashes = hash_variables(task, read_metadata(inherited) | variables | collect_variables(None, {}, graph))
+    hashes = hash_variables(read_metadata(inherited) | variables | collect_variables(None, {}, graph))
     hashes += inherited["configurable"].get(VARIABLES, "").split()
     config = config or {}
     return {**config, "configurable": {**(config.get("configurable") or {}), VARIABLES: " ".join(hashes)}}

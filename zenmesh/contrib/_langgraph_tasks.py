@@ -22,10 +22,13 @@ from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._langgraph_checkpoints import digest_data
 from zenmesh.contrib._langgraph_stores import read_memory
-from zenmesh.contrib._objects import Unstorable, register_package
+from zenmesh.contrib._objects import register_package
 from zenmesh.contrib._results import decode_result, encode_result
-from zenmesh.contrib._snapshots import Snapshot, apply_changes
-from zenmesh.contrib._steps import Paused, is_upgraded, refuse, run_numbered
+from zenmesh.contrib._shared_state import restore_changes
+from zenmesh.contrib._steps import Paused, is_upgraded, run_numbered
+from zenmesh.contrib._unrestored import snapshot_restorable, watch_unrestored
+
+_STATE = "zenmesh_task_state"  # the attribute of a function's exception that has its changes
 
 
 def install() -> None:
@@ -71,22 +74,31 @@ async def _run(function: Any, arguments: Any, call: Callable[[], Awaitable[Any]]
     outcomes: list[Any] = []
 
     async def perform() -> object:
-        before = Snapshot(variables)
+        find_lost = watch_unrestored(before := snapshot_restorable(variables), None)
+
+        def describe() -> dict[str, object]:
+            return {"changes": before.describe_changes(before.find_changed()), "lost": find_lost()}
+
         try:
             outcomes.append(await call())
         except GraphBubbleUp as error:
             outcomes.append(error)
             raise Paused from None
-        return {"result": encode_result(outcomes[0]), "changes": before.describe_changes(before.find_changed())}
+        except Exception as error:
+            outcomes.append(error)
+            vars(error)[_STATE] = describe()
+            raise
+        return {"result": encode_result(outcomes[0]), **describe()}
 
     try:
         record = await run_numbered(task, f"task:{name}", digest_data((args, kwargs)), perform, is_async=is_async)
     except Paused:
         raise outcomes[0] from None
+    except Exception as error:
+        if not outcomes and _STATE in vars(error):
+            restore_changes(snapshot_restorable(variables), vars(error)[_STATE], name)
+        raise
     if outcomes:
         return outcomes[0]
-    try:
-        apply_changes(variables, record["changes"])
-    except Unstorable as error:
-        refuse(f"the task cannot resume, because a change that {name!r} made cannot be restored: {error}")
+    restore_changes(snapshot_restorable(variables), record, name)
     return decode_result(f"the function {name!r}", record["result"])

@@ -23,7 +23,7 @@ from contextlib import suppress
 from fractions import Fraction
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from types import CellType, MemberDescriptorType, SimpleNamespace
 from typing import Any
 
@@ -36,8 +36,8 @@ _TIMES = (datetime.date, datetime.time, datetime.timedelta)
 VALUES = (*SCALARS, *_TIMES, enum.Enum, decimal.Decimal, Fraction, uuid.UUID, PurePath)
 _ADDRESSES = (AnyUrl, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
 _DATA_MODULES = ("pydantic_ai.messages", "pydantic_ai.usage", "agents.usage", "langgraph.types")
-_CONTAINERS = (dict, list, deque, bytearray, tuple, set, frozenset)
-_PLAIN = (*_CONTAINERS, OrderedDict, Counter, defaultdict, SimpleNamespace)
+CONTAINERS = (dict, list, deque, bytearray, tuple, set, frozenset)
+_PLAIN = (*CONTAINERS, OrderedDict, Counter, defaultdict, SimpleNamespace)
 _FACTORIES = {kind.__name__: kind for kind in (list, dict, set, int, float, str)}  # of a `defaultdict`
 _DATA_CLASSES = (
     "langgraph.store.base.Item",
@@ -46,6 +46,7 @@ _DATA_CLASSES = (
     "langgraph.types.Send",
 )
 _LIBRARIES = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
+_FRAMEWORKS = ("pydantic_ai", "pydantic_graph", "langgraph", "langchain", "zenmesh")
 _own_packages = {"__main__"}
 
 
@@ -56,15 +57,22 @@ class Unstorable(Exception):
 def register_package(function: object) -> None:
     """Treat the package that defines a tool as the program's own, even if it is installed like a library."""
     package = (getattr(function, "__module__", None) or "").partition(".")[0]
-    if package not in ("agents", "pydantic_ai", "langgraph", "langchain_core", "zenmesh", *sys.stdlib_module_names):
+    if not is_framework(package) and package not in sys.stdlib_module_names:
         _own_packages.add(package)
+
+
+def is_framework(module: str) -> bool:
+    """Return whether a module is zenmesh's or a framework's. A program may have its own package named `agents`."""
+    package = module.partition(".")[0]
+    is_openai = package == "agents" and "agents.run_context" in sys.modules
+    return is_openai or package in _FRAMEWORKS or package.startswith("langchain_")
 
 
 def is_open(kind: type) -> bool:
     """Return whether instances of a class have contents."""
     if issubclass(kind, (*VALUES, type, BaseException)) or hasattr(kind, "__zenmesh_not_stored__"):
         return False
-    if issubclass(kind, (*_CONTAINERS, BaseModel, SimpleNamespace, CellType)):
+    if issubclass(kind, (*CONTAINERS, BaseModel, SimpleNamespace, CellType)):
         return True
     return is_own_module(kind.__module__) or f"{kind.__module__}.{kind.__qualname__}" in _DATA_CLASSES
 
@@ -77,7 +85,17 @@ def is_own_module(module: str) -> bool:
 @cache
 def _is_library(module: str) -> bool:
     package, file = module.partition(".")[0], getattr(sys.modules.get(module), "__file__", None) or ""
-    return package in ("zenmesh", *sys.stdlib_module_names) or file.startswith(_LIBRARIES) or "site-packages" in file
+    if is_framework(module) or package in sys.stdlib_module_names:
+        return True
+    return file.startswith(_LIBRARIES) or "site-packages" in file or file in _list_installed(tuple(sys.path))
+
+
+@cache
+def _list_installed(directories: tuple[str, ...]) -> set[str]:
+    """Return the files of the packages outside site-packages, such as those from `pip install --target`."""
+    others = (Path(one).absolute() for one in directories if not one.startswith(_LIBRARIES))
+    records = (record for directory in others for record in directory.glob("*.dist-info/RECORD"))
+    return {f"{one.parents[1]}/{line.partition(',')[0]}" for one in records for line in one.read_text().splitlines()}
 
 
 def read_contents(value: Any) -> Contents | None:
@@ -86,13 +104,18 @@ def read_contents(value: Any) -> Contents | None:
         return None
     if isinstance(value, dict):
         return dict(value)
-    if isinstance(value, _CONTAINERS):
+    if isinstance(value, CONTAINERS):
         return set(value) if isinstance(value, set | frozenset) else list(value)
     if isinstance(value, BaseModel):
         fields = {name: item for name, item in vars(value).items() if name in type(value).model_fields}
         return {**fields, **(value.__pydantic_extra__ or {}), **(value.__pydantic_private__ or {})}
     if isinstance(value, CellType):
         return {"cell_contents": value.cell_contents}
+    return read_attributes(value)
+
+
+def read_attributes(value: Any) -> dict[str, Any]:
+    """Return an object's own attributes, including its slots."""
     slots = (
         name for kind in type(value).__mro__ for name, one in vars(kind).items() if type(one) is MemberDescriptorType
     )
@@ -223,7 +246,7 @@ def _can_create(kind: type) -> bool:
         return is_open(kind)
     bases = [base for base in kind.__mro__ if base.__module__ not in ("abc", "typing") and base is not object]
     is_plain = all(is_open(base) or base.__name__.endswith("Mixin") for base in bases)
-    return bool(bases) and is_plain and not issubclass(kind, (*_CONTAINERS, CellType))
+    return bool(bases) and is_plain and not issubclass(kind, (*CONTAINERS, CellType))
 
 
 def _is_value_class(kind: type) -> bool:

@@ -20,8 +20,11 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, NoReturn
 
-from zenmesh.contrib._objects import Unstorable
+from zenmesh.codes import Code
+from zenmesh.contrib._objects import Encoder, Unstorable, is_open
 from zenmesh.contrib._snapshots import Snapshot, apply_changes, are_same
+from zenmesh.contrib._steps import refuse, warn
+from zenmesh.contrib._unrestored import watch_unrestored
 
 PATIENCE_S = 0.5  # how long a call waits for others; they may be waiting for it, or for a person
 _RESTORE_S = 0.1  # how long it waits for calls whose changes a replay may be about to restore
@@ -41,6 +44,7 @@ class ToolCall:
     parent: ToolCall | None
     phase: Literal["looking up", "waiting", "running", "storing"] = "looking up"
     has_changed: bool = False
+    find_lost: Callable[[], list[str]] = list  # names the objects that have changed, and are not restored
     others: set[str] = field(default_factory=set)  # the calls that have changed its objects while it was running
     raced: dict[int, str] = field(default_factory=dict)  # by object: the tool that changed it during the lookup
 
@@ -51,10 +55,9 @@ class ToolCall:
 
 
 class SharedState:
-    """The tool calls in progress in one attempt. `refuse` fails the task."""
+    """The tool calls in progress in one attempt."""
 
-    def __init__(self, refuse: Callable[[str], NoReturn]) -> None:
-        self._refuse = refuse
+    def __init__(self) -> None:
         self._id, self._counter = uuid.uuid4().hex[:16], itertools.count()
         self._restored: dict[tuple[int, str], tuple[object, int]] = {}  # each object's last record, by attempt
         self._calls: list[ToolCall] = []
@@ -72,7 +75,7 @@ class SharedState:
             self._calls.remove(call)
             self._notify()
 
-    async def run(self, call: ToolCall, body: Callable[[], Awaitable[Any]]) -> Any:
+    async def run(self, call: ToolCall, body: Callable[[], Awaitable[Any]], settings: object) -> Any:
         """Run the tool. Call `finish` next, even if it raises."""
         call.phase = "waiting"
         self._notify()
@@ -80,7 +83,8 @@ class SharedState:
         await self._wait_while(lambda: self._must_wait(call), PATIENCE_S)
         for other in self._sharing(call, "running"):
             self._observe(other)
-        call.before = call.seen = Snapshot(call.before.root)
+        call.before = call.seen = call.before.retake()
+        call.find_lost = watch_unrestored(call.before, settings)
         call.phase = "running"
         self._notify()
         token = _ENCLOSING_CALL.set(call)
@@ -95,7 +99,8 @@ class SharedState:
         self._observe(call)
         call.phase = "storing"
         self._notify()
-        if not call.has_changed or not (changed := call.before.find_changed()):
+        changed, lost = call.before.find_changed() if call.has_changed else [], call.find_lost()
+        if not changed and not lost:
             return {}
         # The earlier changes of concurrent calls to the same objects must be restored first, so they are included.
         older = {}
@@ -104,10 +109,11 @@ class SharedState:
                 if not are_same(other.before.nodes[key].contents, call.before.nodes[key].contents):
                     older[key] = other.before.nodes[key]
                     call.others.add(other.name)
-        before = Snapshot(call.before.root, {**call.before.nodes, **older}) if older else call.before
+        before = call.before.retake({**call.before.nodes, **older}) if older else call.before
         self._hand_over(call, changed)
         changes = before.describe_changes(key for key in changed if key in before.nodes)
-        return {"changes": changes, "others": sorted(call.others), "order": [self._id, next(self._counter)]}
+        order = [self._id, next(self._counter)]
+        return {"changes": changes, "lost": lost, "others": sorted(call.others), "order": order}
 
     def restore(self, call: ToolCall, record: dict[str, Any]) -> None:
         """Repeat the changes of a call that an earlier attempt has finished."""
@@ -118,21 +124,13 @@ class SharedState:
         self._included.update(record.get("others", ()))
         for name in self._included & self._changed.keys():
             self._refuse_overlap(self._changed[name])
-        current = Snapshot(call.before.root)
-        try:
-            apply_changes(current.root, record["changes"])
-        except Unstorable as error:
-            self._refuse(
-                f"the task cannot resume, because a change that the tool {call.tool!r} made cannot be restored:"
-                f" {error}. Keep only the task's own data in a tool's context, and mark the class of a client or a"
-                " long-lived service with `zenmesh.contrib.not_stored`"
-            )
+        restore_changes(current := call.before.retake(), record, call.tool)
         (attempt, number), changed = record["order"], current.find_changed()
         for key in changed:
             if key in call.raced:
                 self._refuse_overlap(call.raced[key])
             if self._restored.get((key, attempt), (None, -1))[1] > number:
-                self._refuse(
+                refuse(
                     f"the task cannot resume, because the changes of the tool {call.tool!r} and of another tool are"
                     " being replayed in a different order. Start runs that share a context in the same order in"
                     " every attempt"
@@ -193,7 +191,7 @@ class SharedState:
         authors = [one for author in authors for one in author.lineage]
         for other in {call, *self._sharing(call)}:
             if other.phase == "running":
-                other.seen = Snapshot(other.seen.root)
+                other.seen = other.seen.retake()
                 other.others.update(one.name for one in authors if _are_peers(one, other))
         for author in authors:
             author.has_changed = True
@@ -205,10 +203,10 @@ class SharedState:
         """Remove the changes that `call` stores from those that concurrent calls will store."""
         for other in self._siblings(call):
             kept = {key: node for key, node in other.before.nodes.items() if key not in changed}
-            other.before = Snapshot(other.before.root, kept)
+            other.before = other.before.retake(kept)
 
     def _refuse_overlap(self, tool: str) -> NoReturn:
-        self._refuse(
+        refuse(
             f"the task cannot resume, because the tool {tool!r} was interrupted while it and another tool were"
             " changing the same context. Change the context after the tool's last `await`, or disable parallel tool"
             " calls"
@@ -227,6 +225,36 @@ class SharedState:
     def _notify(self) -> None:
         self._progress.set()
         self._progress = asyncio.Event()
+
+
+def restore_changes(current: Snapshot, record: dict[str, Any], tool: str) -> None:
+    """Repeat the changes in a tool's record, and report those that are lost."""
+    lost, changes = [*record.get("lost", ())], record["changes"]
+    advice = "If it is a client or a long-lived service, mark its class with `zenmesh.contrib.not_stored`"
+    try:
+        for value in (one for one in current.opaque if is_open(type(one))):  # 0.10 stored the process's objects too
+            path = [Encoder().encode(key) for key in current.paths[id(value)]]
+            if len(kept := [one for one in changes if one["path"][: len(path)] != path]) < len(changes):
+                changes, lost = kept, [*lost, ".".join(map(str, path))]
+        undone = apply_changes(current.root, changes)
+    except Unstorable as error:
+        refuse(
+            f"the task cannot resume, because a change that the tool {tool!r} made cannot be restored: {error}."
+            f" Keep only the task's own data in a tool's context. {advice}"
+        )
+    for name in lost:
+        warn(
+            Code.TOOL_CHANGE_LOST,
+            f"the tool {tool!r} changed {name}, which a replay does not restore. Keep the task's data in its `deps`"
+            " or `context`, in a dict, a pydantic model or a class from the tool's own package, and create that"
+            f" object in the agent's function. {advice}",
+        )
+    for change in undone:
+        warn(
+            Code.TOOL_CHANGE_LOST,
+            f"a replay has repeated a change of the tool {tool!r} to {'.'.join(map(str, change['path']))}, which"
+            f" has outlived an earlier attempt. Create that object in the agent's function. {advice}",
+        )
 
 
 def _are_peers(one: ToolCall, other: ToolCall) -> bool:

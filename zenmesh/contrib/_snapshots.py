@@ -7,7 +7,7 @@ import sys
 import threading
 import uuid
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property
 from numbers import Number
@@ -39,11 +39,13 @@ class _Node(NamedTuple):
 class Snapshot:
     """The contents of every open object that can be reached from `root`.
 
-    `known` replaces the current contents of some objects, by their `id`.
+    `known` replaces the current contents of some objects, by their `id`. `read` decides which objects are open.
     """
 
-    def __init__(self, root: object, known: Mapping[int, _Node] | None = None) -> None:
-        self.root = root
+    def __init__(
+        self, root: object, known: Mapping[int, _Node] | None = None, read: Callable[[Any], Any] = read_contents
+    ) -> None:
+        self.root, self._read = root, read
         self.nodes: dict[int, _Node] = {}
         self.paths: dict[int, tuple[Any, ...]] = {}  # also those of opaque objects
         self.opaque: list[object] = []
@@ -62,7 +64,7 @@ class Snapshot:
             if isinstance(value, VALUES) or id(value) in self.paths:
                 continue
             self.paths[id(value)] = path
-            contents = self._known[id(value)].contents if id(value) in self._known else read_contents(value)
+            contents = self._known[id(value)].contents if id(value) in self._known else self._read(value)
             if contents is None:
                 self.opaque.append(value)
                 continue
@@ -73,6 +75,10 @@ class Snapshot:
                 members = contents.items() if isinstance(contents, dict) else enumerate(contents)
                 pending.extend((item, (*path, key)) for key, item in members if type(item) not in SCALARS)
         return in_sets
+
+    def retake(self, known: Mapping[int, _Node] | None = None) -> Snapshot:
+        """Return a new snapshot of the same root."""
+        return Snapshot(self.root, known, self._read)
 
     @cached_property
     def mutable(self) -> set[int]:
@@ -147,7 +153,7 @@ def _describe(value: object, old: Any, encoder: Encoder) -> Change:
     kept = [key for key in old if key in new]
     kept = set(kept if kept == list(new)[: len(kept)] or not isinstance(value, dict) else ())  # type: ignore[assignment]
     updated = [key for key in new if key not in kept or not _is_same(old[key], new[key])]
-    lazy = [key for key in updated if _is_lazy(value, key, old)]
+    lazy = [key for key in updated if is_lazy(value, key, old)]
     if not any(type(new[key]) is bool for key in updated if lazy):  # a flag may say that the client exists
         updated = [key for key in updated if key not in lazy]
     return {
@@ -163,7 +169,7 @@ def _hash_member(contents: Any, key: object) -> str:
     return hashlib.sha256(ascii(value if isinstance(value, VALUES) else type(value)).encode()).hexdigest()[:4]
 
 
-def _is_lazy(owner: Any, name: Any, old: Mapping[Any, Any]) -> bool:
+def is_lazy(owner: Any, name: Any, old: Mapping[Any, Any]) -> bool:
     """Return whether an attribute is a cache or a private client that its owner creates on first use."""
     if isinstance(owner, dict) or old.get(name) is not None:
         return False
@@ -196,9 +202,13 @@ def _find_conflict(target: object, change: Change) -> object:
     return None
 
 
-def apply_changes(root: object, changes: list[Change]) -> None:
-    """Repeat stored changes. Raises `Unstorable` if the objects no longer have the shape that they had."""
+def apply_changes(root: object, changes: list[Change]) -> list[Change]:
+    """Repeat stored changes. Raises `Unstorable` if the objects no longer have the shape that they had.
+
+    Return those that the same objects have had before, and that the program has undone since.
+    """
     known: dict[int, Any] = {}
+    undone = []
 
     def resolve(path: list[Any]) -> Any:
         value = root
@@ -215,13 +225,16 @@ def apply_changes(root: object, changes: list[Change]) -> None:
         # Paths refer to the objects as they were before the first of these changes.
         targets = [decoder.decode({"path": change["path"]}) for change in changes]
         if all(map(_applied.has, changes, targets)) and not any(map(_was_reset, targets, changes)):
-            return
+            return []
         for change in changes:
             if "problem" in change:
                 raise Unstorable(change["problem"])
         decoded = [{name: _decode(part, decoder) for name, part in change.items()} for change in changes]
         for change, target in zip(decoded, targets, strict=True):
             if _is_unchanged(target, change):
+                new = dict(change.get("set", ()))
+                if _applied.has(change, target) and [_hash_member(new, key) for key in new] != change.get("old"):
+                    undone.append(change)
                 _applied.forget(change, target)
             if _applied.has(change, target):
                 continue
@@ -231,6 +244,7 @@ def apply_changes(root: object, changes: list[Change]) -> None:
             _applied.add(change, target)
     except (LookupError, TypeError, AttributeError, ValueError):
         raise Unstorable("the objects that it changed differ from those of the earlier attempt") from None
+    return undone
 
 
 def _was_reset(target: object, change: Change) -> bool:

@@ -14,6 +14,7 @@ import itertools
 import re
 import threading
 import time
+import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -32,8 +33,10 @@ from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.step_results import split_value
 from zenmesh.agent.task import ASYNC_RUNNER
 from zenmesh.agent_contract import page_name
-from zenmesh.contrib._objects import VALUES, is_open
+from zenmesh.codes import Code, Coded
+from zenmesh.contrib._objects import VALUES, is_framework, is_open
 from zenmesh.contrib._snapshots import Snapshot
+from zenmesh.contrib._unrestored import digest_without_counters, read_data
 
 Body = Callable[[], Awaitable[Any]]  # performs a call, and returns its result as JSON data
 Record = dict[str, Any]  # a step's stored value: the `result`, and what else a replay needs
@@ -48,7 +51,7 @@ _GAP = 4  # how many numbers without a record may precede one with a record
 _GRACE_S = 0.25  # how long a record is kept for the run with its fingerprint, once per attempt
 _TIME_OF_DAY = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:\.\d+)?)?")
 _MAX_TIMES = 8  # in one fingerprint
-_MAX_VARIABLES = 24  # likewise; the others share one hash
+_MAX_VARIABLES = 24  # version 0.10 stored only one hash of the others
 _CLOCK_ERROR_S = 120  # how far a time in the instructions may lag behind the clock that it was read from
 
 _LOCALS = "_adapter_locals"  # an attribute of the task, because the values may refer to the task
@@ -132,9 +135,30 @@ class _Numbers:
                 "runs with the same prompt have started in a different order than before, and one has received"
                 " another's response. Give each run its own prompt, or its agent its own name"
             )
+        if self._is_guess(number, fingerprint):
+            warn(
+                Code.RUNS_AMBIGUOUS,
+                f"different runs have the same prompt, and a replay of {prefix.rpartition(':')[0]!r} can tell them"
+                " apart only by their order. Give each run its own prompt, or its agent its own name, or give it a"
+                " context that has its ID and is the same in every attempt",
+            )
         self.used.add(number)
         self.current[number] = fingerprint
         return number
+
+    def _is_guess(self, number: int, run: Fingerprint) -> bool:
+        """Return whether nothing but their order assigns a record to this run instead of a different one."""
+        own = self.stored.get(number)
+
+        def competes(other: int, stored: Fingerprint) -> bool:
+            if other not in self.used:
+                return own is not None and _differ(own, stored)
+            holder = self.current[other]
+            is_similar = _compare(run, stored) >= _compare(holder, stored)
+            return is_similar and _differ(holder, stored) and _differ(holder, run)
+
+        rivals = (one for one in self.stored.items() if _compare(run, one[1]) >= self.score(number, run))
+        return (own is None or _differ(own, run)) and any(itertools.starmap(competes, rivals))
 
     def list_near(self, number: int) -> dict[str, Fingerprint]:
         nearest = sorted(self.current, key=lambda other: abs(other - number))[:_MAX_LISTED]
@@ -144,6 +168,10 @@ class _Numbers:
 def _compare(one: Fingerprint, other: Fingerprint) -> tuple[int, int]:
     """Return how many of the context and the instructions two runs have in common, and how many variables."""
     return sum(map(str.__eq__, one[:2], other)), len({*one[4:]} & {*other[4:]})
+
+
+def _differ(one: Fingerprint, other: Fingerprint) -> bool:
+    return one[:2] != other[:2] or one[4:] != other[4:] or not _is_clock(one, other)
 
 
 def _is_clock(one: Fingerprint, other: Fingerprint) -> bool:
@@ -173,11 +201,19 @@ def refuse(message: str) -> NoReturn:
     raise error
 
 
-def hash_variables(task: Task, variables: Mapping[str, object]) -> list[str]:
-    """Return a hash of each variable that contains data, without any time of day.
+def warn(code: Code, message: str) -> None:
+    """Report that a replay may be inexact. With `on_warning="fail"`, this fails the task."""
+    if (task := CURRENT_TASK.get()) is not None:
+        task._context.replay.warn(Coded(code, message))
+
+
+def hash_variables(variables: Mapping[str, object], context: Sequence[object] = ()) -> list[str]:
+    """Return a hash of each variable that contains data, without any time of day, and the `_mark` of each object.
 
     An object keeps its first hash in an attempt. One that runs share, such as a cache, then cannot tell them apart.
     """
+    if (task := CURRENT_TASK.get()) is None:
+        return []
     digests, hashes = attempt_local(task, hash_variables, dict[int, tuple[object, str]]), []
     for name, value in variables.items():
         if isinstance(value, VALUES):
@@ -186,7 +222,25 @@ def hash_variables(task: Task, variables: Mapping[str, object]) -> list[str]:
             if id(value) not in digests:
                 digests[id(value)] = value, Snapshot(value).digest()
             hashes.append(hash_arguments((name, digests[id(value)][1]))[:6])
+    for key, value in [*variables.items(), *enumerate(context)]:
+        _, marks = attempt_local(task, (_mark, id(value)), lambda: (value, _mark(task, value)))  # noqa: B023
+        hashes += [kind + hash_arguments((key, digest))[:6] for kind, digest in marks]
     return hashes
+
+
+def _mark(task: Task, value: object) -> Sequence[tuple[str, object]]:
+    """Describe what an object's ordinary hash omits.
+
+    "+" covers a library's data, and is independent of the process's counters. "@" covers clients and times of day.
+    It never matches another attempt's, so it only shows that two runs are different.
+    """
+    salt = attempt_local(task, _mark, lambda: uuid.uuid4().hex)
+    if isinstance(value, VALUES):
+        return [("@", (salt, ascii(value)))] if _TIME_OF_DAY.search(ascii(value)) else []
+    opaque = Snapshot(value, read=read_data).opaque
+    clients = [id(one) for one in opaque if not callable(one) and not is_framework(str(type(one).__module__))]
+    digest = digest_without_counters(value, read_data)
+    return [("@", (salt, clients))] * bool(clients) + [("+", digest)] * (digest != Snapshot(value).digest())
 
 
 def fingerprint_run(context_digest: str, instructions: object, variables: Sequence[str] = ()) -> Fingerprint:
@@ -196,9 +250,18 @@ def fingerprint_run(context_digest: str, instructions: object, variables: Sequen
         int(hour) * 3600 + int(minute) * 60 + int(second or 0) for hour, minute, second in _TIME_OF_DAY.findall(text)
     ]
     digest = hash_arguments((_TIME_OF_DAY.sub("", text),))
-    if others := variables[_MAX_VARIABLES:]:
-        variables = [*variables[:_MAX_VARIABLES], hash_arguments((others,))[:6]]
+    for others in ([one for one in variables if one.isalnum()][_MAX_VARIABLES:], times[_MAX_TIMES:]):
+        variables = [*variables, hash_arguments((others,))[:6]] if others else variables
     return [context_digest[:8], digest[:8], " ".join(map(str, times[:_MAX_TIMES])), str(int(time.time())), *variables]
+
+
+def identify_turn(prompts: Sequence[object], calls: Sequence[Sequence[object]]) -> str:
+    """Identify a run's reply to the last user message, by that message and the ID of the first tool call after it.
+
+    Both lists have an entry for each message: its content if it is the user's or else None, and its call IDs.
+    """
+    last = max((index for index, prompt in enumerate(prompts) if prompt is not None), default=0)
+    return hash_arguments((prompts[last : last + 1], [id for ids in calls[last:] for id in ids][:1]))[:16]
 
 
 def name_step(label: str, identity: object) -> str:

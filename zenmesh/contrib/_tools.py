@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import dis
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from types import CellType
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
-from zenmesh.agent import Task
+from zenmesh.agent import Failed, Task
 from zenmesh.agent.common.waiting import resolve_awaitable
+from zenmesh.agent.common.wrapped_errors import unwrap_cause
 from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.replay.stored_errors import raise_again
 from zenmesh.agent.steps.step_inspection import fingerprint_arguments
+from zenmesh.codes import Code
 from zenmesh.contrib._closures import collect_variables, read_closure
-from zenmesh.contrib._objects import Unstorable, register_package
-from zenmesh.contrib._shared_state import SharedState
+from zenmesh.contrib._objects import Unstorable, read_contents, register_package
+from zenmesh.contrib._shared_state import SharedState, restore_changes
 from zenmesh.contrib._snapshots import Snapshot, apply_changes
 from zenmesh.contrib._steps import (
     Body,
@@ -32,9 +36,13 @@ from zenmesh.contrib._steps import (
     number_step,
     peek_record,
     refuse,
+    warn,
 )
 from zenmesh.contrib._tool_source import find_change
+from zenmesh.contrib._unrestored import digest_without_counters, read_data, snapshot_restorable
+from zenmesh.errors import UsageError
 
+_OWN_MODULES = ("zenmesh.agent.", "zenmesh.contrib.")
 _STATE = "zenmesh_state"  # the attribute of a tool's exception that has the tool's changes
 
 
@@ -82,6 +90,7 @@ class Invocation:
     subject: object  # the part of the run that can tell the tool on whose behalf it acts
     context: object  # the framework's context object, for `key` and `happened`
     arguments: Mapping[str, Any]
+    turn: str | None = None  # see `identify_turn`
     usage: Usage | None = None
     owner: object = None  # the framework's object through which it can call more of the user's functions
 
@@ -91,13 +100,31 @@ class Invocation:
         return self.shared.get("deps", self.shared.get("context"))
 
 
+class _Subject(NamedTuple):
+    """The data that can tell a tool on whose behalf it acts."""
+
+    digest: str
+    stable: str  # a hash without the process's counters
+    data: str  # a hash that includes the objects of libraries
+    opaque: list[object]
+    collections: dict[str, tuple[object, str]]  # the closures' lists, sets and assigned variables, with hashes
+
+    def matches(self, other: _Subject) -> bool:
+        """Collections usually gather results, so two differ only if both their identity and their contents do."""
+        pairs = ((one, other.collections.get(name, one)) for name, one in self.collections.items())
+        is_same = self.stable == other.stable and list(map(id, self.opaque)) == list(map(id, other.opaque))
+        return is_same and all(new is old or digest == earlier for (new, digest), (old, earlier) in pairs)
+
+
 @dataclass
 class _Action:
     """What this attempt knows about a once-only step."""
 
     name: str | None = None
     deps: object = None  # those of the first call
-    subjects: list[tuple[str, list[object]]] = field(default_factory=list)  # before and after the first call
+    turn: str | None = None  # likewise
+    calls: set[str | None] = field(default_factory=set)  # some providers use the same IDs in every run
+    subjects: list[_Subject] = field(default_factory=list)  # before and after the first call
     record: Record | None = None
 
 
@@ -142,24 +169,33 @@ async def run_once(
         return await happened() or await body()
 
     def verify(record: Record) -> None:
-        is_another_call = options.key is None and record.get("call", call.call_id) != call.call_id
-        if is_another_call and subject[0] not in record["subjects"]:
+        is_unsure = record.get("call", call.call_id) != call.call_id and subject.digest not in record["subjects"]
+        if options.key is None and is_unsure and subject.stable not in record["subjects"]:
             _refuse_repeat(call.tool)
+        if options.key is None and (is_unsure or record.get("turn", call.turn) != call.turn):
+            _warn_of_repeat(call.tool)
 
     async with attempt_local(task, (label, name_step(label, identity)), asyncio.Lock):
-        if options.key is None and action.subjects and not any(_is_same(subject, one) for one in action.subjects):
+        if options.key is None and action.subjects and not any(map(subject.matches, action.subjects)):
             _refuse_repeat(call.tool)
         if action.name is None:
-            is_adopted = options.key is not None and await _adopt_unkeyed(task, unkeyed, call, subject[0])
+            is_adopted = options.key is not None and await _adopt_unkeyed(task, unkeyed, call, subject.digest)
             action.name = unkeyed if is_adopted else name
+        is_reused = call.call_id in action.calls
+        action.calls.add(call.call_id)
         if action.record is not None:
-            _repeat_changes(action, action.record, call, subject[0])
+            is_exact = any((one.digest, one.data) == (subject.digest, subject.data) for one in action.subjects)
+            if options.key is None and (is_reused or call.turn != action.turn or not is_exact):
+                _warn_of_repeat(call.tool)
+            _repeat_changes(action, action.record, call, subject.digest)
             return copy.deepcopy(action.record["result"])
         action.subjects.append(subject)
-        action.deps = call.deps
+        action.deps, action.turn = call.deps, call.turn
 
         def fields() -> Record:
-            return {"call": call.call_id, "subjects": [subject[0], _describe_subject(call)[0]]}
+            after = _describe_subject(call)
+            digests = [subject.digest, after.digest, subject.stable, after.stable]
+            return {"call": call.call_id, "turn": call.turn, "subjects": digests}
 
         try:
             guarded, check = replace(call, body=resume if stage else body), happened if options.happened else None
@@ -179,13 +215,15 @@ async def find_outcome(call: Invocation, options: ToolOptions) -> object:
 
 def _repeat_changes(action: _Action, record: Record, call: Invocation, digest: str) -> None:
     """Give a repeated call the first one's changes. A run that is repeated may have a new context without them."""
-    if "state" not in record:
+    if (state := record.get("state", {})).get("lost") and call.deps is not action.deps:
+        restore_changes(Snapshot(None), {**state, "changes": []}, call.tool)
+    if not state.get("changes"):
         return
-    (before, _), (after, _) = action.subjects[-2:]
+    before, after = (one.digest for one in action.subjects[-2:])
     if digest == before:
         with suppress(Unstorable):
             variables = collect_variables(call.function, call.shared, call.owner)
-            apply_changes(variables, record["state"]["changes"])
+            apply_changes(variables, state["changes"])
             return
     elif digest == after or before == after or call.deps is action.deps:
         return
@@ -205,8 +243,8 @@ async def _run(
     **options: Any,
 ) -> Record:
     """Run a step. Its result is wrapped, so that `happened` can report one that is None or False."""
-    state = attempt_local(task, asyncio.get_running_loop(), lambda: SharedState(refuse))
-    snapshot = Snapshot(collect_variables(call.function, call.shared, call.owner))
+    state = attempt_local(task, asyncio.get_running_loop(), SharedState)
+    snapshot = snapshot_restorable(collect_variables(call.function, call.shared, call.owner))
     has_run = False
     with state.enter(name, call.tool, snapshot, is_threaded=call.is_threaded) as tracked:
 
@@ -214,7 +252,7 @@ async def _run(
             nonlocal has_run
             has_run = True
             try:
-                result = await state.run(tracked, call.body)
+                result = await state.run(tracked, call.body, call.subject)
             except Paused:
                 raise
             except Exception as error:
@@ -232,12 +270,12 @@ async def _run(
         async def recover() -> Record | None:
             nonlocal has_run
             assert happened is not None
-            result, changes = await state.run(tracked, happened), state.finish(tracked)
+            result, changes = await state.run(tracked, happened, call.subject), state.finish(tracked)
             if result is None:
                 return None
             if not changes:
                 advice = "Make the same changes in `happened`, which can receive the context, and retry the task"
-                _report_lost_changes(task, call, "`happened` has supplied its result", advice)
+                _report_lost_changes(call, "`happened` has supplied its result", advice)
             has_run = True
             return {"result": result, **fields(), **({"state": changes} if changes else {})}
 
@@ -260,14 +298,14 @@ async def _run(
             verify(record)
             if record.keys() == {"result"}:
                 advice = "Check what the task has already done, and submit it again with a new key"
-                _report_lost_changes(task, call, "version 0.9 stored only its result", advice)
+                _report_lost_changes(call, "version 0.9 stored only its result", advice)
             state.restore(tracked, record.get("state", {}))
             if call.usage and "usage" in record:
                 call.usage.load(record["usage"])
     return record
 
 
-def _report_lost_changes(task: Task, call: Invocation, reason: str, advice: str) -> None:
+def _report_lost_changes(call: Invocation, reason: str, advice: str) -> None:
     """Fail if a call whose changes are unknown evidently makes some, and warn if it could have."""
     closure, shared = read_closure(call.function), call.shared if call.subject is not None else {}
     snapshot = Snapshot({**closure, **shared})
@@ -275,10 +313,11 @@ def _report_lost_changes(task: Task, call: Invocation, reason: str, advice: str)
     names = {next((name for name in reversed(path) if isinstance(name, str)), None) for path in paths}
     if not names - {None, "state"}:
         return
-    if isinstance(change := find_change(call.function, call.arguments, names), str):
+    change = find_change(call.function, call.arguments, names)
+    if isinstance(change, str) and len(snapshot_restorable({**closure, **shared}).mutable) > 1:
         refuse(f"the task cannot resume, because the tool {call.tool!r} changes `{change}`, but {reason}. {advice}")
     if change or names & closure.keys():
-        task._context.replay.warn(f"any changes that the tool {call.tool!r} made to its context are lost: {reason}")
+        warn(Code.TOOL_CHANGE_LOST, f"any changes that the tool {call.tool!r} made to its context are lost: {reason}")
 
 
 async def _adopt_unkeyed(task: Task, name: str, call: Invocation, digest: str) -> bool:
@@ -294,20 +333,26 @@ async def _adopt_unkeyed(task: Task, name: str, call: Invocation, digest: str) -
     return True
 
 
-def _describe_subject(call: Invocation) -> tuple[str, list[object]]:
-    """Return a hash of the data that can tell a tool on whose behalf it acts, and the opaque objects among that data.
+def _describe_subject(call: Invocation) -> _Subject:
+    """The function's name counts too, because the tools of two agents can have one name."""
+    closure = collect_variables(call.function, {})
+    captured = {name: value for name, value in closure.items() if not isinstance(value, list | set | CellType)}
+    snapshot = Snapshot(root := (call.subject, captured, getattr(call.function, "__qualname__", None)))
+    return _Subject(
+        snapshot.digest(),
+        digest_without_counters(root, read_contents),
+        Snapshot(root, read=read_data).digest(),
+        [one for one in snapshot.opaque if not callable(one)],
+        {name: (value, Snapshot(value).digest()) for name, value in closure.items() if name not in captured},
+    )
 
-    The function's name counts, because the tools of two agents can have one name. Lists and sets in its closure
-    and its helpers' are left out, because they usually collect results.
-    """
-    closure = collect_variables(call.function, {}).items()
-    captured = {name: value for name, value in closure if not isinstance(value, list | set | CellType)}
-    snapshot = Snapshot((call.subject, captured, getattr(call.function, "__qualname__", None)))
-    return snapshot.digest(), [one for one in snapshot.opaque if not callable(one)]
 
-
-def _is_same(one: tuple[str, list[object]], other: tuple[str, list[object]]) -> bool:
-    return one[0] == other[0] and list(map(id, one[1])) == list(map(id, other[1]))
+def _warn_of_repeat(tool: str) -> None:
+    warn(
+        Code.TOOL_RESULT_REUSED,
+        f"the once-only tool {tool!r} did not run, and returned its result for an earlier user message, run or"
+        " context. Give the tool a `key` option that is equal only for calls that are the same action",
+    )
 
 
 def _refuse_repeat(tool: str) -> None:
@@ -316,6 +361,26 @@ def _refuse_repeat(tool: str) -> None:
         " unclear whether this is a new action. Give the tool a `key` option that returns the action's business key,"
         " such as the customer and the order"
     )
+
+
+def find_own_error(error: BaseException) -> BaseException | None:
+    """Return the error with which zenmesh has refused a request of a tool, if `error` is or wraps one."""
+    for kind in (Failed, UsageError, ValueError, TypeError):
+        if isinstance(own := unwrap_cause(error, kind), kind) and not isinstance(own, TimeoutError):
+            trace = own.__traceback__
+            while trace and trace.tb_next:
+                trace = trace.tb_next
+            # The frame is also zenmesh's if a step's function is built in, or if its exception is replayed.
+            if trace and trace.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
+                is_raised = dis.opname[(code := trace.tb_frame.f_code).co_code[trace.tb_lasti]] == "RAISE_VARARGS"
+                return own if is_raised and code is not raise_again.__code__ else None
+    return None
+
+
+def warn_of_hidden_error(tool: str, error: BaseException) -> None:
+    """Report an error of zenmesh's that the program's error handler has turned into a message for the model."""
+    if (own := find_own_error(error)) and (task := CURRENT_TASK.get()) and not task._attempt.is_stopping:
+        warn(Code.TOOL_ERROR_HIDDEN, f"the tool {tool!r} failed, and only the model was told: {own}")
 
 
 def _bind(function: Callable[..., object], call: Invocation) -> Callable[[], object]:

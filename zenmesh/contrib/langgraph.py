@@ -16,37 +16,16 @@ import inspect
 import json
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from typing import Any
-
-from langchain_core.callbacks import BaseCallbackHandler
-from langchain_core.messages import (
-    AIMessage,
-    BaseMessage,
-    HumanMessage,
-    SystemMessage,
-    ToolMessage,
-    convert_to_messages,
-    message_to_dict,
-    messages_from_dict,
-)
-from langchain_core.runnables import Runnable, ensure_config
-from langchain_core.runnables.config import merge_configs
-from langchain_core.tools import StructuredTool, ToolException
-from langgraph._internal._constants import CONFIG_KEY_RUNTIME
-from langgraph.errors import GraphBubbleUp
-from langgraph.prebuilt.tool_node import ToolCallRequest
-from langgraph.runtime import get_runtime
-from langgraph.types import Command
 
 from zenmesh.agent.conversion.typed_json import from_json, to_json
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
-from zenmesh.contrib import _langgraph_checkpoints, _langgraph_nodes, _langgraph_stores, _langgraph_tasks
-from zenmesh.contrib._langgraph_checkpoints import VARIABLES, digest_data, read_metadata
-from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
-from zenmesh.contrib._langgraph_messages import recording_responses, stream_response
+from zenmesh.contrib._closures import read_closure
 from zenmesh.contrib._objects import read_contents
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
 from zenmesh.contrib._results import decode_result, encode_result
@@ -54,20 +33,52 @@ from zenmesh.contrib._snapshots import Snapshot
 from zenmesh.contrib._steps import (
     Paused,
     fingerprint_run,
+    hash_variables,
+    identify_turn,
     name_step,
     refuse,
     refuse_own_history,
     reuse_responses,
     run_request,
 )
-from zenmesh.contrib._tools import Invocation, ToolOptions, find_outcome, run_once, run_tool
+from zenmesh.contrib._tools import Invocation, ToolOptions, find_outcome, run_once, run_tool, warn_of_hidden_error
+from zenmesh.contrib._versions import requiring
+
+with requiring("langgraph"):
+    from langchain_core.callbacks import BaseCallbackHandler
+    from langchain_core.messages import (
+        AIMessage,
+        BaseMessage,
+        HumanMessage,
+        SystemMessage,
+        ToolMessage,
+        convert_to_messages,
+        message_to_dict,
+        messages_from_dict,
+    )
+    from langchain_core.runnables import Runnable, ensure_config
+    from langchain_core.runnables.config import merge_configs
+    from langchain_core.tools import StructuredTool, ToolException
+    from langgraph._internal._constants import CONFIG_KEY_RUNTIME
+    from langgraph.errors import GraphBubbleUp
+    from langgraph.prebuilt.tool_node import ToolCallRequest
+    from langgraph.runtime import get_runtime
+    from langgraph.store.memory import InMemoryStore
+    from langgraph.types import Command, Interrupt
+
+    from zenmesh.contrib import _langgraph_checkpoints, _langgraph_nodes, _langgraph_stores, _langgraph_tasks
+    from zenmesh.contrib._langgraph_checkpoints import VARIABLES, digest_data, read_metadata
+    from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
+    from zenmesh.contrib._langgraph_messages import recording_responses, stream_response
+
+    attrgetter("_data", "_vectors")(InMemoryStore())
+    attrgetter("response_schema")(Interrupt(None))
+    _langgraph_checkpoints.install()
+    _langgraph_nodes.install()
+    _langgraph_stores.install()
+    _langgraph_tasks.install()
 
 __all__ = ["call_model", "durable_tools", "remote_tool"]
-
-_langgraph_checkpoints.install()
-_langgraph_nodes.install()
-_langgraph_stores.install()
-_langgraph_tasks.install()
 
 
 class _ModelTags(BaseCallbackHandler):
@@ -78,6 +89,16 @@ class _ModelTags(BaseCallbackHandler):
 
     def on_chat_model_start(self, *_args: Any, tags: list[str] | None = None, **_kwargs: Any) -> None:
         self.tags = [tag for tag in tags or () if not tag.startswith("seq:step")]
+
+
+class _ToolErrors(BaseCallbackHandler):
+    """Records a tool's exceptions, which `handle_tool_errors` may turn into messages."""
+
+    run_inline = True
+    errors: Sequence[BaseException] = ()
+
+    def on_tool_error(self, error: BaseException, **_kwargs: Any) -> None:
+        self.errors = [*self.errors, error]
 
 
 async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *, result_type: Any = None) -> Any:
@@ -115,6 +136,7 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
     run = (get_runtime().context, _read_settings(ensure_config())) if node_name else None
     instructions = [message.content for message in history if isinstance(message, SystemMessage)]
     variables = ensure_config()["configurable"].get(VARIABLES, "").split()
+    variables += hash_variables({}, [run[0], *run[1].values()] if run else ())
     fingerprint = fingerprint_run(Snapshot(run).digest(), instructions, variables)
     stored = await run_request(label, identify(history), request, fingerprint)
     if result_type is not None:
@@ -148,7 +170,7 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
     async def run_isolated(interrupts: Interrupts) -> Any:
         try:
             with interrupts.isolate(), reuse_responses(interrupts.responses) as responses:
-                result = await execute(request)
+                result = await _execute_reporting(request, execute)
         except OwnInterrupt as interrupt:
             invocation = _describe_call(request, partial(execute, request))
             if options.once and (options.happened is None or await find_outcome(invocation, options) is not None):
@@ -190,6 +212,7 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
     async def run_stored(interrupts: Interrupts, events: list[object]) -> Any:
         stage, invocation = len(interrupts.answers), _describe_call(request, partial(run, interrupts, events))
         if options.once:
+            invocation = replace(invocation, turn=_identify_turn(request) or call["id"])
             return await run_once(arguments, invocation, options, dump, stage and digest_data(interrupts.answers))
         identity = (call["id"], arguments, stage) if stage else (call["id"], arguments)
         try:
@@ -200,11 +223,34 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
 
     with Interrupts.track(task, config, name_step(name, (call["id"], arguments))) as interrupts:
         while True:
-            stored = await interrupts.remember(run_stage)
+            try:
+                stored = await interrupts.remember(run_stage)
+            except Exception as error:
+                if _handles_errors(execute):
+                    warn_of_hidden_error(name, error)
+                raise
             if stored is None or "interrupt" not in stored:
                 return _load_tool_result(stored, request)
             interrupts.responses = stored.get("responses", [])
             await interrupts.ask(*decode_result(f"the tool {name!r}", stored["interrupt"]))
+
+
+async def _execute_reporting(request: ToolCallRequest, execute: Callable[[ToolCallRequest], Awaitable[Any]]) -> Any:
+    config, callbacks, recorder = request.runtime.config, request.runtime.config.get("callbacks"), _ToolErrors()
+    config["callbacks"] = merge_configs(config, {"callbacks": [recorder]})["callbacks"]
+    try:
+        result = await execute(request)
+    finally:
+        config["callbacks"] = callbacks
+    for error in recorder.errors:
+        warn_of_hidden_error(request.tool_call["name"], error)
+    return result
+
+
+def _handles_errors(execute: object) -> bool:
+    """Return whether a `ToolNode` passes the exceptions of its wrapper to the model. Its default is a function."""
+    policy = getattr(read_closure(execute).get("self"), "_handle_tool_errors", False)
+    return bool(policy) and getattr(policy, "__module__", None) != ToolCallRequest.__module__
 
 
 @contextmanager
@@ -248,6 +294,15 @@ def _describe_call(request: ToolCallRequest, body: Callable[[], Awaitable[Any]])
         context=runtime,
         arguments=call["args"],
     )
+
+
+def _identify_turn(request: ToolCallRequest) -> str | None:
+    """The state may have several lists of messages, under any names."""
+    for messages in (one for _, one in Snapshot(request.state).nodes.values() if isinstance(one, list)):
+        ids = [[call["id"] for call in one.tool_calls] if isinstance(one, AIMessage) else [] for one in messages]
+        if any(request.tool_call["id"] in one for one in ids):
+            return identify_turn([one.content if isinstance(one, HumanMessage) else None for one in messages], ids)
+    return None
 
 
 def _read_settings(config: Any) -> dict[str, object]:

@@ -18,29 +18,8 @@ from contextlib import aclosing, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial, wraps
+from operator import attrgetter
 from typing import Any
-
-import openai
-from agents import FunctionTool, Handoff, Model, ModelResponse, MultiProvider, RunState, Usage, get_current_span
-from agents.agent_tool_state import (
-    _questions_to_offer,
-    drop_agent_tool_run_result,
-    get_agent_tool_state_scope,
-    peek_agent_tool_run_result,
-)
-from agents.run import AgentRunner
-from agents.run_context import RunContextWrapper
-from agents.tool import (
-    _SYNC_FUNCTION_TOOL_MARKER,
-    ToolOutputFileContent,
-    ToolOutputImage,
-    ToolOutputText,
-    _FailureHandlingFunctionToolInvoker,
-    default_tool_error_function,
-)
-from agents.tool_context import ToolContext
-from agents.usage import _requests_for_response_without_usage, _response_usage_to_usage
-from openai.types.responses import ResponseOutputItem, ResponseStreamEvent
 
 from zenmesh.agent import AnswerTimeout, Failed
 from zenmesh.agent.common.wrapped_errors import unwrap_cause
@@ -48,7 +27,7 @@ from zenmesh.agent.conversion.typed_json import from_json, to_json
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
-from zenmesh.contrib import _openai_sessions
+from zenmesh.codes import Code
 from zenmesh.contrib._closures import collect_variables, read_closure
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
@@ -57,13 +36,48 @@ from zenmesh.contrib._steps import (
     Body,
     Fingerprint,
     Paused,
+    attempt_local,
     fingerprint_run,
     hash_variables,
+    identify_turn,
     refuse,
     refuse_own_history,
     run_request,
+    warn,
 )
-from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
+from zenmesh.contrib._tools import Invocation, ToolOptions, find_own_error, run_once, run_tool, warn_of_hidden_error
+from zenmesh.contrib._versions import requiring
+
+with requiring("openai-agents"):
+    import agents
+    import openai
+    from agents import FunctionTool, Handoff, Model, ModelResponse, MultiProvider, RunState, Usage, get_current_span
+    from agents.agent_tool_state import (
+        drop_agent_tool_run_result,
+        get_agent_tool_state_scope,
+        peek_agent_tool_run_result,
+    )
+    from agents.run import AgentRunner
+    from agents.run_context import RunContextWrapper
+    from agents.tool import (
+        _SYNC_FUNCTION_TOOL_MARKER,
+        ToolOutputFileContent,
+        ToolOutputImage,
+        ToolOutputText,
+        _FailureHandlingFunctionToolInvoker,
+        default_tool_error_function,
+    )
+    from agents.tool_context import ToolContext
+    from agents.usage import _requests_for_response_without_usage, _response_usage_to_usage
+    from openai.types.responses import ResponseOutputItem, ResponseStreamEvent
+
+    from zenmesh.contrib import _openai_sessions
+
+    _probe = agents.function_tool(lambda: None, name_override="probe")
+    attrgetter("_is_agent_tool", "_use_default_failure_error_function", "_failure_error_function")(_probe)
+    attrgetter("qualified_name", "output_json_schema", "__wrapped__")(_probe)
+    attrgetter("_invoke_tool_impl", "_on_handled_error")(_probe.on_invoke_tool)
+    attrgetter("SQLiteSession._locked_connection", "run.AgentRunner.run", "run.AgentRunner.run_streamed")(agents)
 
 __all__ = ["DurableModel", "durable_tool", "remote_tool"]
 
@@ -120,7 +134,7 @@ class DurableModel(Model):
             nonlocal is_replayed
             is_replayed = False
             response = await self.wrapped.get_response(system_instructions, input, *args, **kwargs)
-            fields = {name: getattr(response, name) for name in _RESPONSE_FIELDS}
+            fields = {name: getattr(response, name) for name in _RESPONSE_FIELDS if hasattr(response, name)}
             return {"output": list(map(_dump, response.output)), "usage": to_json(response.usage), "fields": fields}
 
         tools = _find_tools(*args, **kwargs)
@@ -128,8 +142,10 @@ class DurableModel(Model):
         output = _Stored.model_construct(output=stored["output"]).output
         if is_replayed:
             _warn_of_unstored_tools(output, tools)
+        _note_turn(input, output)
         _count_response(usage := from_json(stored["usage"], Usage))
-        return ModelResponse(output=output, usage=usage, **stored["fields"])
+        fields = {name: value for name, value in stored["fields"].items() if name in ModelResponse.__annotations__}
+        return ModelResponse(output=output, usage=usage, **fields)
 
     async def stream_response(
         self, system_instructions: str | None, input: Any, *args: Any, **kwargs: Any
@@ -159,6 +175,7 @@ class DurableModel(Model):
                 response = next(event.response for event in final if event.type in _FINAL_EVENTS)
                 if is_replayed:
                     _warn_of_unstored_tools(response.output, tools)
+                _note_turn(input, response.output)
                 unreported = Usage(requests=_requests_for_response_without_usage(response))
                 _count_response(_response_usage_to_usage(response.usage) if response.usage else unreported)
             for event in final:
@@ -216,7 +233,7 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
 
     async def __call__(self, context: ToolContext[Any], text: str) -> Any:
         tool, parsed = self._tool, _parse_arguments(text)
-        if CURRENT_TASK.get() is None:
+        if (task := CURRENT_TASK.get()) is None:
             return await tool.on_invoke_tool(context, text)
         usage = _Usage(context.usage if tool._is_agent_tool else None)
         call = Invocation(
@@ -229,6 +246,7 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
             subject=context.context if self._takes_context else None,
             context=context,
             arguments=parsed if isinstance(parsed, dict) else {},
+            turn=attempt_local(task, _note_turn, dict[str, str]).get(context.tool_call_id, context.tool_call_id),
             usage=usage,
             owner=self._invoke_tool_impl,
         )
@@ -279,9 +297,11 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
         is_default = (
             tool._use_default_failure_error_function or tool._failure_error_function is default_tool_error_function
         )
-        for error in errors if is_default else ():
-            failure = unwrap_cause(error, Failed)
-            if isinstance(failure, Failed) and not isinstance(failure, AnswerTimeout):
+        for error in errors:
+            failure = (own := find_own_error(error)) or unwrap_cause(error, Failed)
+            if not is_default:
+                warn_of_hidden_error(tool.name, error)
+            elif own or (isinstance(failure, Failed) and not isinstance(failure, AnswerTimeout)):
                 raise failure  # the SDK would only tell the model that the tool has failed
         if _is_waiting_for_approval(context):
             if self._options.once:
@@ -304,7 +324,9 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
 def _is_waiting_for_approval(context: ToolContext[Any]) -> bool:
     """Return whether the SDK has an interrupted run of a sub-agent for this call."""
     call, scope = context.tool_call, get_agent_tool_state_scope(context)
-    return call is not None and bool(_questions_to_offer(peek_agent_tool_run_result(call, scope_id=scope)))
+    result = None if call is None else peek_agent_tool_run_result(call, scope_id=scope)
+    find = getattr(agents.agent_tool_state, "_questions_to_offer", None)  # added in 0.29
+    return bool(find(result) if find else getattr(result, "interruptions", None))
 
 
 @dataclass
@@ -361,17 +383,27 @@ def _find_tools(model_settings: object = None, tools: Any = (), *_args: object, 
 
 def _warn_of_unstored_tools(output: Any, tools: Any) -> None:
     """Warn if a stored response calls a function tool that has no step. MCP and remote tools are left out."""
-    task, called = CURRENT_TASK.get(), {item.name for item in output if item.type == "function_call"}
+    called = {item.name for item in output if item.type == "function_call"}
     for tool in tools:
         is_plain = isinstance(tool, FunctionTool) and not isinstance(tool.on_invoke_tool, _DurableInvoker)
-        if task is not None and is_plain and tool.name in called and hasattr(tool, "__wrapped__"):
-            task._context.replay.warn(f"every attempt runs the tool {tool.name!r} again: wrap it in durable_tool")
+        if is_plain and tool.name in called and hasattr(tool, "__wrapped__"):
+            warn(Code.NOT_DURABLE, f"every attempt runs the tool {tool.name!r} again: wrap it in durable_tool")
+
+
+def _note_turn(input: Any, output: Any) -> None:
+    """Remember the turn that a response's tool calls belong to. The SDK does not pass the conversation to a tool."""
+    if (task := CURRENT_TASK.get()) is not None:
+        items = [{"role": "user", "content": input}] if isinstance(input, str) else input
+        prompts = [item.get("content") if item.get("role") == "user" else None for item in items]
+        ids = [item.call_id for item in output if item.type == "function_call"]
+        turn = identify_turn(prompts, [*([item["call_id"]] if "call_id" in item else [] for item in items), ids])
+        attempt_local(task, _note_turn, dict[str, str]).update(dict.fromkeys(ids, turn))
 
 
 def _fingerprint(instructions: str | None, tools: object) -> Fingerprint | None:
-    if (task := CURRENT_TASK.get()) is None:
+    if CURRENT_TASK.get() is None:
         return None
-    variables = hash_variables(task, collect_variables(None, {}, tools))
+    variables = hash_variables(collect_variables(None, {}, tools), [_RUN_CONTEXT.get()])
     return fingerprint_run(Snapshot(_RUN_CONTEXT.get()).digest(), instructions, variables)
 
 

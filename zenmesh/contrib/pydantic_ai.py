@@ -11,26 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from operator import attrgetter
 from typing import Any
-
-from pydantic_ai import ModelRetry, RunUsage, Tool
-from pydantic_ai.durable_exec import (
-    JSON_CODEC,
-    BaseDurabilityCapability,
-    CallToolResult,
-    CapabilityOperationParams,
-    DurabilityEngineSpec,
-    DynamicToolsetCallToolParams,
-    EventStreamHandlerId,
-    JournalCallableOperationBackend,
-    ModelRequestId,
-    ModelRequestParams,
-    RoleBasedOperationConfig,
-    ToolsetCallToolId,
-    ToolsetCallToolParams,
-    WorkspaceCallParams,
-)
-from pydantic_ai.messages import ModelMessage, SystemPromptPart, ToolCallPart, UserPromptPart
 
 from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.current import CURRENT_TASK
@@ -45,11 +27,36 @@ from zenmesh.contrib._steps import (
     Fingerprint,
     fingerprint_run,
     hash_variables,
+    identify_turn,
     is_upgraded,
     run_request,
     run_step,
 )
 from zenmesh.contrib._tools import Invocation, ToolOptions, run_once, run_tool
+from zenmesh.contrib._versions import requiring
+
+with requiring("pydantic-ai"):
+    from pydantic_ai import ModelRetry, RunUsage, Tool
+    from pydantic_ai.durable_exec import (
+        JSON_CODEC,
+        BaseDurabilityCapability,
+        CallToolResult,
+        CapabilityOperationParams,
+        DurabilityEngineSpec,
+        DynamicToolsetCallToolParams,
+        EventStreamHandlerId,
+        JournalCallableOperationBackend,
+        ModelRequestId,
+        ModelRequestParams,
+        RoleBasedOperationConfig,
+        ToolsetCallToolId,
+        ToolsetCallToolParams,
+        WorkspaceCallParams,
+    )
+    from pydantic_ai.messages import ModelMessage, SystemPromptPart, ToolCallPart, UserPromptPart
+
+    attrgetter("_effective_event_stream_handler", "wrap_output_process")(BaseDurabilityCapability)
+    attrgetter("durable")(Tool(lambda: None))
 
 __all__ = ["ZenmeshDurability", "remote_tool"]
 
@@ -114,8 +121,9 @@ async def remote_tool(
         except InvalidArguments as error:
             raise ModelRetry(str(error)) from error
 
-    # The call is already a step, so this tool can be added to a single run.
-    return Tool.from_schema(call, remote.name, remote.description, remote.parameters, durable=False)
+    tool = Tool.from_schema(call, remote.name, remote.description, remote.parameters)
+    tool.durable = False  # the call is already a step, so this tool can be added to a single run
+    return tool
 
 
 class _WholeParameters:
@@ -158,8 +166,8 @@ class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
 
 
 def _fingerprint(context: Any, instructions: object) -> Fingerprint:
-    task, settings = CURRENT_TASK.get(), {**(context.metadata or {}), "user_id": context.user_id}
-    variables = hash_variables(task, settings | collect_variables(None, {}, context.agent)) if task else []
+    settings = {**(context.metadata or {}), "user_id": getattr(context, "user_id", None)}
+    variables = hash_variables(settings | collect_variables(None, {}, context.agent), [context.deps])
     return fingerprint_run(Snapshot(context.deps).digest(), instructions, variables)
 
 
@@ -180,6 +188,7 @@ def _describe_callback(name: str, function: object, context: Any, body: Body) ->
 async def _call_tool(name: str, params: Any, body: Body) -> object:
     context, tool = params.ctx, getattr(params, "tool", None)
     schema = getattr(getattr(tool, "call_func", None), "__self__", None)  # only a function toolset's tool has one
+    subject = context.deps, context.metadata, getattr(context, "user_id", None)
     call = Invocation(
         tool=params.name,
         call_id=context.tool_call_id,
@@ -187,9 +196,10 @@ async def _call_tool(name: str, params: Any, body: Body) -> object:
         function=getattr(schema, "function", None),
         is_threaded=not getattr(tool, "is_async", isinstance(params, ToolsetCallToolParams)),
         shared={"deps": context.deps},
-        subject=(context.deps, context.metadata, context.user_id) if getattr(schema, "takes_ctx", True) else None,
+        subject=subject if getattr(schema, "takes_ctx", True) else None,
         context=context,
         arguments=params.tool_args,
+        turn=_identify_turn(context.messages),
         usage=_Usage(context.usage),
     )
     options = ToolOptions.from_metadata((params.tool_def if tool is None else tool.tool_def).metadata)
@@ -238,6 +248,14 @@ def _identify_conversation(messages: Sequence[ModelMessage]) -> object:
     parts = [part for message in messages for part in message.parts]
     prompts = [part.content for part in parts if isinstance(part, UserPromptPart)]
     return prompts, [part.tool_call_id for part in parts if isinstance(part, ToolCallPart)]
+
+
+def _identify_turn(messages: Sequence[ModelMessage]) -> str:
+    parts = [part for message in messages for part in message.parts]
+    return identify_turn(
+        [part.content if isinstance(part, UserPromptPart) else None for part in parts],
+        [[part.tool_call_id] if isinstance(part, ToolCallPart) else [] for part in parts],
+    )
 
 
 def _arguments_as_sent(params: Any) -> object:

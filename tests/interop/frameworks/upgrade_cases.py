@@ -87,7 +87,8 @@ def anyio_backend():
 async def test_no_request_or_tool_is_repeated_after_an_upgrade(name, driver, work):
     run = await resume(name, framework := driver(Model()), work)
     assert run.result == STORED[name]["result"]
-    assert all("'delegate'" in text for text in run.warnings), "only that tool has mutable data in its closure"
+    # Only `delegate` has mutable data in its closure. The second run receives the first one's refund.
+    assert all("'delegate' made" in text or "'refund' did not run" in text for text in run.warnings)
     assert (framework.model.requests, CALLS) == ([], [])
 
 

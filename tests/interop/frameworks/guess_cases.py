@@ -1,0 +1,430 @@
+"""Wherever an adapter has to guess, or cannot restore a change, the task fails or has a warning."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import itertools
+import sys
+from contextlib import suppress
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+
+import agents
+import httpx
+import pytest
+from langchain_core.runnables import RunnableConfig
+from langchain_core.tools import tool
+from langgraph import func
+
+from tests.interop.frameworks.drivers import FRAMEWORKS, LangGraph, Model, OpenAIAgents, Tool, script
+from zenmesh.agent import Failed, UnknownOutcome
+from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.contrib import _unrestored, not_stored
+from zenmesh.contrib.openai_agents import durable_tool
+from zenmesh.testing import run_with_crashes_async, run_worker_async
+
+pytestmark = pytest.mark.anyio
+
+VENDOR = """
+from dataclasses import dataclass, field
+
+@dataclass
+class Cart:
+    items: list = field(default_factory=list)
+    name: str = ""
+
+class Basket:
+    def __init__(self):
+        self._items = []
+
+    items = property(lambda self: self._items)
+"""
+ADD, PAY, WHOAMI = (script([(name, {})]) for name in ("add", "pay", "whoami"))
+
+
+@dataclass
+class Cart:
+    items: list[str] = field(default_factory=list)
+    name: str = ""
+    requests: int = 0
+
+
+@not_stored
+class Service(Cart):
+    pass
+
+
+class Items(list):
+    items = property(lambda self: vars(self).setdefault("added", []))
+
+    def __bool__(self):  # LangGraph replaces a false context with None
+        return True
+
+
+PROCESS = SimpleNamespace(outbox=None, client=None)
+REGISTRY: dict[str, Cart] = {}
+
+
+@pytest.fixture(scope="module")
+def anyio_backend():
+    return "asyncio"
+
+
+@pytest.fixture(params=FRAMEWORKS)
+def framework(request):
+    return request.param(Model())
+
+
+@pytest.fixture(scope="module")
+def vendor(tmp_path_factory):
+    """A package that was installed with `pip install --target`, and is therefore not in site-packages."""
+    (record := (target := tmp_path_factory.mktemp("target")) / "vendor-1.dist-info").mkdir()
+    (record / "RECORD").write_text("vendor.py,,\n")
+    (target / "vendor.py").write_text(VENDOR)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(target)
+        yield importlib.import_module("vendor")
+    del sys.modules["vendor"]
+
+
+def list_codes(run):
+    return [text.code for text in run.warnings]
+
+
+# changes that a replay does not restore
+
+
+async def add(context) -> str:
+    context.items.append("secret")
+    return "added"
+
+
+async def fill_and_ask(framework, create):
+    async def worker(task):
+        await framework.run(ADD, [Tool(add)], cart := create())
+        await task.ask_async("Order?")
+        return list(cart.items)
+
+    return await run_worker_async(worker, answers=["yes"])
+
+
+async def test_a_replay_does_not_fill_the_outbox_of_the_process_again(framework):
+    PROCESS.outbox, sent = Cart(), []
+
+    async def worker(task):
+        await framework.run(ADD, [Tool(add)], PROCESS.outbox)
+        sent.extend(PROCESS.outbox.items)
+        PROCESS.outbox.items.clear()
+        await task.ask_async("Close?")
+
+    assert list_codes(await run_worker_async(worker, answers=["yes"])) == ["tool_change_lost"]
+    assert sent == ["secret"]
+
+
+async def test_a_change_that_0_10_stored_for_an_object_of_the_process_is_not_restored(framework, monkeypatch):
+    def start_process():
+        if PROCESS.outbox is not None:
+            monkeypatch.undo()
+        PROCESS.outbox = Cart()
+        return PROCESS.outbox
+
+    PROCESS.outbox = None
+    monkeypatch.setattr(_unrestored, "_find_globals", dict)
+    run = await fill_and_ask(framework, start_process)
+    assert (run.result, list_codes(run)) == ([], ["tool_change_lost"])
+
+
+async def test_the_counters_of_a_client_may_differ_after_a_reload(framework):
+    counts, orders = iter([40, 3]), iter([("ann", "ben"), ("ben", "ann")])
+
+    async def whoami(context) -> str:
+        context["client"].requests += 1
+        return context["name"]
+
+    async def worker(task):
+        PROCESS.client, replies = Cart(requests=next(counts)), {}
+        for name in next(orders):
+            reply = await framework.run(WHOAMI, [Tool(whoami)], {"name": name, "client": PROCESS.client})
+            replies[name] = reply["results"]
+        await task.ask_async("Send?")
+        return replies
+
+    run = await run_worker_async(worker, answers=["yes"])
+    assert (run.result, list_codes(run)) == ({"ann": ["ann"], "ben": ["ben"]}, ["tool_change_lost"])
+    assert PROCESS.client.requests == 3
+
+
+async def test_a_new_cart_in_a_global_dictionary_is_restored(framework):
+    def register():
+        REGISTRY["cart"] = Cart()
+        return REGISTRY["cart"]
+
+    run = await fill_and_ask(framework, register)
+    assert (run.result, run.warnings) == (["secret"], [])
+
+
+async def test_repeating_a_change_in_an_object_that_has_outlived_the_attempt_is_reported(framework):
+    REGISTRY["cart"] = Cart()
+    run = await fill_and_ask(framework, lambda: REGISTRY["cart"].items.clear() or REGISTRY["cart"])
+    assert (run.result, list_codes(run)) == (["secret"], ["tool_change_lost"])
+
+
+@pytest.mark.parametrize("name", ["Cart", "Basket", "Items"])
+async def test_a_lost_change_is_reported_without_its_data(framework, vendor, name):
+    run = await fill_and_ask(framework, getattr(vendor, name, Items))
+    assert (run.result, list_codes(run)) == ([], ["tool_change_lost"])
+    assert all(part in run.warnings[0] for part in ("'add'", name, "not_stored"))
+    assert "secret" not in repr(run)
+
+
+async def test_changes_inside_clients_and_marked_classes_are_not_reported(framework):
+    async def add(context) -> str:
+        context["service"].items.append("token")
+        return (await context["client"].get("http://shop.test/")).text
+
+    async def worker(task):
+        transport = httpx.MockTransport(lambda _: httpx.Response(200, headers={"set-cookie": "id=1"}))
+        async with httpx.AsyncClient(transport=transport) as client:
+            await framework.run(ADD, [Tool(add)], {"client": client, "service": Service()})
+        await task.ask_async("Order?")
+
+    assert (await run_worker_async(worker, answers=["yes"])).warnings == []
+
+
+async def test_a_change_to_a_graph_s_configuration_is_reported():
+    @tool(description="A tool.")
+    async def add(config: RunnableConfig) -> str:
+        config["configurable"]["cart"].append("tea")
+        return "added"
+
+    async def worker(task):
+        await LangGraph(Model()).build([add], "Help.").ainvoke({"messages": [ADD]}, {"configurable": {"cart": []}})
+        await task.ask_async("Order?")
+
+    assert list_codes(await run_worker_async(worker, answers=["yes"])) == ["tool_change_lost"]
+
+
+async def test_the_changes_of_a_graph_s_function_that_raised_are_restored_or_reported(vendor):
+    async def worker(task):
+        own, foreign = Cart(), vendor.Cart()
+
+        @func.task
+        async def book():
+            own.items.append("flight")
+            foreign.items.append("flight")
+            raise ConnectionError("no rooms")
+
+        @func.entrypoint()
+        async def workflow(input):
+            await book()
+
+        with suppress(ConnectionError):
+            await workflow.ainvoke("trip")
+        await task.ask_async("Undo?")
+        return own.items
+
+    run = await run_worker_async(worker, answers=["yes"])
+    assert (run.result, list_codes(run)) == (["flight"], ["tool_change_lost"])
+
+
+# runs with one prompt
+
+
+async def replay_in_reverse(serve):
+    orders = iter([("ann", "ben"), ("ben", "ann")])
+
+    async def worker(task):
+        names, audit = next(orders), []
+        replies = dict(zip(names, await asyncio.gather(*(serve(name, audit) for name in names)), strict=True))
+        await task.ask_async("Send?")
+        return {name: reply["results"] for name, reply in replies.items()}
+
+    return await run_worker_async(worker, answers=["yes"])
+
+
+async def test_every_variable_of_a_closure_tells_runs_apart(framework):
+    def create_endpoint(method, path):
+        async def call() -> str:
+            return f"{method} {path}"
+
+        call.__name__ = path
+        return Tool(call)
+
+    async def serve(name, audit):
+        audit.append(name)
+
+        async def whoami() -> str:
+            return name if name in audit else "unknown"
+
+        return await framework.run(WHOAMI, [*(create_endpoint("GET", f"list_{n}") for n in range(13)), Tool(whoami)])
+
+    run = await replay_in_reverse(serve)
+    assert (run.result, run.warnings) == ({"ann": ["ann"], "ben": ["ben"]}, [])
+
+
+async def test_the_data_of_an_installed_class_tells_runs_apart(framework, vendor):
+    async def whoami(context) -> str:
+        return context.name
+
+    run = await replay_in_reverse(lambda name, _: framework.run(WHOAMI, [Tool(whoami)], vendor.Cart(name=name)))
+    assert (run.result, run.warnings) == ({"ann": ["ann"], "ben": ["ben"]}, [])
+
+
+@pytest.mark.parametrize("differs", ["changing context", "client", "time of day"])
+async def test_runs_that_only_their_order_tells_apart_are_reported(framework, differs):
+    clock = itertools.count()
+
+    async def serve(name, audit):
+        context, slot = Cart(name=name, requests=next(clock)), "10:30"
+        if differs == "client":
+            context = httpx.Client(transport=httpx.MockTransport(print), headers={"user": name})
+        elif differs == "time of day":
+            context, slot = None, {"ann": "10:30", "ben": "11:00"}[name]
+
+        async def whoami() -> str:
+            return slot
+
+        return await framework.run(WHOAMI, [Tool(whoami)], context)
+
+    assert list_codes(await replay_in_reverse(serve)) == ["runs_ambiguous"]
+
+
+async def test_runs_that_are_equal_or_clearly_different_are_not_reported_after_any_crash(framework):
+    clock = itertools.count()
+
+    async def worker(task):
+        with httpx.Client(transport=httpx.MockTransport(print)) as client:
+            now = f"tick {next(clock)}"
+            await asyncio.gather(*(framework.run(script(note="draft"), [], [client, now], now) for _ in range(2)))
+            await asyncio.gather(*(framework.run(script(), [], [client, name]) for name in ("ann", "ben")))
+        await task.ask_async("Send?")
+
+    runs = await run_with_crashes_async(worker, answers=lambda text: "yes")
+    assert [run.warnings for run in runs] == [[]] * len(runs)
+
+
+# once-only tools
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+@pytest.mark.parametrize("has_history", [False, True])
+async def test_a_second_tip_is_paid_or_reported(framework, has_history, has_key):
+    tips, memory = [], framework.create_memory() if has_history else None
+
+    async def pay() -> str:
+        tips.append(5)
+        return "paid"
+
+    async def worker(task):
+        for number in range(2):
+            key = {"key": lambda context, number=number: number} if has_key else {}
+            prompt = script([("pay", {})], note=str(number * has_history))
+            await framework.run(prompt, [Tool(pay, {"once": True, **key})], memory=memory)
+
+    run = await run_worker_async(worker)
+    assert (tips, list_codes(run)) == (([5, 5], []) if has_key else ([5], ["tool_result_reused"]))
+    assert all("`key`" in text for text in run.warnings)
+
+
+async def test_a_call_that_the_model_repeats_in_one_reply_is_not_reported(framework):
+    async def worker(task):
+        audit = []
+
+        async def look() -> str:
+            audit.append("look")
+            return "found"
+
+        async def pay() -> str:
+            audit.append("pay")
+            return "paid"
+
+        prompt = script([("pay", {})], [("look", {})], [("pay", {})])
+        await framework.run(prompt, [Tool(look, needs_approval=True), Tool(pay, {"once": True})])
+        return audit
+
+    run = await run_worker_async(worker, answers=[True])
+    assert (run.result, run.warnings) == (["pay", "look"], [])
+
+
+@pytest.mark.parametrize("kind", [list, set])
+async def test_a_once_only_tool_notices_another_collection_of_orders(framework, kind):
+    def create_tool(orders):
+        async def pay() -> str:
+            return f"refunded {orders}"
+
+        return Tool(pay, {"once": True})
+
+    async def worker(task):
+        return [await framework.run(PAY, [create_tool(kind([order]))]) for order in (1, 2)]
+
+    assert "`key`" in str((await run_worker_async(worker, allow=Failed)).error)
+
+
+# zenmesh's own errors
+
+
+async def wait() -> str:
+    """Misuse `receive`, which cannot be called in a step."""
+    return await CURRENT_TASK.get().receive_async("confirmation")
+
+
+WAIT = script([("wait", {})])
+
+
+def create_handling_graph(tools):
+    graph = LangGraph(Model()).build(tools, "Help.")
+    graph.nodes["tools"].bound._handle_tool_errors = True
+    return graph
+
+
+async def test_an_error_of_zenmesh_fails_the_task(framework):
+    tools = [durable_tool(agents.function_tool(wait)) if isinstance(framework, OpenAIAgents) else Tool(wait)]
+
+    async def worker(task):
+        await framework.run(WAIT, tools)
+
+    assert "cannot be received inside a step" in str((await run_worker_async(worker, allow=Exception)).error)
+
+
+async def test_the_error_of_a_tool_s_own_step_still_reaches_only_the_model():
+    async def wait() -> str:
+        task = CURRENT_TASK.get()
+        try:
+            return await task.step_async("parse", int, "many")
+        finally:
+            await task.ask_async("Continue?")  # the next attempt replays the exception
+
+    async def worker(task):
+        return await OpenAIAgents(Model()).run(WAIT, [durable_tool(agents.function_tool(wait))])
+
+    run = await run_worker_async(worker, answers=["yes"])
+    assert (len(run.result["results"]), run.warnings) == (1, [])
+
+
+@pytest.mark.parametrize("driver", [OpenAIAgents, LangGraph])
+async def test_an_error_of_zenmesh_that_the_program_s_handler_hides_is_reported(driver):
+    async def worker(task):
+        if driver is LangGraph:
+            await create_handling_graph([Tool(wait)]).ainvoke({"messages": [WAIT]})
+        else:
+            handled = agents.function_tool(wait, failure_error_function=lambda context, error: "failed")
+            await driver(Model()).run(WAIT, [durable_tool(handled)])
+
+    run = await run_worker_async(worker)
+    assert list_codes(run) == ["tool_error_hidden"]
+    assert "cannot be received inside a step" in run.warnings[0]
+
+
+async def test_an_unknown_outcome_that_a_graph_s_handler_hides_is_reported():
+    async def pay() -> str:
+        return "paid"
+
+    async def worker(task):
+        return (await create_handling_graph([Tool(pay, {"once": True})]).ainvoke({"messages": [PAY]}))["messages"][
+            2
+        ].text
+
+    runs = await run_with_crashes_async(worker, check=lambda run: None)
+    hidden = [list_codes(run) for run in runs if UnknownOutcome.__name__ in run.result]
+    assert hidden == [["tool_error_hidden"]] * 2

@@ -1,0 +1,115 @@
+"""Finds the objects in a tool's context that a replay does not restore, so that a change to one can be reported.
+
+An object that a module's variable names, directly or through attributes, belongs to the process: other tasks use it
+too. The objects of a library are not stored, because they may contain credentials.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import is_dataclass
+from numbers import Number
+from types import ModuleType
+from typing import Any
+
+from zenmesh.contrib._objects import (
+    CONTAINERS,
+    VALUES,
+    Contents,
+    is_framework,
+    is_own_module,
+    read_attributes,
+    read_contents,
+)
+from zenmesh.contrib._snapshots import Snapshot, are_same, is_lazy
+
+_STANDARD_DATA = ("argparse", "asyncio.queues", "collections", "queue")
+
+
+def read_data(value: Any) -> Contents | None:
+    """Like `read_contents`, but also read a library's objects. Leave out clients and the frameworks' objects."""
+    kind, module = type(value), type(value).__module__
+    if type(module) is not str or is_framework(module) or hasattr(kind, "__zenmesh_not_stored__"):
+        return None
+    if (contents := read_contents(value)) is not None or callable(value):
+        return contents
+    is_standard = module.partition(".")[0] in sys.stdlib_module_names and module not in _STANDARD_DATA
+    is_client = any(hasattr(kind, name) for name in ("close", "aclose", "dispose")) and not is_dataclass(kind)
+    return None if is_standard or is_client else read_attributes(value) or None
+
+
+def _find_globals() -> dict[int, tuple[str, object]]:
+    """Return the process's objects with their names, by `id`."""
+    found: dict[int, tuple[str, object]] = {}
+    pending = deque[tuple[str, Any]](one for one in sorted(sys.modules.copy().items()) if is_own_module(one[0]))
+    while pending:
+        name, value = pending.popleft()
+        if issubclass(type(value), VALUES) or id(value) in found:  # `isinstance` would evaluate a lazy proxy
+            continue
+        found[id(value)] = name, value
+        with suppress(Exception):  # a proxy may raise anything
+            members = dict(_read_namespace(value, is_imported=name.rpartition(".")[0] in sys.modules) or {})
+            pending += ((f"{name}.{key}", item) for key, item in members.items() if key[:2] != "__")
+    return found
+
+
+def _read_namespace(value: Any, *, is_imported: bool) -> Any:
+    """Return the attributes of an object, or of a class or module that the program defines or imports."""
+    if issubclass(kind := type(value), ModuleType):
+        name = value.__name__
+        is_foreign = is_framework(name) or name in sys.stdlib_module_names or vars(value).get("__file__", "") is None
+        return vars(value) if not is_foreign and (is_imported or is_own_module(name)) else None
+    if issubclass(kind, type):
+        return vars(value) if is_own_module(value.__module__) else None
+    if issubclass(kind, CONTAINERS):
+        return value._asdict() if hasattr(kind, "_asdict") else None
+    return read_data(value)
+
+
+def snapshot_restorable(variables: dict[str, object]) -> Snapshot:
+    """Return a snapshot in which the process's objects are opaque."""
+    if len((snapshot := Snapshot(variables)).nodes) == 1:
+        return snapshot
+    shared = _find_globals()
+    return Snapshot(variables, read=lambda value: None if id(value) in shared else read_contents(value))
+
+
+def digest_without_counters(value: object, read: Callable[[Any], Contents | None]) -> str:
+    """Return a hash in which the names of the process's objects replace the numbers in them."""
+    snapshot = Snapshot(value, read=read)
+    found = _find_globals() if snapshot.mutable else {}
+    shared = dict(found[key] for key in snapshot.nodes if key in found)
+    known = {
+        key: node._replace(contents={name: one for name, one in node.contents.items() if not _is_counter(one)})
+        for key, node in Snapshot(shared, read=read).nodes.items()
+        if isinstance(node.contents, dict)
+    }
+    return Snapshot((value, *shared), known, read).digest() if shared else snapshot.digest()
+
+
+def _is_counter(value: object) -> bool:
+    return isinstance(value, Number) and not isinstance(value, bool)
+
+
+def watch_unrestored(restorable: Snapshot, settings: object) -> Callable[[], list[str]]:
+    """Return a function that names the objects outside `restorable` that have changed. It reveals no contents."""
+
+    def label(value: object) -> str:
+        return f"{'.'.join(map(str, restorable.paths[id(value)]))} ({type(value).__qualname__})"
+
+    containers = (one for one, _ in restorable.nodes.values() if isinstance(one, CONTAINERS))
+    roots = {label(one): one for one in restorable.opaque}
+    roots |= {f"an attribute of {label(one)}": vars(one) for one in containers if hasattr(one, "__dict__")}
+    roots["the run's metadata or configuration"] = settings
+    before = Snapshot(roots, read=lambda value: None if id(value) in restorable.nodes else read_data(value))
+
+    def has_changed(value: object, old: Any) -> bool:
+        new: Any = read_data(value) or type(old)()
+        for name in [name for name in new if is_lazy(value, name, old)] if isinstance(old, dict) else ():
+            old = {**old, name: new[name]}
+        return not are_same(old, new)
+
+    return lambda: sorted({before.paths[key][0] for key, node in before.nodes.items() if has_changed(*node)})
