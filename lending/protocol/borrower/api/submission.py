@@ -28,6 +28,7 @@ from lending.protocol.borrower.records.views.review import Proposed, judged_turn
 from lending.protocol.borrower.scheduling.continuations import CHECKPOINT_WITHIN
 from lending.protocol.borrower.scheduling.queue import requirements_of
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.scheduling.unenforced_limits import warn_of_unenforced_limit
 from lending.protocol.borrower.sessions.admission import check_session, is_final, supersede
 from lending.protocol.borrower.steps.started_limits import payers, subtasks_left
 from lending.protocol.borrower.steps.starts import detach, lenders_above, may_use_open_agents
@@ -582,6 +583,7 @@ class Submission(Service):
         for task in tasks:
             task.warn(Code.LENDER_TOO_OLD, warning)
             task.warn(Code.SETTINGS_NOTE, unused)
+            warn_of_unenforced_limit(task, (peer for peer, _ in matching), self._offers, self._context)
 
     def _find_conversation(self, task: Task, now: Instant) -> None:
         """Copy the lender and the starting checkpoint from the previous turn to a new turn. Raises Refused."""

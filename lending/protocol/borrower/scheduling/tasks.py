@@ -58,6 +58,7 @@ from lending.protocol.borrower.scheduling.hosted_tasks import Owners, pin_to_poo
 from lending.protocol.borrower.scheduling.obstacles import LENDER_GONE, Obstacles
 from lending.protocol.borrower.scheduling.orders import TaskOrders
 from lending.protocol.borrower.scheduling.queue import Queue, requirements_of
+from lending.protocol.borrower.scheduling.unenforced_limits import warn_of_unenforced_limit
 from lending.protocol.borrower.sessions.turns import SessionTurns
 from lending.protocol.borrower.steps.started_limits import divide_limits
 from lending.protocol.commands.task_commands import PRIORITIES, TaskState
@@ -458,6 +459,7 @@ class Tasks(Service):
         task.arrive(borrowed.lender, swarm, lease.agent, context.wall_ms(now))
         task.attempts[-1].schema = self.offers.schema_of(borrowed.lender, task.type)
         task.warn(Code.LENDER_TOO_OLD, self.offers.warning(task, [borrowed.lender]))
+        warn_of_unenforced_limit(task, [borrowed.lender], self.offers, context)
         self._store.live(task).question = None
         if borrowed.yields and not borrowed.run:
             self._warn_of_booking(task, borrowed, now)
@@ -509,6 +511,7 @@ class Tasks(Service):
             self.transition(task, TaskState.RUNNING, out, swarm=swarm, why=f"moved from {task.at}")
             task.leave(Coded(Code.MOVED, f"moved to {swarm}"), wall_ms)
             task.arrive(to, swarm, agent, wall_ms)
+            warn_of_unenforced_limit(task, [to], self.offers, context)
             task.keeper = task.keeper and to
             self._adopt(task, now, out)
         task.agent = task.attempts[-1].agent = agent

@@ -198,7 +198,7 @@ def test_request_its_revision_and_the_running_turn_share_one_budget():
 @pytest.mark.long
 @pytest.mark.parametrize("end", ["accepted", "cancelled"])
 def test_unused_budget_of_a_finished_request_returns_to_later_turns(end):
-    turn = Turn(request_changes=("api",), conversation_usd=1.0)
+    turn = Turn(replace(CODER, model_api="anthropic"), request_changes=("api",), conversation_usd=1.0)
     if end == "cancelled":
         turn.sim.world.crash(turn.sim["gamma"])
     request = turn.request()["task"]

@@ -47,6 +47,36 @@ def two_lenders():
     return sim, agents
 
 
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("lent", "options", "codes"),
+    [
+        (pool(), {"max_usd": 0.01}, ["limit_unenforced"]),
+        (pool(), {"max_tokens": 1000}, ["limit_unenforced"]),
+        (pool(hosted=True), {"max_usd": 0.01}, ["limit_unenforced"]),
+        (pool(closed=True, allow_hosts=("model.example",)), {"max_usd": 1, "subtask_depth": 1}, ["limit_unenforced"]),
+        (pool(closed=True), {"max_usd": 1, "subtask_depth": 1}, []),
+        (pool(), {}, []),
+        (METERED, {"max_usd": 0.01}, []),
+    ],
+)
+def test_a_limit_that_no_gateway_enforces_is_reported(lent, options, codes):
+    sim, _ = lenders(beta=lent)
+    submitted = ask(sim, "alpha", TaskSubmit(type=lent.type, **options))
+    assert set(codes) == {"limit_unenforced"}.intersection(submitted["warning_codes"])
+    assert ended(sim, submitted)["warning_codes"] == codes
+
+
+def test_a_move_to_a_lender_without_a_gateway_is_reported():
+    sim, agents = lenders(beta=METERED, gamma=pool())
+    agents.takes = 200 * SECOND
+    task = start_at(sim, "beta", max_tokens=1000)
+    assert shown(sim, task)["warnings"] == []
+    ask(sim, "beta", Drain(wait=True))
+    (warning,) = ended(sim, task)["warnings"]
+    assert "no model gateway at gamma" in warning
+
+
 def test_run_gets_half_of_the_remaining_budget_even_after_a_move():
     sim, agents = two_lenders()
     start_at(sim, "beta", max_tokens=1000)
