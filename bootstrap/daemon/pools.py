@@ -31,6 +31,7 @@ from bootstrap.home.socket_path import socket_directory
 from lending.agents.calls import CallServer
 from lending.agents.context import Report
 from lending.agents.pool import Agents
+from lending.gateway.control import has_open_gateway, open_gateway_warning
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.refused import allow_command
 from lending.protocol.effects.agent_io import AgentReady, Engine, Hold, Pool, SchemaDeployed
@@ -358,7 +359,8 @@ class Pools:
 
     def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
         sandbox = sandbox_of(self._home, config) if config.agents or self._checks else Sandbox()
-        for warning in _warnings(config.agents, sandbox):
+        open_gateways = map(open_gateway_warning, filter(has_open_gateway, config.agents))
+        for warning in (*_warnings(config.agents, sandbox), *open_gateways):
             LOGGER.warning("%s", warning)
         return self._with_checker(pools_of(self._home, config, sandbox)), sandbox
 
