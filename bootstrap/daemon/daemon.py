@@ -97,6 +97,7 @@ from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.members.pairing.orders import Pair
 from mesh.protocol.node.assembly import assemble_node, recovered_of
 from mesh.protocol.node.node import Node
+from mesh.protocol.node.status import Status
 from mesh.protocol.peers.relay_io import RelaysConfigured, UseRelays
 from mesh.runtime import clock
 from mesh.runtime.allocator import keep_trimming, release_free_memory
@@ -630,13 +631,14 @@ class Daemon:
                 f"node_{name}": count for name, count in context.counters.items()
             }
             gauges |= gauges_of(machine)
+            of_services = machine.services.find(Status).warnings_of_services(clock.now())
+            gauges["status_warnings"] = len(of_services) + len(self._process_warnings())
             families += task_families(machine, clock.now())
             info |= {"lifecycle": machine.lifecycle.value, "federation": context.federation.hex()}
         return Metrics(counters=counters, gauges=gauges, info=info, families=families)
 
-    def _process_status(self, status: Mapping[str, object]) -> dict[str, object]:
-        problems = [] if self._mdns is None else list(self._mdns.problems)
-        warnings = [*warnings_in(status), *self._warnings, *self._pools.warnings(), *self._reviews.warnings()]
+    def _process_warnings(self) -> list[str]:
+        warnings: list[str] = [*self._warnings, *self._pools.warnings(), *self._reviews.warnings()]
         warnings += self._mapper.warnings if self._mapper else []
         warnings += self._secret_file.warnings()
         if self._loop is not None and isinstance(self._loop.machine, Node):
@@ -650,12 +652,16 @@ class Daemon:
             )
         if slow_s := POSIX.slow_sync_s():
             warnings.append(Coded(Code.SLOW_DISK, slow_disk_warning(slow_s)))
+        return warnings
+
+    def _process_status(self, status: Mapping[str, object]) -> dict[str, object]:
+        problems = [] if self._mdns is None else list(self._mdns.problems)
         return {
-            "slow_sync_s": slow_s,
+            "slow_sync_s": POSIX.slow_sync_s(),
             "rss_bytes": resident_bytes(),
             "pid": os.getpid(),
             "mdns_problems": problems,
-            **warning_fields(warnings),
+            **warning_fields([*warnings_in(status), *self._process_warnings()]),
             "pools": self._pools.rows(),
             **({"pools_problem": problem} if (problem := self._pools.problem()) else {}),
         }

@@ -4,13 +4,61 @@ groups:
   - name: zenmesh-tasks
     rules:
       - alert: ZenmeshTasksWaitTooLong
-        expr: max by (type) (zenmesh_task_oldest_wait_seconds) > 300
+        expr: zenmesh_task_oldest_wait_seconds > 300
         for: 2m
         labels:
           severity: critical
         annotations:
           summary: A task has been waiting for a {{ $labels.type }} agent for {{ $value | humanizeDuration }}.
-          description: Run `zenmesh task list --state QUEUED` to see why.
+          description: >-
+            On {{ $labels.instance }}, run
+            `zenmesh task list --waiting-for agent --min-wait 5m{{ if eq $labels.shared "true" }} --shared{{ end }}`,
+            and then `zenmesh task show ID` to see why.
+
+      - alert: ZenmeshStepIsHanging
+        expr: zenmesh_task_open_oldest_seconds{waiting_for="step"} > 600
+        labels:
+          severity: critical
+        annotations:
+          summary: A step of a {{ $labels.type }} task has been running for {{ $value | humanizeDuration }}.
+          description: >-
+            On {{ $labels.instance }}, run
+            `zenmesh task list --waiting-for step --min-wait 10m{{ if eq $labels.shared "true" }} --shared{{ end }}`,
+            which names the step.
+
+      # A task briefly waits for an agent before each try, so one sample is not enough.
+      - alert: ZenmeshRetriesKeepFailing
+        expr: max_over_time(zenmesh_task_open_oldest_seconds{waiting_for="retry"}[3m]) > 600
+        labels:
+          severity: critical
+        annotations:
+          summary: A {{ $labels.type }} task or one of its steps has been failing for {{ $value | humanizeDuration }}.
+          description: >-
+            On {{ $labels.instance }}, run
+            `zenmesh task list --waiting-for retry --min-wait 10m{{ if eq $labels.shared "true" }} --shared{{ end }}`,
+            and then `zenmesh task show ID` to see the error.
+
+      - alert: ZenmeshQuestionIsUnanswered
+        expr: zenmesh_task_open_oldest_seconds{waiting_for="answer"} > 4 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: A {{ $labels.type }} task has been waiting for an answer for {{ $value | humanizeDuration }}.
+          description: >-
+            On {{ $labels.instance }}, run
+            `zenmesh task list --waiting-for answer --min-wait 4h{{ if eq $labels.shared "true" }} --shared{{ end }}`,
+            and then `zenmesh task show ID` to see the question.
+
+      - alert: ZenmeshSessionIsBlocked
+        expr: zenmesh_task_open_oldest_seconds{waiting_for="session"} > 600
+        labels:
+          severity: warning
+        annotations:
+          summary: A {{ $labels.type }} task has been waiting for its turn in a session for {{ $value | humanizeDuration }}.
+          description: >-
+            On {{ $labels.instance }}, run
+            `zenmesh task list --waiting-for session --min-wait 10m{{ if eq $labels.shared "true" }} --shared{{ end }}`,
+            which names the task that blocks the session.
 
       - alert: ZenmeshBacklogIsLarge
         expr: sum by (type) (zenmesh_task_backlog) > 1000
@@ -57,6 +105,17 @@ groups:
           severity: warning
         annotations:
           summary: The {{ $labels.type }} workers on {{ $labels.instance }} are crashing repeatedly.
+
+      - alert: ZenmeshArchiveIsFilling
+        expr: zenmesh_task_archive_fill_ratio > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The task archive on {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
+          description: >-
+            Raise limits.task_archive_mib, or remove old tasks with
+            `zenmesh task rm --older-than 30d{{ if eq $labels.shared "true" }} --shared{{ end }}`.
 
       - alert: ZenmeshHasNoQuorum
         expr: zenmesh_node_quorate == 0

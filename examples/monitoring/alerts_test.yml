@@ -14,10 +14,101 @@ tests:
       - alertname: ZenmeshTasksWaitTooLong
         eval_time: 10m
         exp_alerts:
-          - exp_labels: {type: billing, severity: critical}
+          - exp_labels: {instance: a, type: billing, shared: "false", severity: critical}
             exp_annotations:
               summary: A task has been waiting for a billing agent for 10m 0s.
-              description: Run `zenmesh task list --state QUEUED` to see why.
+              description: >-
+                On a, run `zenmesh task list --waiting-for agent --min-wait 5m`,
+                and then `zenmesh task show ID` to see why.
+
+  - name: a step hangs, and a long sleep is harmless
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_open_oldest_seconds{instance="a", type="billing", shared="true", waiting_for="step"}
+        values: 0+60x20
+      - series: zenmesh_task_open_oldest_seconds{instance="a", type="billing", shared="true", waiting_for="sleep"}
+        values: 86400+60x20
+    alert_rule_test:
+      - {alertname: ZenmeshStepIsHanging, eval_time: 10m}
+      - alertname: ZenmeshStepIsHanging
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {instance: a, type: billing, shared: "true", waiting_for: step, severity: critical}
+            exp_annotations:
+              summary: A step of a billing task has been running for 11m 0s.
+              description: >-
+                On a, run `zenmesh task list --waiting-for step --min-wait 10m --shared`,
+                which names the step.
+
+  - name: a step keeps failing, and the last sample was taken between two tries
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_open_oldest_seconds{instance="a", type="billing", shared="false", waiting_for="retry"}
+        values: 0+60x11 0
+    alert_rule_test:
+      - {alertname: ZenmeshRetriesKeepFailing, eval_time: 10m}
+      - alertname: ZenmeshRetriesKeepFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {instance: a, type: billing, shared: "false", waiting_for: retry, severity: critical}
+            exp_annotations:
+              summary: A billing task or one of its steps has been failing for 11m 0s.
+              description: >-
+                On a, run `zenmesh task list --waiting-for retry --min-wait 10m`,
+                and then `zenmesh task show ID` to see the error.
+
+  - name: an approval is forgotten
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_open_oldest_seconds{instance="a", type="billing", shared="true", waiting_for="answer"}
+        values: 0+60x300
+    alert_rule_test:
+      - {alertname: ZenmeshQuestionIsUnanswered, eval_time: 4h}
+      - alertname: ZenmeshQuestionIsUnanswered
+        eval_time: 5h
+        exp_alerts:
+          - exp_labels: {instance: a, type: billing, shared: "true", waiting_for: answer, severity: warning}
+            exp_annotations:
+              summary: A billing task has been waiting for an answer for 5h 0m 0s.
+              description: >-
+                On a, run `zenmesh task list --waiting-for answer --min-wait 4h --shared`,
+                and then `zenmesh task show ID` to see the question.
+
+  - name: a turn blocks its session
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_open_oldest_seconds{instance="a", type="billing", shared="true", waiting_for="session"}
+        values: 0+60x20
+    alert_rule_test:
+      - {alertname: ZenmeshSessionIsBlocked, eval_time: 10m}
+      - alertname: ZenmeshSessionIsBlocked
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {instance: a, type: billing, shared: "true", waiting_for: session, severity: warning}
+            exp_annotations:
+              summary: A billing task has been waiting for its turn in a session for 11m 0s.
+              description: >-
+                On a, run `zenmesh task list --waiting-for session --min-wait 10m --shared`,
+                which names the task that blocks the session.
+
+  - name: the shared archive fills
+    interval: 1m
+    input_series:
+      - series: zenmesh_task_archive_fill_ratio{instance="a", shared="true"}
+        values: 0.7x4 0.85x10
+      - series: zenmesh_task_archive_fill_ratio{instance="a", shared="false"}
+        values: 0.7x15
+    alert_rule_test:
+      - {alertname: ZenmeshArchiveIsFilling, eval_time: 9m}
+      - alertname: ZenmeshArchiveIsFilling
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {instance: a, shared: "true", severity: warning}
+            exp_annotations:
+              summary: The task archive on a is 85% full.
+              description: >-
+                Raise limits.task_archive_mib, or remove old tasks with
+                `zenmesh task rm --older-than 30d --shared`.
 
   - name: the backlogs of all nodes add up
     interval: 1m

@@ -44,6 +44,7 @@ from lending.protocol.effects.agent_io import (
     StepAsked,
     ThawRun,
 )
+from lending.protocol.effects.step_reports import RunSteps
 from lending.ray.channel import Channel
 from lending.ray.cluster import AVOID_S, Cluster
 from lending.ray.messages import (
@@ -289,7 +290,7 @@ class RayAgent:
                 return report.check in self._checks
             case EffectAsked() | EffectDone() | EffectReleased() | StepAsked():
                 return report.run in self._runs
-            case RunProgress() | RunOutput() | RunCopied() | RunEnded() | RunSaved():
+            case RunProgress() | RunSteps() | RunOutput() | RunCopied() | RunEnded() | RunSaved():
                 return report.run in self._runs
         return False
 

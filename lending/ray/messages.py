@@ -15,6 +15,7 @@ import msgspec
 from lending.gateway.messages import Close, Failed
 from lending.protocol.common import agent_options
 from lending.protocol.effects import agent_io
+from lending.protocol.effects.step_reports import RunSteps
 from wire.errors import ZenmeshError
 from zenmesh.codes import plain
 
@@ -143,7 +144,7 @@ class Answer(Message, frozen=True):
 
 
 _AGENT_IO = [kind for kind in vars(agent_io).values() if isinstance(kind, type) and issubclass(kind, msgspec.Struct)]
-_ALL: list[type[msgspec.Struct]] = [*Message.__subclasses__(), *_AGENT_IO, Close, Failed]
+_ALL: list[type[msgspec.Struct]] = [*Message.__subclasses__(), *_AGENT_IO, RunSteps, Close, Failed]
 _KINDS = {kind.__name__: kind for kind in _ALL}
 _FIELDS = [(name, kind.__struct_fields__) for name, kind in _KINDS.items()]
 # The schema covers pool fields, because a worker would silently ignore an unknown setting, such as a new limit.

@@ -7,6 +7,9 @@ from zenmesh.results.common import Id, Priority, ReviewState, TaskState
 EntryKind = Literal["task", "attempt", "step", "once", "question", "message"]
 MessageState = Literal["unreceived", "received", "invalid", "lost"]
 CleanupState = Literal["pending", "done", "failed", "abandoned"]
+WaitKind = Literal[
+    "agent", "result", "step", "retry", "answer", "caller", "message", "sleep", "session", "task", "owner"
+]
 EntryState = Literal[
     "queued",
     "running",
@@ -491,6 +494,12 @@ class TaskInfo(TypedDict):
     """If the task `retried_as`, or else this task, is a cleanup task, the state of its handlers; otherwise null."""
     wakes_ms: NotRequired[int | None]
     """When the task's next named sleep ends; null if it has none."""
+    waiting_for: NotRequired[WaitKind | None]
+    """What the task is waiting for; null if it has ended."""
+    waiting_since_ms: NotRequired[int | None]
+    """When that wait began. For `retry`, the time of the first failure."""
+    current_step: NotRequired[str | None]
+    """The step that is slow or failing, if `waiting_for` is `step` or `retry`; otherwise null."""
     starts_ms: NotRequired[int | None]
     """When the task's delay ends; null if the task is not waiting for that."""
     started_by: NotRequired[str | None]
@@ -552,7 +561,7 @@ class TreeEntry(TypedDict):
     result: str | None
     """The first 200 characters of a step's result or a question's answer, as JSON; null if there is none."""
     error: str | None
-    """The start of a task's or a once-only step's error, or why an attempt failed or was lost; otherwise null."""
+    """The start of a task's or a step's error, or why an attempt failed or was lost; otherwise null."""
     reused: bool
     """Whether the result comes from an earlier task with the same key."""
     detached: NotRequired[bool]
@@ -563,6 +572,12 @@ class TreeEntry(TypedDict):
     """Who answered a question. Absent if the answer was stored by a node older than 0.10."""
     for_caller: NotRequired[bool]
     """Whether this is an open question that was sent to the caller of a hosted agent."""
+    first_try: NotRequired[int]
+    """For a step's tries that failed with the same error, the number of the first. It failed at `started_ms`."""
+    last_try: NotRequired[int]
+    """The number of the last of those tries. It failed at `ended_ms`."""
+    next_try_ms: NotRequired[int]
+    """When the step is tried again, if it is backing off."""
 
 
 class TaskTree(TypedDict):

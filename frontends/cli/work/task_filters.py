@@ -1,16 +1,18 @@
-"""The options that select tasks by key and time, for `task list` and `task retry`."""
+"""The options that select tasks by key, time and wait, for `task list` and `task retry`."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Annotated
+from typing import Annotated, get_args
 
 import typer
 
-from frontends.cli.options import duration
+from frontends.cli.options import between, duration
 from wire.errors import UsageError
 from zenmesh.client.finding import filters
+from zenmesh.client.session import without_none
+from zenmesh.results import WaitKind
 
 KeyFilter = Annotated[str | None, typer.Option("--key", metavar="K", help="Include only tasks with this key.")]
 KeyPrefixFilter = Annotated[
@@ -25,6 +27,26 @@ SinceFilter = Annotated[
 UntilFilter = Annotated[
     str | None, typer.Option("--until", metavar="TIME", help="Include only tasks that ended before this time.")
 ]
+WaitingForFilter = Annotated[
+    str | None,
+    typer.Option(
+        "--waiting-for",
+        metavar="KIND",
+        help=f"Include only open tasks that are waiting for one of: {', '.join(get_args(WaitKind))}.",
+    ),
+]
+MinWaitFilter = Annotated[
+    str | None,
+    typer.Option(
+        "--min-wait", metavar="DURATION", help="Include only open tasks that have been waiting this long, e.g. 10m."
+    ),
+]
+
+
+def wait_fields_of(waiting_for: str | None, min_wait: str | None) -> dict[str, object]:
+    """Return the `task/list` fields for these options. Raises UsageError."""
+    min_wait_s = None if min_wait is None else round(between("--min-wait", min_wait, "0s", "3650d"))
+    return without_none(waiting_for=waiting_for, min_wait_s=min_wait_s)
 
 
 def fields_of(key: str | None, key_prefix: str | None, since: str | None, until: str | None) -> dict[str, object]:

@@ -17,6 +17,7 @@ from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_tree import show_tree
 from frontends.text.costs import cost_text
 from frontends.text.task_states import cleanup_label, cleanup_text, reason_text
+from frontends.text.times import duration_text
 from frontends.text.turns import question_lines, review_lines, review_text
 from wire.text import shortened
 from zenmesh import Task
@@ -249,6 +250,7 @@ def _brief(task: Result) -> str | None:
     # A short note has room only for the cause of a failed call.
     error = re.sub(r"(TaskFailed: )?the call to '(.+?)' \(task \w+\) failed", r"\2", task["error"] or "")
     said = {"QUEUED": reason_text(task), "RUNNING": task["note"], "FAILED": error}.get(task["state"])
+    said = _step_text(task) or said
     said = "waiting for your answer" if task.get("question") else said or review_text(task) or _input(task)
     if label := cleanup_label(task):
         said = f"{label}: {said}" if said else label
@@ -257,6 +259,14 @@ def _brief(task: Result) -> str | None:
     elif starter := task.get("started_by"):
         said = f"from {starter[:8]}{f': {said}' if said else ''}"
     return said and shortened(said, BRIEF)
+
+
+def _step_text(task: Result) -> str | None:
+    """Describe the step that is slow or failing. Its name comes last, because a note may be shortened."""
+    if not (step := task.get("current_step")):
+        return None
+    age = duration_text(max(0, time.time() - task["waiting_since_ms"] / 1000))
+    return f"{'failing' if task['waiting_for'] == 'retry' else 'running'} for {age}: step {step}"
 
 
 def _is_retried(task: Result) -> bool:

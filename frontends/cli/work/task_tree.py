@@ -11,6 +11,7 @@ from frontends.text.costs import cost_text, usd_cell
 from frontends.text.times import duration_text
 from wire.text import shortened
 from zenmesh import Rejected, Task, UsageError
+from zenmesh.common.times import time_text
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskTree, TreeEntry
@@ -94,7 +95,7 @@ def _started(entry: TreeEntry) -> str:
 
 
 def _duration(entry: TreeEntry) -> str:
-    if entry["started_ms"] is None:
+    if entry["started_ms"] is None or ("first_try" in entry and entry["first_try"] == entry["last_try"]):
         return ""
     ms = max(0, (entry["ended_ms"] or time.time() * 1000) - entry["started_ms"])
     return f"{ms:.0f} ms" if ms < 1000 else f"{ms / 1000:.1f} s" if ms < 60_000 else duration_text(ms / 1000)
@@ -113,7 +114,15 @@ def _note(entry: TreeEntry, error_of_task: str) -> str:
         return "sent to the caller"
     if entry["kind"] == "message":
         return _brief(error or entry["result"] or "", MAX_NOTE)
+    if "first_try" in entry:
+        return f"{_tries(entry)}: {_brief(error, MAX_NOTE)}"
     return _brief(error, MAX_NOTE) if entry["depth"] else ""
+
+
+def _tries(entry: TreeEntry) -> str:
+    first, last = entry["first_try"], entry["last_try"]
+    tries = f"try {last}" if first == last else f"tries {first}-{last}"
+    return f"{tries}, next at {time_text(entry['next_try_ms'])}" if "next_try_ms" in entry else tries
 
 
 def _runner(attempt: TreeEntry) -> str:

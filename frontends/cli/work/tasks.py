@@ -335,6 +335,8 @@ def list_(
             help="Include only this swarm's requests to your hosted agents. --key then refers to its keys.",
         ),
     ] = None,
+    waiting_for: filters.WaitingForFilter = None,
+    min_wait: filters.MinWaitFilter = None,
 ) -> None:
     """List the tasks that this node submitted, newest last."""
     node = node_of(home, credentials, shared=is_shared)
@@ -348,6 +350,7 @@ def list_(
         caller=caller,
     )
     fields |= filters.fields_of(key, key_prefix, since, until) | without_none(unresolved=unresolved or None)
+    fields |= filters.wait_fields_of(waiting_for, min_wait)
     brief = {} if as_json else without_none(results=False, limit=PAGE if on_terminal() else None)
     try:
         page = node.call("task/list", brief | fields)

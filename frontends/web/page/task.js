@@ -48,7 +48,7 @@ export async function task({ id, memo, redraw }) {
         task.state === "QUEUED" &&
             task.reason_code !== "waits_for_answer" &&
             (task.reason_code === "sleeping" && task.wakes_ms
-                ? notice("idle", "Sleeping until", new Date(task.wakes_ms).toLocaleString())
+                ? sleepNotice(task)
                 : task.starts_ms
                   ? notice("idle", "Delayed until", new Date(task.starts_ms).toLocaleString())
                   : notice(
@@ -143,6 +143,12 @@ function inputCard(task, input) {
     if (input.problem) return card("Input", null, empty(input.problem, command));
     const aside = input.length > MAX_RESULT && h("span.muted", {}, "For the rest, run ", h("code", {}, command));
     return card("Input", aside, h("pre", { tabindex: 0 }, visible(shorten(input, MAX_RESULT))));
+}
+
+function sleepNotice({ current_step, wakes_ms }) {
+    const time = new Date(wakes_ms).toLocaleString();
+    if (!current_step) return notice("idle", "Sleeping until", time);
+    return notice("warn", "Retrying.", `Step ${visible(current_step)} has failed. The task resumes at ${time}.`);
 }
 
 function cleanupNotice({ cleans_up, cleanup_state, retried_as }) {

@@ -79,18 +79,25 @@ function taskTable(rows) {
                 ? badge(task.state, cleanup(task))
                 : task.retried_as
                   ? badge("rerun", `${task.state.toLowerCase()}, rerun`)
-                  : badge(task.state, ["sleeping", "delayed"].find((code) => code === task.reason_code));
+                  : task.waiting_for === "retry"
+                    ? badge("QUEUED", "retrying")
+                    : badge(task.state, ["sleeping", "delayed"].find((code) => code === task.reason_code));
     const key = (task) =>
         task.parent
             ? h("span.clip.muted", {}, `subtask of ${shortId(task.parent)}`)
             : task.started_by
               ? h("span.clip.muted", {}, `started by ${shortId(task.started_by)}`)
               : h("span.clip", { title: keyOf(task) }, keyOf(task) || muted(shortId(task.id)));
+    const stepOf = ({ current_step, waiting_for, waiting_since_ms }) => {
+        const age = duration(Math.max(0, Date.now() - waiting_since_ms));
+        return `step ${visible(current_step)} ${waiting_for === "retry" ? "failing" : "running"} for ${age}`;
+    };
     const about = (task) => [
         h("a", { href: `#/tasks/${task.id}` }, title(task)),
         task.caller && h("small.clip.muted", {}, requestOf(task)),
         task.hosted && h("small.clip.muted", {}, `hosted by ${task.swarm}`),
         task.session && h("small.clip.muted", {}, `session ${visible(task.session)}`),
+        task.current_step && h("small.clip.muted", {}, stepOf(task)),
         task.state === "FAILED" &&
             h("small.clip", { class: task.retried_as ? "muted" : "error" }, briefError(task)),
     ];

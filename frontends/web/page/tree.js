@@ -23,7 +23,8 @@ export function treeCard(tree) {
     const row = (entry) => {
         const { kind, state, started_ms, reused } = entry;
         const colour = reused ? "idle" : tone(TONES[state] ?? state);
-        const length = started_ms === null ? null : endOf(entry) - started_ms;
+        const length = started_ms === null ? null : Math.max(0, endOf(entry) - started_ms);
+        const isInstant = entry.first_try !== undefined && entry.first_try === entry.last_try;
         const offset = Math.min((started_ms - root.started_ms) / span, LAST_OFFSET);
         const style = { left: percent(offset), width: percent(length / span) };
         const bar = h("i.bar", { class: `${colour} ${entry.ended_ms ? "" : "running"}`, style });
@@ -37,11 +38,11 @@ export function treeCard(tree) {
             h("div", {}, h("span.badge", { class: colour }, reused ? "reused" : state.replace("_", " "))),
             h("div.track.wide", {}, length !== null && !reused && bar),
             h("small.wide.right.muted", { title: date }, date && clock(started_ms)),
-            h("small.right", {}, length !== null && duration(length)),
+            h("small.right", {}, length !== null && !isInstant && duration(length)),
             h("small.wide.right", { title: tokens }, cost(entry) ?? tokens),
         ];
         const note = (selector, text) => h("div.detail", { style: indent }, h(selector, {}, visible(text)));
-        const key = `${entry.task} ${kind} ${entry.name} ${started_ms}`;
+        const key = `${entry.task} ${kind} ${entry.name} ${started_ms} ${entry.first_try}`;
         if (entry.result !== null && !["question", "message", "task"].includes(kind)) {
             const details = h("details", {}, h("summary.entry", {}, cells), note("code", entry.result));
             return h("li", { key, "data-kind": kind }, details);
@@ -53,7 +54,8 @@ export function treeCard(tree) {
             kind === "question" && entry.result !== null && note("small.muted", `Answer${origin(entry)}: ${entry.result}`),
             entry.for_caller && note("small.muted", "Sent to the caller"),
             kind === "message" && entry.result !== null && note("small.muted", entry.result),
-            entry.error && !isRepeated && note("small.problem", entry.error),
+            entry.error && !isRepeated && note("small.problem", tries(entry) + entry.error),
+            entry.next_try_ms && note("small.muted", `Next try: ${new Date(entry.next_try_ms).toLocaleString()}`),
         );
     };
     const total = tree.tokens > 0 && [`${number(tree.tokens)} tokens`, cost(tree)].filter(Boolean).join(" · ");
@@ -63,6 +65,11 @@ export function treeCard(tree) {
         h("ol.tree", {}, tree.entries.map(row)),
         tree.truncated && h("p.padded.muted", {}, "The tree is too large, so some steps or subtasks are omitted."),
     );
+}
+
+function tries({ first_try, last_try }) {
+    if (first_try === undefined) return "";
+    return first_try === last_try ? `Try ${last_try}: ` : `Tries ${first_try}–${last_try}: `;
 }
 
 function origin({ answered_by: by }) {

@@ -4,6 +4,7 @@
     node  → {"op": "start", "resume": false, "agent": "indexer-1"}
     node  → {"op": "task", "id": "t1", "key": "k1", "input": {…}, "dir": "…", "out": "…", "state": "…"}
     agent → {"op": "progress", "task": "t1", "value": 0.4, "note": "…"}  value from 0 to 1
+    agent → {"op": "steps", "task": "t1", "value": [{…}]}                see `step_reports.py`
     agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  shown to the borrower immediately
     agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} see `lending.protocol.common.task_events`
     agent → {"op": "write", "task": "t1", "value": "Hel"}                any JSON value, for the task's stream
@@ -63,6 +64,7 @@ from lending.protocol.effects.agent_io import (
     RunEnded,
     RunProgress,
 )
+from lending.protocol.effects.step_reports import RunSteps, parse_steps
 from lending.protocol.schemas import parse_schema
 from lending.sandbox.processes import READ_BYTES, Ended, Process
 from lending.workspaces import recovery
@@ -188,7 +190,7 @@ class Dialogue:
         self._timed: Run | None = None  # the latest run that asked for a once-only action with a timeout
         self._last_task: str | None = None  # the previous task; late messages about it are ignored
         self._reported_at = 0.0  # when progress was last reported
-        self._progress: RunProgress | None = None  # the next progress report to send
+        self._progress: dict[type, RunProgress | RunSteps] = {}  # the next report of each kind to send
 
     @property
     def _run(self) -> Run | None:
@@ -494,18 +496,28 @@ class Dialogue:
             if done > 1:
                 done /= 100  # the agent reports a percentage
             permille = round(1000 * min(1.0, max(0.0, done)))
-            waiting, note = self._progress is not None, _text(said.note)[:NOTE_CHARS]
-            self._progress = RunProgress(run=self._run.order.run, permille=permille, note=note)
-            if trio.current_time() - self._reported_at >= PROGRESS_S:
-                self._report_progress()
-            elif not waiting:
-                self._nursery.start_soon(self._report_progress_later)
+            note = _text(said.note)[:NOTE_CHARS]
+            self._queue_progress(RunProgress(run=self._run.order.run, permille=permille, note=note))
+
+    def _on_steps(self, said: _Line) -> None:
+        if self._run is not None and said.task == self._run.order.task:
+            with suppress(msgspec.MsgspecError, RecursionError):
+                self._queue_progress(RunSteps(run=self._run.order.run, steps=parse_steps(bytes(said.value))))
+
+    def _queue_progress(self, progress: RunProgress | RunSteps) -> None:
+        is_waiting = bool(self._progress)
+        self._progress[type(progress)] = progress
+        if trio.current_time() - self._reported_at >= PROGRESS_S:
+            self._report_progress()
+        elif not is_waiting:
+            self._nursery.start_soon(self._report_progress_later)
 
     def _report_progress(self) -> None:
-        progress, self._progress = self._progress, None
-        if progress is not None and self._run is not None and progress.run == self._run.order.run:
-            self._reported_at = trio.current_time()
-            self._context.report(progress)
+        queued, self._progress = self._progress, {}
+        for progress in queued.values():
+            if self._run is not None and progress.run == self._run.order.run:
+                self._reported_at = trio.current_time()
+                self._context.report(progress)
 
     async def _report_progress_later(self) -> None:
         """Report the latest progress after the rate limit's delay, so that the agent's last update is not lost."""
@@ -611,6 +623,7 @@ class Dialogue:
 HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
     "ready": Dialogue._on_ready,
     "progress": Dialogue._on_progress,
+    "steps": Dialogue._on_steps,
     "output": Dialogue._on_output,
     "event": Dialogue._on_event,
     "write": Dialogue._on_write,

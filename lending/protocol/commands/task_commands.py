@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Annotated, Literal
+from typing import Annotated, Literal, get_args
 
 from msgspec import Meta, Raw, Struct, field, structs
 
@@ -26,6 +26,7 @@ from lending.protocol.messages.task_messages import MAX_ATTACHMENTS, MAX_CONTEXT
 from mesh.protocol.commands import ServiceOperation, at_most, one_of, operation, rule
 from wire.errors import UsageError
 from zenmesh.coding.project.services import MAX_SERVICES
+from zenmesh.results import WaitKind
 
 MAX_WAIT_S = 60
 MAX_BATCH = 1000  # tasks in one call
@@ -49,6 +50,7 @@ Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
 _NO_NAME = "a session's name must have 1 to 256 characters, and no control characters"
 SessionName = Annotated[str, rule(_NO_NAME, pattern=r"^[^\x00-\x1f\x7f-\x9f]{1,256}\Z")]
+WaitingFor = Annotated[str, one_of(*get_args(WaitKind))]
 IfBusy = Annotated[str, one_of("queue", "cancel", "reject")]
 Key = Annotated[str, Meta(min_length=1, max_length=128)]
 SchemaHash = Annotated[
@@ -339,6 +341,10 @@ class TaskList(ServiceOperation):
     `state` defaults to `FAILED`, and may also be `CANCELLED`."""
     caller: Type | None = None
     """Only list this swarm's requests to hosted agents. `key` and `key_prefix` then refer to `caller_key`."""
+    waiting_for: WaitingFor | None = None
+    """Only list open tasks whose `waiting_for` has this value."""
+    min_wait_s: Annotated[int, Meta(ge=0, le=10**9)] | None = None
+    """Only list open tasks whose current wait has lasted at least this many seconds."""
 
 
 @operation("task/rm")

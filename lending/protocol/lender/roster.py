@@ -14,6 +14,7 @@ from lending.protocol.common.transitions import Transitions
 from lending.protocol.config import config_of
 from lending.protocol.costs.spending import NO_USAGE, Allowance, Limits, Usage
 from lending.protocol.effects.agent_io import Mode, Pool
+from lending.protocol.effects.step_reports import RunningStep
 from lending.protocol.lender.published_schemas import PublishedSchemas
 from lending.protocol.lender.shared_processes import Borrower, SharedProcesses
 from lending.protocol.messages.task_messages import Checkpoint, Lease, TaskMoved, TaskOrder
@@ -159,6 +160,8 @@ class Run:
     spent: Usage = NO_USAGE  # at this node
     permille: int = 0
     note: str = ""
+    steps: tuple[RunningStep, ...] = ()  # as the agent has reported them at `steps_at`
+    steps_at: Instant = 0
     row: results.RecentRun | None = None  # in the list of recent runs
     admitted: Instant = 0
     entry: int = 0  # its number in the lender's history; 0: it has none

@@ -10,6 +10,7 @@ from lending.protocol.effects.agent_io import (
     RunProgress,
     RunSaved,
 )
+from lending.protocol.effects.step_reports import RunSteps, pack_steps
 from lending.protocol.lender.roster import Run
 from lending.protocol.lender.run_instructions import (
     input_roots,
@@ -24,7 +25,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
-from wire.time import SECOND, Instant
+from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MessageType
 from zenmesh.codes import Code
 from zenmesh.common.old_sentences import frozen
@@ -44,10 +45,15 @@ class ProgressReports:
         run.permille, run.note = max(0, min(1000, notice.permille)), notice.note
         self.send(run, now, out)
 
+    def on_steps(self, run: Run, notice: RunSteps, now: Instant, out: Outbox) -> None:
+        run.steps, run.steps_at = notice.steps, now
+        self.send(run, now, out)
+
     def send(self, run: Run, now: Instant, out: Outbox) -> None:
         if self._lender.reviews.requests.is_revision(run.borrower, run.order.conversation, run.order.run):
             return
-        progress = TaskProgress(run.order.run, run.permille, run.note, run.usage, release=run.release)
+        steps = pack_steps(run.steps, (now - run.steps_at) // MILLISECOND)
+        progress = TaskProgress(run.order.run, run.permille, run.note, run.usage, release=run.release, steps=steps)
         progress = replace(progress, checkpoint=run.saved[-1]) if run.saved else progress
         self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
 

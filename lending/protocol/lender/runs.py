@@ -36,6 +36,7 @@ from lending.protocol.effects.agent_io import (
     StopRun,
     StreamsWritten,
 )
+from lending.protocol.effects.step_reports import RunSteps
 from lending.protocol.lender.audit.history import LentStop
 from lending.protocol.lender.backlog import Backlogs, unstarted
 from lending.protocol.lender.notices import FilesCame
@@ -139,6 +140,7 @@ class Runs(Service):
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {
+            RunSteps: self._of_run(self._progress.on_steps),
             RunProgress: self._of_run(self._progress.on_progress),
             RunOutput: self._of_run(self._run_output),
             StreamsWritten: self._streams_written,

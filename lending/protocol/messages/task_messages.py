@@ -52,6 +52,7 @@ from lending.protocol.effects.agent_io import (
     SteeringMessage,
     changes_of,
 )
+from lending.protocol.effects.step_reports import PackedSteps
 from lending.protocol.messages.packed_options import Packed, features_for, unpack
 from lending.protocol.schemas import HASH_BYTES, MAX_EARLIER, SchemaHash
 from mesh.protocol.features import Feature
@@ -567,6 +568,7 @@ class TaskProgress(Struct, frozen=True, array_like=True):
     usage: Usage = NO_USAGE  # of the whole run so far, at earlier lenders too
     checkpoint: Checkpoint | None = None  # the latest
     release: Release = ""
+    steps: PackedSteps = b""
 
     EARLIER_FIELDS = 4
 

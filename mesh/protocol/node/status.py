@@ -61,6 +61,9 @@ class Status(Service):
         """Collect the task, agent and token counts that the node's services report."""
         return {name: count for service in self._services for name, count in service.workload().items()}
 
+    def warnings_of_services(self, now: Instant) -> list[str]:
+        return [warning for service in self._services for warning in service.warnings(now)]
+
     def _whole(self, now: Instant) -> dict[str, object]:
         context, chain, me = self._context, self._context.chain, self._context.me
         shown: dict[str, Any] = {
@@ -78,7 +81,7 @@ class Status(Service):
             "quorum": quorum(context, now),
             "uptime_s": (now - context.started) // SECOND,
             "counters": dict(sorted(context.counters.items())),
-            **warning_fields(warning for service in self._services for warning in service.warnings(now)),
+            **warning_fields(self.warnings_of_services(now)),
             "work": self.work(),
         }
         for service in self._services:

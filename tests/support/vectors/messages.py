@@ -21,6 +21,7 @@ from crdt.trie import Inner, Trie
 from lending.protocol.backups.messages import BackupLag, Lag, Parcel, WorkCopied, WorkCopy
 from lending.protocol.costs.spending import Allowance, Usage
 from lending.protocol.effects.agent_io import Check, CheckedTree, Reply, StepResult
+from lending.protocol.effects.step_reports import RunningStep, pack_steps
 from lending.protocol.hosted.messages import HostedReport, HostedRequest, HostedWork, Status
 from lending.protocol.messages.permits import permit_for
 from lending.protocol.messages.request_messages import (
@@ -356,7 +357,10 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.CHUNK: [Chunk(bytes(32), _CHUNK_NAME, _CHUNK), Chunk(bytes(32), bytes(32), None)],
         MessageType.DELTA: [Delta(bytes(32), (bytes(range(32)),), (DeltaPart((Slice(_CHUNK_NAME, 0, 8),), _ZSTD),))],
         MessageType.TASK: [task],
-        MessageType.TASK_PROGRESS: [TaskProgress(run, 400, "40 of 100 files")],
+        MessageType.TASK_PROGRESS: [
+            TaskProgress(run, 400, "40 of 100 files"),
+            TaskProgress(run, 0, steps=pack_steps([RunningStep("fetch", 2500), RunningStep("pay", -800, True)], 0)),
+        ],
         MessageType.TASK_RESULT: [
             TaskResult(run, b'{"words": 7}'),
             TaskResult(run, None, "its node was started anew", lost=True),

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
 
 from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.attempt.step_reports import STEP_REPORTER, Try
 from zenmesh.agent.common.waiting import Runner
 
 _WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
@@ -27,6 +28,10 @@ class Hooks:
     def running_step(self, name: str, runner: Runner, *, once: bool) -> AbstractAsyncContextManager[None]:
         """Return a context manager around the call of a step's function."""
         return nullcontext()
+
+    def reporting(self, attempt: Attempt, one: Try) -> AbstractContextManager[None]:
+        """Return a context manager around a try of a step, which tells the node if it is slow or a retry."""
+        return STEP_REPORTER.track(attempt, one)
 
     def call_action(self, key: str, action: Callable[[], object]) -> object:
         return action()

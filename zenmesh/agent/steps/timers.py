@@ -12,7 +12,7 @@ from zenmesh.agent.replay.replay import Work, requires_history
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.watch import Watch
-from zenmesh.agent_contract import TIMER
+from zenmesh.agent_contract import BACKOFF, TIMER
 
 MAX_SLEEP_S = 366 * 24 * 3600
 _SHORTEST_S = 0.001
@@ -37,7 +37,7 @@ async def sleep_durably(context: TaskContext, name: str, seconds: float, runner:
 async def wait_durably(context: TaskContext, seconds: float, runner: Runner, *, is_backoff: bool = False) -> Answer:
     """Wait until `seconds` after the current use of a step first called this, in any attempt."""
     attempt, name, due = context.attempt, _timer_name(context, is_backoff=is_backoff), time.monotonic() + seconds
-    text = f"sleep: {context.replay.current_key[-1][0]}"
+    text = (BACKOFF if is_backoff else "sleep: ") + context.replay.current_key[-1][0]
     question = {"text": text, "schema": _NO_ANSWER, "timeout_s": max(seconds, _SHORTEST_S)}
     is_short = seconds < 2 * context.suspension.after_s  # it would end before the slot is free
     request = partial(context.requests.request, "get_step", name, runner, question=question)

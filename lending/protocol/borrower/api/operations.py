@@ -80,7 +80,7 @@ class TaskOperations(Service):
             TaskLogs: self._logs,
             TaskEvents: self._events,
             TaskStream: StreamPages(self._store, self._tasks, self._answers).read,
-            ShowTree: partial(show_tree, self._store, self._tasks.questions, self._answers),
+            ShowTree: partial(show_tree, self._context, self._store, self._tasks.questions, self._answers),
             TaskGetOutput: self._output,
             TaskStop: self._cancel,
             CancelBatch: self._cancel_batch,
@@ -143,7 +143,10 @@ class TaskOperations(Service):
             search = self._at_swarm(operation.swarm, search, tests)
         if operation.caller is not None:
             search = self._of_caller(operation.caller, search, tests)
-        found = self._search(search, tests, operation.limit + 1)
+        if operation.waiting_for is not None or operation.min_wait_s is not None:
+            found = self._search_waiting(operation, search, tests, now)
+        else:
+            found = self._search(search, tests, operation.limit + 1)
         page: Iterable[Task] = found[: operation.limit]
         if operation.results:
             page = _within(room, (self._store.whole(task) or task for task in page))
@@ -160,6 +163,18 @@ class TaskOperations(Service):
             if len(found) >= count or len(page) < size:
                 return found[:count]
             search, size = replace(search, before=page[-1].number), min(4 * size, MAX_PAGE)
+
+    def _search_waiting(
+        self, operation: TaskList, search: Search, tests: Sequence[Callable[[Task], bool]], now: Instant
+    ) -> list[Task]:
+        """Like `_search`, for all the open tasks whose wait matches `operation`."""
+        wall_ms, found = self._context.wall_ms(now), []
+        for task in self._store.search_active(search):
+            kind, since_ms, _ = self._answers.waits.of(task)
+            is_old = max(0, wall_ms - since_ms) >= 1000 * (operation.min_wait_s or 0)
+            if is_old and operation.waiting_for in (None, kind) and all(test(task) for test in tests):
+                found.append(task)
+        return found
 
     def _at_swarm(self, text: str, search: Search, tests: list[Callable[[Task], bool]]) -> Search:
         """Narrow a search to the tasks that ran at one swarm.

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from lending.protocol.borrower.api.failures import rerun_of
+from lending.protocol.borrower.monitoring.waits import Waits
 from lending.protocol.borrower.questions.rows import question_row
 from lending.protocol.borrower.records.attempt import Attempt
 from lending.protocol.borrower.records.live import event_rows
@@ -80,6 +81,7 @@ class Answers:
     def __init__(self, store: TaskStore, tasks: Tasks) -> None:
         self._store = store
         self._tasks = tasks
+        self.waits = Waits(store, tasks.queue, tasks.questions)
 
     def find(self, beginning: str) -> Task:
         """Return the task whose ID starts with `beginning`. Raises Refused unless exactly one task matches."""
@@ -124,6 +126,7 @@ class Answers:
         kept = task.roots if shows_files and self._store.has_files(task, now) else []
         reason = None if task.ended else self.reason(task)
         sleeps = [one.expires_ms for one in self._tasks.questions.of(task.id) if one.is_timer and one.expires_ms]
+        wait = None if task.ended else self.waits.of(task)
         rerun = None
         with suppress(StoreError):  # a task in memory is shown even if the archive is damaged
             rerun = rerun_of(self._store, task)
@@ -205,6 +208,9 @@ class Answers:
             "caller_key": task.terms.request.key if task.terms.request else None,
             "session": task.terms.session or None,
             "schema": task.terms.schema or None,
+            "waiting_for": None if wait is None else wait.kind,
+            "waiting_since_ms": None if wait is None else wait.since_ms,
+            "current_step": escaped(wait.step) if wait is not None and wait.step else None,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:
@@ -243,6 +249,8 @@ class Answers:
                 repr(escaped(one.text[:100])) for one in self._tasks.questions.of(task.id) if one.awaits_message
             ]:
                 return Coded(Code.WAITS_FOR_MESSAGE, f"it waits for the message {' or '.join(names)}")
+            if step := self.waits.of(task).step:
+                return Coded(Code.SLEEPING, f"step {escaped(step)!r} has failed, and is backing off")
             if self._tasks.questions.of(task.id):
                 return Coded(Code.SLEEPING, "it is sleeping")
             return Coded(Code.WAITS_FOR_TASK, "it waits for a subtask")

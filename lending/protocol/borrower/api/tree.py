@@ -8,43 +8,42 @@ The tree is derived from the task and step records on each request, so it is ava
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import count
 from typing import NamedTuple
 
 import msgspec
 
 from lending.protocol.borrower.api.replies import Answers
+from lending.protocol.borrower.api.step_tries import StepTries
 from lending.protocol.borrower.api.submission import subtask_key
 from lending.protocol.borrower.api.tree_entries import (
     attempt_entry,
     effect_entry,
-    mark_failed,
     message_entry,
-    question_entry,
     spending,
     step_name,
     task_entry,
 )
 from lending.protocol.borrower.mailbox.records import message_in, read_receipt
+from lending.protocol.borrower.monitoring.waits import Waits
 from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import HOSTED_CHOICE, Effect, Task
-from lending.protocol.borrower.steps.step_errors import find_errors
+from lending.protocol.borrower.steps.step_errors import FailureReader
 from lending.protocol.borrower.steps.subtask_steps import call_key
 from lending.protocol.commands.task_commands import Id, TaskState
 from lending.protocol.costs.spending import Usage
 from lending.protocol.effects.archive_io import STEP_PREFIX, Search
 from lending.protocol.messages.large_steps import is_part
 from mesh.protocol.commands import ServiceOperation, operation
+from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 from wire.types import MIB
 from zenmesh import results
-from zenmesh.agent_contract import HISTORY, MESSAGE, page_name
+from zenmesh.agent_contract import HISTORY, MESSAGE
 from zenmesh.common.old_sentences import names_task
 from zenmesh.results import TreeEntry
 
@@ -73,6 +72,7 @@ class _Branch(NamedTuple):
 
 
 def show_tree(
+    context: Context,
     store: TaskStore,
     questions: OpenQuestions,
     answers: Answers,
@@ -81,13 +81,13 @@ def show_tree(
     now: Instant,
     out: Outbox,
 ) -> None:
-    task, builder = answers.find(operation.task), _Builder(store, questions)
+    task, builder = answers.find(operation.task), _Builder(store, questions, answers.waits, context.wall_ms(now))
     entries, total = builder.build(task)
     origin = builder.origin_of_failure(task) if task.state is TaskState.FAILED else None
     tree: results.TaskTree = {
         "id": task.id,
         "entries": entries,
-        "truncated": builder.is_truncated,
+        "truncated": builder.is_truncated or builder.failures.is_truncated,
         "tokens": total.total,
         "cost": spending(total),
         "failed_in": origin.id if origin else None,
@@ -99,20 +99,21 @@ def show_tree(
 class _Builder:
     """Reads the records of one tree, up to the limits."""
 
-    def __init__(self, store: TaskStore, questions: OpenQuestions) -> None:
+    def __init__(self, store: TaskStore, questions: OpenQuestions, waits: Waits, wall_ms: int) -> None:
         self.is_truncated = False
+        self.failures = FailureReader(store)
         self._store = store
         self._questions = questions
+        self._waits = waits
+        self._wall_ms = wall_ms
         self._subtasks: dict[str, list[Task]] = {}  # by parent
         self._tasks_left, self._steps_left, self._bytes_left = MAX_SUBTASKS, MAX_STEPS, MAX_STEP_BYTES
-        self._pages_left = MAX_STEPS
 
     def build(self, task: Task) -> tuple[list[TreeEntry], Usage]:
         """Return the entries of a task's tree, and the usage of the whole tree."""
         subtasks = self._subtasks[task.id] = self._read_subtasks(task)
         started: list[Task] = []
         branches = self._steps(task, {subtask.key for subtask in subtasks}, started)
-        branches += (_Branch([question_entry(question)]) for question in self._questions.of(task.id))
         below = Usage()
         for subtask in (*subtasks, *started):
             entries, usage = self.build(subtask)
@@ -163,11 +164,11 @@ class _Builder:
         return sorted(effects, key=lambda effect: effect.step.index if effect.step else 0)
 
     def _steps(self, task: Task, subtask_keys: set[str], started: list[Task]) -> list[_Branch]:
-        """Return the steps that the task ran or reuses. A call is represented by its subtask, if that is known.
+        """Return the task's steps and questions. A call is represented by its subtask, if that is known.
 
         So is a start, whose task is appended to `started`.
         """
-        branches, unfinished = [], {}
+        branches, tries = [], StepTries(task, self.failures.read(task))
         for effect in self._read_effects(task):
             if (message := message_in(task, effect)) is not None:
                 if not task.ended or message.sent_ms <= task.ended_ms:  # otherwise, it was sent to a retry
@@ -179,8 +180,8 @@ class _Builder:
             if not (run or _is_inherited(task, effect)):
                 continue
             entry = effect_entry(task, effect, run)
-            if entry["state"] == "unfinished":
-                unfinished[effect.key] = entry
+            if tries.absorb(effect, entry):
+                continue
             if run and (other := self._read_started(task, effect)) is not None:
                 started.append(other)
                 continue
@@ -191,9 +192,8 @@ class _Builder:
                 if not result.failed and (earlier := self._store.with_key(key)) is not None:
                     entry = {**task_entry(earlier, Usage()), "reused": True, "result": entry["result"]}
             branches.append(_Branch([entry], run))
-        for name, error in find_errors(task.id, unfinished, self._read_history(task)).items():
-            mark_failed(unfinished[name], error)
-        return branches
+        others = tries.entries(self._waits.open_steps(task), self._questions.of(task.id), self._wall_ms)
+        return branches + [_Branch([entry], run) for entry, run in others]
 
     def _read_started(self, task: Task, effect: Effect) -> Task | None:
         """Return the task that a step has started, if it is still known and fits into the tree."""
@@ -205,19 +205,6 @@ class _Builder:
                 self._tasks_left -= 1
                 return started
         return None
-
-    def _read_history(self, task: Task) -> Iterator[tuple[int, bytes]]:
-        """Yield the numbers and contents of the pages of a task's history, newest first."""
-        sizes, prefix = self._store.effect_sizes(task.key), task.step_prefix
-        total = next(number for number in count() if prefix + page_name(number) not in sizes)
-        for number in reversed(range(total)):
-            key = prefix + page_name(number)
-            if not self._pages_left or sizes[key] > self._bytes_left:
-                return
-            self._pages_left -= 1
-            self._bytes_left -= sizes[key]
-            effect = self._store.effect(task.key, key)
-            yield number, effect.step.result.value if effect and effect.step else b""
 
 
 def _is_inherited(task: Task, effect: Effect) -> bool:

@@ -9,7 +9,9 @@ import msgspec
 
 from lending.protocol.borrower.mailbox.records import Message, Receipt
 from lending.protocol.borrower.questions.index import AskedQuestion
+from lending.protocol.borrower.records.live import OpenStep
 from lending.protocol.borrower.records.task import SUMMARY, Effect, Task
+from lending.protocol.borrower.steps.step_errors import FailedTries
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import escaped
 from lending.protocol.costs.spending import NO_USAGE, Usage
@@ -110,8 +112,14 @@ def effect_entry(task: Task, effect: Effect, run: str) -> TreeEntry:
     return {**entry, "reused": not run, "result": None if result.failed else _preview(result)}
 
 
-def mark_failed(entry: TreeEntry, error: str) -> None:
-    entry["state"], entry["error"] = "failed", _text(error)
+def failure_entry(task: Task, tries: FailedTries, kind: EntryKind) -> TreeEntry:
+    """Format failed tries. The entry lasts from the first of these failures to the last."""
+    entry = _entry(kind, task.id, _GENERATED_SUFFIX.sub("", tries.name), "failed", tries.first_ms, tries.last_ms)
+    return {**entry, "error": _text(tries.error), "first_try": tries.first_try, "last_try": tries.last_try}
+
+
+def running_entry(task: Task, step: OpenStep, kind: EntryKind) -> TreeEntry:
+    return _entry(kind, task.id, _GENERATED_SUFFIX.sub("", step.name), "running", step.started_ms, None)
 
 
 def _preview(result: StepResult) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from lending.protocol.borrower.monitoring.waits import Waits
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.queue import Queue
 
@@ -44,10 +45,14 @@ class TypeMetrics:
 
 @dataclass(slots=True)
 class Backlog:
-    """The tasks of one agent type that are waiting for an agent."""
+    """The tasks of one agent type that are waiting for the same thing, such as an agent."""
 
     tasks: int = 0
     oldest_ms: int = 0
+
+    def add(self, waited_ms: int) -> None:
+        self.tasks += 1
+        self.oldest_ms = max(self.oldest_ms, waited_ms)
 
 
 class TaskMetrics:
@@ -93,7 +98,12 @@ class TaskMetrics:
         backlogs: dict[str, Backlog] = {}
         for group in queue.groups():
             for task in group.tasks:
-                backlog = backlogs.setdefault(self.label_of(task), Backlog())
-                backlog.tasks += 1
-                backlog.oldest_ms = max(backlog.oldest_ms, wall_ms - queue.since_ms[task.id])
+                backlogs.setdefault(self.label_of(task), Backlog()).add(wall_ms - queue.since_ms[task.id])
+        return backlogs
+
+    def measure_waits(self, waits: Waits, wall_ms: int) -> dict[tuple[str, str], Backlog]:
+        """Return all open tasks, by label and by the kind of their wait."""
+        backlogs: dict[tuple[str, str], Backlog] = {}
+        for task, wait in waits.all():
+            backlogs.setdefault((self.label_of(task), wait.kind), Backlog()).add(wall_ms - wait.since_ms)
         return backlogs

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from msgspec import Struct
 
 from mesh.protocol.messages import Natural
-from zenmesh.agent_contract import MESSAGE, TIMER
+from zenmesh.agent_contract import BACKOFF, MESSAGE, TIMER
 
 
 class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
@@ -40,6 +40,12 @@ class AskedQuestion(Struct, frozen=True, array_like=True, kw_only=True):
     @property
     def awaits_message(self) -> bool:
         return self.name.startswith(MESSAGE)
+
+    @property
+    def retried_step(self) -> str:
+        """If this is the backoff between two tries of a step, the name of that step. Otherwise, ""."""
+        is_backoff = self.is_timer and not self.awaits_message and self.text.startswith(BACKOFF)
+        return self.text.removeprefix(BACKOFF) if is_backoff else ""
 
     @property
     def size(self) -> int:

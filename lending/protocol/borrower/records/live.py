@@ -9,6 +9,7 @@ import re
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from msgspec import Struct, to_builtins
 
@@ -41,6 +42,14 @@ class SavedOutput(Struct, frozen=True, array_like=True):
     streams: tuple[tuple[tuple[str, int], int], ...]
 
 
+class OpenStep(NamedTuple):
+    """A step that a lender has reported as slow, or as being retried."""
+
+    name: str
+    started_ms: int  # of its current try; in the future during a backoff
+    is_retry: bool
+
+
 @dataclass(slots=True)
 class Live:
     """The progress and output of a task that has not ended. Only the output lines survive a restart."""
@@ -63,6 +72,9 @@ class Live:
     asked: dict[str, str] = field(default_factory=dict, kw_only=True)  # summaries of the agent's questions, by ID
     stream: StreamLog = field(default_factory=StreamLog, kw_only=True)
     _stream_text: StreamText = field(default_factory=StreamText, kw_only=True)
+    steps: tuple[OpenStep, ...] = field(default=(), kw_only=True)  # see `monitoring/waits.py`
+    steps_of: tuple[str, str] | None = field(default=None, kw_only=True)  # the run and the lender that reported them
+    failing_since_ms: dict[str, int] | None = field(default=None, kw_only=True)  # by step
 
     def take(self, output: TaskOutput) -> None:
         """Add the valid lines from `output`, skipping duplicates.

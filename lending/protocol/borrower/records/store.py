@@ -267,6 +267,13 @@ class TaskStore(Service):
             " limits.task_archive_mib"
         )
 
+    @property
+    def archive_fill(self) -> float:
+        """The fraction of the archive's limit that is used by tasks that cannot be evicted without a loss."""
+        sizes = self._totals.sizes
+        evictable = 0 if self.is_shared else sizes[Retention.FETCHED]
+        return (sum(sizes) - evictable) / config_of(self._context).archive_bytes
+
     def active(self, id_: str) -> Task | None:
         """Return the task, or None if it is unknown or has ended. Never reads the archive."""
         task = self._tasks.get(id_)
@@ -337,6 +344,10 @@ class TaskStore(Service):
         """Return up to `limit` matching tasks, newest first."""
         found = {task.id: task for task in (*self.archived(search, limit), *_matching(self._tasks.values(), search))}
         return sorted(found.values(), key=lambda task: -task.number)[:limit]
+
+    def search_active(self, search: Search) -> list[Task]:
+        """Return all matching tasks that have not ended, newest first. Never reads the archive."""
+        return sorted(_matching(self.all_active(), search), key=lambda task: -task.number)
 
     def whole(self, task: Task) -> Task | None:
         """Return the task with its large fields (`_Body`) loaded, or None if it was just removed."""

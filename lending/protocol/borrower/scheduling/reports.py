@@ -16,6 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lending.protocol.borrower.coding.resolutions import Resolutions
+from lending.protocol.borrower.monitoring.waits import Waits
 from lending.protocol.borrower.notices import RunStopped, TaskAsks
 from lending.protocol.borrower.records.attempt import Attempt, task_of
 from lending.protocol.borrower.records.live import next_line
@@ -84,6 +85,7 @@ class Reports(Service):
         self._tasks = tasks
         self._checkpoints = Checkpoints(files, store, tasks)
         self._resolutions = Resolutions()
+        self._waits = Waits(store, tasks.queue, tasks.questions)
         self.outcomes = Outcomes(context, direct, store, tasks)
         self.streams = Streams(context, direct, store, tasks)
         self._grants = Grants(context, direct, store, tasks, missed)
@@ -140,6 +142,7 @@ class Reports(Service):
             return
         task, attempt = held
         works = task.state is TaskState.RUNNING and task.run == progress.run
+        usage_before = attempt.usage
         self._record_release(task, attempt, progress.release, now)
         self._book(task, attempt, progress.usage, now, out, works=works)
         if works:
@@ -148,8 +151,12 @@ class Reports(Service):
                     peer, MessageType.TASK_STEER, TaskSteer(task.run, allowance=task.budget.allowance), now, out
                 )
             live = self._store.live(task)
+            is_same = (live.permille, live.note, usage_before) == (progress.permille, progress.note, attempt.usage)
             live.permille, live.note = progress.permille, progress.note
-            self._tasks.changed(task, now, out)
+            has_other_steps = self._waits.record_steps(task, progress.steps, self._context.wall_ms(now))
+            # Steps alone wake no client, and cause no report to a hosted agent's caller.
+            if not (is_same and has_other_steps):
+                self._tasks.changed(task, now, out)
             if progress.checkpoint is not None:
                 self._checkpoints.of_running(peer, progress.run, progress.checkpoint, now, out)
         elif not attempt.answered and not self._is_current(progress.run):

@@ -24,6 +24,7 @@ from lending.protocol.effects.agent_io import (
     ReportAgents,
     RunProgress,
 )
+from lending.protocol.effects.step_reports import RunningStep, RunSteps
 from tests.support.agents import python, speaker, working
 from tests.support.outcomes import mentions
 from zenmesh.files import entries_of
@@ -62,6 +63,8 @@ for line in heard():
         say("unknown operation", task=task)
         say("progress", task=task, value="much")
         say("progress", task=task, value=0.4, note="reading", more=1)
+        say("steps", task=task, value=[{"name": "", "age_ms": 1}])
+        say("steps", task=task, value=[{"name": "fetch", "age_ms": 2000, "more": 1}])
         say("effect", key="mail-17")
     if line["op"] == "effect":
         say("done", key=line["key"])
@@ -72,6 +75,7 @@ for line in heard():
         run = driver.begin("test-1")
         assert await driver.heard(RunProgress) == RunProgress(run=run, permille=400, note="reading")
         assert await driver.heard(EffectAsked) == EffectAsked(run=run, key="mail-17")
+        assert await driver.heard(RunSteps) == RunSteps(run=run, steps=(RunningStep("fetch", 2000),))
         driver.order(AnswerEffect(run=run, key="mail-17", granted=False, before="unknown"))
         assert await driver.heard(EffectDone) == EffectDone(run=run, key="mail-17")
         ended = await driver.ended(run)

@@ -17,6 +17,7 @@ from lending.protocol.commands.task_commands import (
 )
 from lending.protocol.common.streams import Written
 from lending.protocol.effects.agent_io import AgentReady, RunOutput, RunProgress, StepAsked, StepResult
+from lending.protocol.effects.step_reports import RunningStep, RunSteps
 from lending.protocol.hosted.messages import HostedAnswer, HostedRequest
 from mesh.protocol.features import Feature
 from tests.support.borrower import pool, refused, submit, wait
@@ -65,6 +66,7 @@ def test_the_caller_gets_progress_stream_and_cost_but_no_step_log_or_question():
     world.call(run, b'{"type":"fraud"}')
     world.spend(run, 10)
     world.spend(world.agents.runs[-1], 5)
+    tell(world.sim, "beta", RunSteps(run=name, steps=(RunningStep("SECRET", 5000), RunningStep("SECRET2", 0, True))))
     tell(world.sim, "beta", RunProgress(run=name, permille=500, note="checking"))
     world.run(0.2)
     seen = world.show(task)

@@ -226,7 +226,9 @@ def test_the_tree_shows_the_last_exception_of_a_once_only_step() -> None:
         page = {"task": worker.task["id"], "entries": [entry.to_json() for entry in entries], **fields}
         worker.put(page_name(number), json.dumps(page).encode())
         entries = ask(worker.sim, "alpha", ShowTree(task=worker.task["id"]))["entries"]
-        return next((entry["state"], entry["error"]) for entry in entries if entry["name"] == "visa")
+        tries = [entry for entry in entries if (entry["kind"], entry["name"]) == ("once", "visa")]
+        last = max(tries, key=lambda entry: entry.get("last_try", 9))
+        return last["state"], last["error"]
 
     tell(worker.sim, worker.run.host, EffectAsked(run=worker.run.order.run, key="visa"))
     worker.sim.world.run(SECOND)
