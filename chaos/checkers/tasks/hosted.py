@@ -137,9 +137,11 @@ def _wrong_outcome(world: World, story: Story, row: dict[str, object]) -> Iterat
 
 
 def _is_abandoned(world: World, task: Task) -> bool:
-    """Return True if a task waits for a message, and its caller may have lost it or never followed it."""
-    if task.terms.request is None or not task.is_suspended:
+    """Return True if a task may wait forever for a message, because no caller is following it."""
+    if task.terms.request is None or not (task.is_suspended or task.awaits_session):
         return False
+    if any(host.byzantine and host.home.swarm == task.terms.caller for host in world.hosts.values()):
+        return True
     key = task.terms.request.key
     if any(story.has_owners_retry for ticket, story in world.refunds.stories.items() if ticket.key == key):
         return True

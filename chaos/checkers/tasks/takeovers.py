@@ -48,7 +48,8 @@ class Inherited(Checker):
             self._read_copy(process)
         elif record.kind is RecordKind.EFFECT and world.scenario.backups:
             effect = cbor.decode_as(record.body, Effect)
-            before = self._granted.get(key := (host.name, effect.task_key, effect.key), effect.run)
+            # A record without a run, such as the gap that a lost message leaves, has granted nothing.
+            before = self._granted.get(key := (host.name, effect.task_key, effect.key)) or effect.run
             self._granted[key] = effect.run
             if before != effect.run and effect.key != HOSTED_CHOICE and context.queen and is_sound(world, host):
                 yield f"the node granted {effect.key!r} to {effect.run}, although it had recorded a grant to {before}"
