@@ -33,7 +33,7 @@ from lending.protocol.shared.archive_io import (
 )
 from lending.storage import verified_reads
 from lending.storage.archive_dump import dump, load, task_tables
-from lending.storage.task_archive import VERSION, MemoryArchive, SqliteArchive
+from lending.storage.task_archive import IS_SESSION, VERSION, MemoryArchive, SqliteArchive
 from lending.storage.verified_reads import TWINS, Found, Mismatch
 from mesh.storage.files import POSIX, disk_errors
 from wire.errors import CorruptLog, StoreError
@@ -44,6 +44,8 @@ BEGIN;
 CREATE TABLE IF NOT EXISTS position (federation BLOB NOT NULL, entry INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS erasures (entry INTEGER NOT NULL);
 DROP TABLE IF EXISTS pages;
+-- Sessions outlive steps. Without this index, every write would scan the sessions that are older than any step.
+CREATE INDEX IF NOT EXISTS steps_by_age ON effects (at_ms) WHERE NOT {IS_SESSION};
 {TWINS}
 COMMIT;
 """

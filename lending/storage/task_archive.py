@@ -92,6 +92,7 @@ END;
 COMMIT;
 """
 
+IS_SESSION = f"task_key GLOB '{SESSION_PREFIX}*'"
 _IS_STEP = f"effects.key GLOB '{STEP_PREFIX}*'"
 _SIZE = f":size + (SELECT coalesce(sum(length(record)), 0) FROM effects WHERE task_key = :key AND {_IS_STEP})"
 
@@ -468,12 +469,14 @@ def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
     for retention in Retention:
         values = {"retention": retention, "oldest": order.oldest_ms}
         database.execute(_deletion("tasks", "retention = :retention AND ended_ms < :oldest"), values)
-    query = f"""
-        SELECT task_key FROM effects AS old WHERE at_ms > {NEVER_EXPIRES} AND at_ms < :oldest
-        AND NOT EXISTS (SELECT 1 FROM effects WHERE task_key = old.task_key AND at_ms >= :oldest)
-    """
-    keys = {key for (key,) in database.execute(query, {"oldest": order.oldest_ms})}
-    _forget_effects(database, keys.difference(order.busy_keys), f"at_ms != {NEVER_EXPIRES}")
+    oldest_session_ms = order.oldest_ms if order.oldest_session_ms is None else order.oldest_session_ms
+    for kind, oldest_ms in (f"NOT {IS_SESSION}", order.oldest_ms), (f"+{IS_SESSION}", oldest_session_ms):
+        query = f"""
+            SELECT task_key FROM effects AS old WHERE at_ms > {NEVER_EXPIRES} AND at_ms < :oldest AND {kind}
+            AND NOT EXISTS (SELECT 1 FROM effects WHERE task_key = old.task_key AND at_ms >= :oldest)
+        """
+        keys = {key for (key,) in database.execute(query, {"oldest": oldest_ms})}
+        _forget_effects(database, keys.difference(order.busy_keys), f"at_ms != {NEVER_EXPIRES}")
 
 
 def _forget_effects(database: sqlite3.Connection, keys: set[str], which: str = "TRUE") -> None:

@@ -121,6 +121,7 @@ class WriteArchive(Struct, frozen=True, kw_only=True):
     oldest_ms: int = 0
     max_bytes: int
     erase: bool = False  # also erase all traces of removed tasks from the files
+    oldest_session_ms: int | None = None  # replaces `oldest_ms` for sessions
 
 
 class ArchiveWritten(Struct, frozen=True, kw_only=True):

@@ -17,6 +17,7 @@ from itertools import chain
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from lending.protocol.config import config_of
 from lending.protocol.costs.usage import DAY_MS
 from lending.protocol.effects.archive_io import ArchiveWritten, WriteArchive
 from lending.protocol.shared.borrower import Batch, FleetBorrower
@@ -44,6 +45,7 @@ from wire.time import Instant, seconds
 from wire.types import MIB, MessageType
 
 KEEP_DAYS = 30  # after a shared task has ended; not configurable, so that no voter can forget a key early
+MIN_SESSION_DAYS = 90  # after a session's last task has ended, unless the leader's `archive_days` is higher
 SNAPSHOT_BYTES = 1 * MIB  # of changes since the last snapshot, or that snapshot's size if it is larger
 SNAPSHOT_EVERY = seconds(600)  # lets the voters delete outdated saved progress
 FIRST_PAUSE = seconds(0.25)  # before FLEET_HOST is repeated to a lender that has not answered; it doubles each time
@@ -182,9 +184,14 @@ class Term:
 
     def _with_retention(self, write: WriteArchive, now: Instant) -> WriteArchive:
         """Replace the leader's own limits. A sole voter's clock that jumps ahead must not empty the archive."""
-        fleet = self.borrower.context
-        oldest_ms = fleet.wall_ms(now) - KEEP_DAYS * DAY_MS if self._context.clock_agrees() else 0
-        return replace(write, oldest_ms=oldest_ms, max_bytes=_NO_SIZE_LIMIT)
+        wall_ms, expires = self.borrower.context.wall_ms(now), self._context.clock_agrees()
+        session_days = max(MIN_SESSION_DAYS, config_of(self._context).archive_days)
+        return replace(
+            write,
+            oldest_ms=wall_ms - KEEP_DAYS * DAY_MS if expires else 0,
+            oldest_session_ms=wall_ms - session_days * DAY_MS if expires else 0,
+            max_bytes=_NO_SIZE_LIMIT,
+        )
 
     def on_applied(self, index: int, written: ArchiveWritten, now: Instant, out: Outbox) -> None:
         if index == self._write_index:

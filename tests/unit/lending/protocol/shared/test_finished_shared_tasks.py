@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from lending.protocol.borrower.sessions.service import ShowSession
 from lending.protocol.commands.task_commands import TaskRemove, TaskSubmit
 from lending.protocol.effects.archive_io import ArchiveWritten, Search
 from lending.protocol.shared.archive_io import SharedArchiveUpdated
@@ -93,6 +94,19 @@ def test_a_key_is_kept_for_30_days_whatever_the_limits_of_the_leader() -> None:
         assert fleet.submit(key="first")["id"] == first["id"]  # reading a result starts an archive write
         fleet.sim.world.run(3 * SECOND)
         assert [archived(fleet, name) for name in NAMES] == [2 if is_kept else 0] * 3
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("configured", "kept"), [(1, 90), (200, 200)])
+def test_a_session_outlives_its_tasks(configured: int, kept: int) -> None:
+    fleet = shared_fleet(archive_days=configured)
+    task = finish(fleet, "turn", session="chat")
+    for days, last_task in (kept - 1, task["id"]), (2, None):
+        pass_days(fleet.sim, days)
+        fleet.sim.world.run(3 * SECOND)
+        fleet.ask(TaskRemove(key="unknown"))  # it writes the archive
+        assert archived(fleet, fleet.leader) == 0
+        assert fleet.ask(ShowSession(type="indexer", name="chat"))["last_task"] == last_task
 
 
 @pytest.mark.long
