@@ -183,6 +183,7 @@ class Code(StrEnum):
     SLEEPING = auto()
     DELAYED = auto()
     SUSPENDED = auto()
+    QUOTA_USED_UP = auto()
     NOT_ACCEPTED = auto()
     FETCHING_FILES = auto()
     BAD_KEY = auto()

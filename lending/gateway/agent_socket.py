@@ -60,6 +60,7 @@ LOGGER = logging.getLogger("zenmesh.gateway")
 
 MAX_CONNECTIONS = 128  # for each task that a process can run; further connections wait
 MAX_REFUSED_PACKAGES = 3  # the maximum reported per run, since a wrong token makes every download fail
+READ_STOP_S = 1  # for an agent to read the node's request to stop
 ACCEPT_RETRY_S = 0.1
 
 _T = TypeVar("_T")
@@ -94,6 +95,7 @@ class OpenRun:
             lambda wait: send_report(Waiting(run=order.run, wait=wait, trouble=self.model.trouble)),
             self.omitted,
         )
+        self.is_stopped = trio.Event()  # the agent has been told to stop
         self._scope = trio.CancelScope()
         self._hosts: list[str] = []  # the hosts that the run reached; bounded, since only allowed ones are added
         self._refused: list[str] = []  # the refused hosts; the proxy limits their number
@@ -119,6 +121,11 @@ class OpenRun:
         """Abort the run's requests. Its neighbours' requests continue."""
         self.socket.remove(self)
         self._scope.cancel()
+        self.is_stopped.set()
+
+    async def note_stopping(self) -> None:
+        await trio.sleep(READ_STOP_S)
+        self.is_stopped.set()
 
     def reached(self, host: str) -> None:
         if host not in self._hosts:
@@ -190,8 +197,22 @@ class AgentSocket:
     ) -> Inference:
         pace, key_header = self.observed.pace, self.observed.key_header
         return Inference(
-            order.access, budget, self._client, on_failed, pace, on_wait, key_header, on_omitted, self._under_way
+            order.access,
+            budget,
+            self._client,
+            on_failed,
+            pace,
+            on_wait,
+            key_header,
+            on_omitted,
+            self._under_way,
+            self._await_stops,
         )
+
+    async def _await_stops(self) -> None:
+        """Wait until the runs that cannot continue have been told to stop."""
+        for run in [run for run in self.runs.values() if run.model.progress.final]:
+            await run.is_stopped.wait()
 
     def add(self, order: Open) -> OpenRun:
         """Add a run. Raises ValueError if its usage could be confused with another run's."""

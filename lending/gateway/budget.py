@@ -96,6 +96,11 @@ class Budget:
         """Whether the task has a spending limit of its own, apart from the borrower's quota."""
         return self.limit != NO_LIMITS or self._allowed != NO_LIMITS
 
+    @property
+    def is_out_of_quota(self) -> bool:
+        """Whether the borrower's quota is used up, although the task is within its own limit."""
+        return self._is_used_up() and not self.limit.reached_by(self.spent)
+
     def allow(self, allowed: Limits) -> None:
         """Set how much of the run's budget the borrower has released so far.
 

@@ -34,6 +34,7 @@ from lending.gateway.messages import (
     PackageRefused,
     Report,
     Spent,
+    Stopping,
     UpstreamError,
     Waiting,
 )
@@ -391,6 +392,7 @@ class Gateway:
             case Failed():
                 run.trouble = report.trouble
                 run.on_trouble(report.trouble)
+                self._orders.send_nowait(Stopping(run=report.run))
             case HostRefused() if self.refused.add(report.host):
                 run.on_refused(report.host)
             case PackageRefused():

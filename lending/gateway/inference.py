@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 
 import h11
@@ -37,6 +37,7 @@ MAX_ANSWER = 128 * 1024 * 1024
 MAX_MODELS = 16  # the most models that are reported for one run
 USUAL_IMAGE = 1600  # tokens
 USED_UP = UpstreamError(reason="this task has used up its budget", limit=True)
+OUT_OF_QUOTA = UpstreamError(reason="the borrower's daily quota is used up", limit=True, of_quota=True)
 
 _ERROR = re.compile(rb'"error": ?[{"]|"type": ?"error"')  # in a model's text these quotes would be escaped
 # the other headers would reveal the account
@@ -59,10 +60,12 @@ class Inference:
         key_header: KeyHeader | None = None,
         on_omitted: OnOmitted = lambda kind, name: None,
         under_way: trio.Semaphore | None = None,
+        await_stop: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
         self.models: list[str] = []  # the models that the run has spent tokens on
         self.unreported: list[tuple[str, Usage]] = []  # usage per model that has not been reported to the node yet
         self._on_omitted = on_omitted
+        self._await_stop = await_stop
         self.progress = Progress(access, on_failed)
         self.waits = Waits(on_wait)
         self._access = access
@@ -89,12 +92,14 @@ class Inference:
                     self.progress.refused(str(refused))
                 raise
             if self.progress.final:
+                if self.progress.final.of_quota:
+                    await self._await_stop()
                 raise Refused(self.progress.final.reason)
             if upstream.most_tokens and (failure := self._lacks_price(upstream.model)):
                 raise self._refusal(upstream, failure)
             async with connection.while_awaited():
                 if not await self._budget.reserve(most := self._billing.most(upstream), self.waits.for_quota):
-                    raise self._refusal(upstream, USED_UP)
+                    raise await self._refusal_at_limit(upstream)
                 await self._forward(upstream, most, connection)
 
     def _begin(self, upstream: Upstream) -> PendingRequest:
@@ -113,6 +118,18 @@ class Inference:
         if asked.is_work:
             self.progress.give_up(failure)
         return Refused(failure.reason)
+
+    async def _refusal_at_limit(self, upstream: Upstream) -> Refused:
+        """Like `_refusal`, for a spending limit.
+
+        A program that has run out of quota continues later. It must be told to stop before it sees the error, which
+        it would otherwise store as the outcome of a step, or answer with a fallback.
+        """
+        if self._access.takes_turns or not self._budget.is_out_of_quota:
+            return self._refusal(upstream, USED_UP)
+        self.progress.give_up(OUT_OF_QUOTA)
+        await self._await_stop()
+        return Refused(OUT_OF_QUOTA.reason)
 
     def _lacks_price(self, model: str) -> UpstreamError | None:
         """Return an error if `model` has no known price, and a spending limit in dollars requires one."""

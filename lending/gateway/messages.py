@@ -29,6 +29,7 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     rate_limit: bool = False
     of_one_model: bool = False  # the run continues despite `retry_after_s`, since its agent may use another model
     never_passes: bool = False  # permanent: this key has no access to this model
+    of_quota: bool = False  # the `limit` is the borrower's daily quota, so the task continues later
 
     @property
     def summary(self) -> str:
@@ -110,6 +111,12 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     allowed: Limits = NO_LIMITS
 
 
+class Stopping(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The node's reply to `Failed`: it is telling the run's agent to stop."""
+
+    run: str
+
+
 class Close(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Close the run's connections and count their usage. The reply is `Closed`."""
 
@@ -182,5 +189,5 @@ class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     learned: Learned = Learned()
 
 
-Order = Open | Limit | Close
+Order = Open | Limit | Stopping | Close
 Report = Opened | Spent | Waiting | Failed | HostRefused | PackageRefused | Omitted | Closed

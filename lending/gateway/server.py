@@ -17,7 +17,7 @@ from lending.gateway.billing import OutputRate
 from lending.gateway.budget import Account
 from lending.gateway.client import client_for
 from lending.gateway.control import json_lines
-from lending.gateway.messages import Close, Limit, Open, Opened, Order
+from lending.gateway.messages import Close, Limit, Open, Opened, Order, Stopping
 from lending.gateway.model_server import KeyHeader
 from lending.protocol.costs.spending import Quota
 from wire.errors import ZenmeshError
@@ -46,6 +46,8 @@ class _Server:
                 budget.limit = replace(budget.limit, tokens=order.max_tokens)
                 budget.allow(order.allowed)
                 self._account(order.quota)
+            case Stopping(run=name) if name in self._runs:
+                self._nursery.start_soon(self._runs[name].note_stopping)
             case Close(run=name) if name in self._runs:
                 (run := self._runs.pop(name)).close()
                 if run.order.tag and not run.socket.runs:

@@ -823,7 +823,7 @@ class Run:
     def _on_upstream_error(self, failure: UpstreamError) -> None:
         if not failure.of_task:
             self._upstream_error = self._upstream_error or failure
-        self.stop(failure.reason, is_failure=True)
+        self.stop(failure.reason, is_failure=not failure.of_quota)
 
     # limits
 

@@ -272,6 +272,15 @@ def test_runs_of_a_borrower_share_its_dollar_quota(open_run, model):
     ]
 
 
+@pytest.mark.long
+def test_a_program_is_stopped_before_it_sees_that_the_quota_is_used_up(open_run, model):
+    run = open_run(quota=Quota("dave", 1, Limits(tokens=1), NO_USAGE))
+    tools = [{"name": "refund", "input_schema": {"type": "object"}}]
+    assert run.http.post(MESSAGES, json=ASK | {"tools": tools}).status_code == 200
+    assert run.http.post(MESSAGES, json=ASK).status_code == 400  # it offers no tools, unlike the agent's main work
+    assert [failure.of_quota for failure in run.ended_by] == [True]
+
+
 @pytest.mark.parametrize(
     ("limit", "of_task"),
     [({"max_micro_usd": 5}, True), ({"quota": Quota("bob", 1, Limits(micro_usd=5), NO_USAGE)}, False)],
