@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from xml.parsers.expat import ExpatError
 
-from bootstrap.system.service import Service, ServiceState, manage
+from bootstrap.system.service import STOP_S, Service, ServiceState, manage
 from wire.errors import UsageError
 from zenmesh.common.directories import user_home
 
@@ -111,6 +111,6 @@ class LaunchdService(Service):
         `launchctl bootout` may return early, and `launchctl bootstrap` fails while the old node is still running.
         """
         manage(["launchctl", "bootout", self._target], check=False)
-        deadline = time.monotonic() + 2 * self.stop_s
+        deadline = time.monotonic() + self.stop_s + STOP_S
         while self._printed() is not None and time.monotonic() < deadline:
             time.sleep(_LOOK_AGAIN_S)
