@@ -58,7 +58,7 @@ from chaos.canaries.reviews import BranchBeforeRecord, CancellationWins, Revisio
 from chaos.canaries.sessions import CancelledStateKept, SessionOrderLost
 from chaos.canaries.shared_log import AcknowledgesAlone, SuccessorTrustsOwnLog
 from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
-from chaos.canaries.succession import NoSuccessor, OldTermAfterFailover, WorkLeftBehind
+from chaos.canaries.succession import LagNotRecorded, NoSuccessor, OldTermAfterFailover, WorkLeftBehind
 from chaos.canaries.tallying import BallotAfterDeadline, WeightFromMessage
 from chaos.canaries.trust import ClockFromTheFuture, SignatureNotChecked, VectorIgnoresHash
 from chaos.canaries.voting import (
@@ -112,6 +112,7 @@ from chaos.scenarios.generator import generate
 from chaos.scenarios.hosted import OWNERS, hosted_requests
 from chaos.scenarios.messaging import burst
 from chaos.scenarios.scenario import Policy, Scenario
+from chaos.scenarios.takeovers import lagging_takeovers
 from chaos.simulator.rules import Rules
 from wire.rng import Rng
 
@@ -119,6 +120,7 @@ FEWEST = 3  # the smallest federation that can show a bug
 WITH_A_LIAR, WITH_A_FORK = 4, 5  # the sizes that tolerate a hostile swarm
 WITH_MUCH_TO_SAY = 10  # swarms; corruption rarely hits a batch's signature, so that bug needs heavy traffic
 HOSTED_S = 10  # the length of a `hosted` scenario
+TAKEOVERS_S = 45
 HOSTILE = (Cheat, Deceive, Lie, Silence, Twin)  # actions whose host must not be in the core
 REPLACED: tuple[AnyAction, ...] = (  # a queen is cut off, keeps writing, is replaced, and comes back
     Cut(at_ms=8_000, sources=("s1",), targets=("s2", "s3", "s1b"), for_ms=25_000),
@@ -268,6 +270,7 @@ class Canary:
     shared: bool = False  # use the `shared` scenario instead of random faults
     damage: bool = False  # use the `damage` scenario instead of random faults
     hosted: bool = False  # use the `hosted` scenario instead of random faults
+    takeovers: bool = False  # use the `takeovers` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario that tests this bug with the given seed, or None if the seed is unusable.
@@ -281,6 +284,8 @@ class Canary:
                 return None
             actions = sorted([*short.actions, *self.plot], key=lambda action: action.at_ms)
             return replace(short, canary=self.name, actions=tuple(actions), settle_s=60)
+        if self.takeovers:
+            return replace(lagging_takeovers(seed, self.swarms, TAKEOVERS_S), canary=self.name)
         if self.damage:
             return replace(shared_tasks.damaged_archives(seed, self.swarms), canary=self.name)
         if self.shared:
@@ -427,6 +432,12 @@ CANARIES: dict[str, Canary] = {
             agents=True,
             plot=(Task(at_ms=58_900, host="s1"), *KILLED),
             core=("s2", "s3", "s1b"),
+        ),
+        Canary(
+            name="lag-not-recorded",
+            what="a backup takes over without knowing that it has missed a grant",
+            rules=LagNotRecorded,
+            takeovers=True,
         ),
         Canary(
             name="result-of-a-bystander",

@@ -6,6 +6,7 @@ from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
 from lending.protocol.backups.copy import Copy
+from lending.protocol.backups.lag import LagRecords
 from mesh.protocol.failover.backup import BackupQueen
 
 
@@ -22,6 +23,13 @@ class WorkLeftBehind(Rules):
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Copy).work, lambda copy: copy._now.others)
+
+
+class LagNotRecorded(Rules):
+    """Injected bug: a queen acts without its backup, and does not tell the voters."""
+
+    def booted(self, process: Running) -> None:
+        plant(process.node.services.find(LagRecords).add, lambda _, *arguments: True)
 
 
 class NoSuccessor(Rules):

@@ -63,7 +63,14 @@ from chaos.workloads.workers import POOL
 from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.scheduling.tasks import Tasks
-from lending.protocol.commands.task_commands import MoveAgent, TaskAnswer, TaskItem, TaskSubmit, TaskSubmitMany
+from lending.protocol.commands.task_commands import (
+    MoveAgent,
+    TaskAnswer,
+    TaskItem,
+    TaskStop,
+    TaskSubmit,
+    TaskSubmitMany,
+)
 from lending.protocol.migration.source import Moves
 from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive
@@ -281,14 +288,31 @@ def _write(world: World, action: Write) -> None:
         world.ask_for(action, host, MemoryPut(key=action.key, value=f'"{text}"'.encode()))
 
 
-def _task(world: World, action: Task) -> None:
+def _task(world: World, action: Task, key: str | None = None) -> None:
     host = world.hosts.get(action.host)
     if host is not None:
         given = msgspec.json.encode(action)
         submit = TaskSubmit(
-            type=POOL.type, input=given, priority=action.priority, swarms=action.targets, budget=action.budget
+            type=POOL.type,
+            input=given,
+            priority=action.priority,
+            swarms=action.targets,
+            budget=action.budget,
+            key=key,
         )
         world.ask_for(action, host, submit)
+
+
+def _pay(world: World, action: Pay) -> None:
+    def cancel() -> None:
+        if (host := world.hosts.get(action.host)) is not None and host.process is not None:
+            for task in host.process.node.services.find(TaskStore).all_active():
+                if task.key == action.order:
+                    world.ask(host, TaskStop(task=task.id))
+
+    _task(world, action, action.order or None)
+    if action.cancel_ms is not msgspec.UNSET:
+        world.later(action.cancel_ms * MILLISECOND, cancel)
 
 
 def _send(world: World, action: Send) -> None:
@@ -400,7 +424,7 @@ ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
     Remove: _remove,
     Task: _task,
     Batch: _batch,
-    Pay: _task,
+    Pay: _pay,
     Ask: _ask,
     Send: _send,
     Chat: _chat,

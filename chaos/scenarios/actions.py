@@ -322,6 +322,8 @@ class Pay(Task, frozen=True, kw_only=True, tag="pay"):
 
     takes_ms: Millis = 10_000  # from the grant until the payment takes effect
     timeout_ms: Millis = 0  # of the action; 0: none
+    order: Name | UnsetType = UNSET  # the task's key. Tasks with the same order make the same payment
+    cancel_ms: Millis | UnsetType = UNSET  # from the submission until the user cancels the task of the order
 
 
 class Ask(Task, frozen=True, kw_only=True, tag="ask"):

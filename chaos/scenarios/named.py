@@ -18,7 +18,7 @@ from functools import partial
 
 import msgspec
 
-from chaos.scenarios import custom_decisions, hosted, messaging, month, rollout, sessions, shared_tasks
+from chaos.scenarios import custom_decisions, hosted, messaging, month, rollout, sessions, shared_tasks, takeovers
 from chaos.scenarios import founding as fleet
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.scenarios.generator import (
@@ -300,6 +300,12 @@ NAMED: dict[str, Named] = {
         least=hosted.LEAST_SWARMS,
         build=hosted.hosted_requests,
         faults_s=hosted.FAULTS_S,
+    ),
+    takeovers.NAME: Named(
+        what="users make payments while backups fall behind and take over",
+        swarms=3,
+        least=takeovers.LEAST_SWARMS,
+        build=takeovers.lagging_takeovers,
     ),
     ANSWERS: Named(what="workers wait for answers, under random faults", swarms=4, build=_answers),
     MAILBOXES: Named(what="workers receive messages, under random faults", swarms=4, build=_mailboxes),

@@ -100,6 +100,7 @@ class Payment(NamedTuple):
     takes: int
     timeout_ms: int = 0
     polls: bool = True  # False: an agent that knows only the answers "done" and "unknown"
+    order: str = ""  # identifies the payment; empty: its task does
 
 
 class Charge(NamedTuple):
@@ -107,6 +108,7 @@ class Charge(NamedTuple):
 
     host: str
     run: str
+    order: str  # the payment's order, or else its task
 
 
 @dataclass(slots=True)
@@ -207,7 +209,7 @@ class Seeded:
         if run.order.input.startswith(_PAY):
             with suppress(msgspec.DecodeError, UnicodeDecodeError):  # a liar may send any bytes
                 pay = msgspec.json.decode(run.order.input, type=Pay)
-                run.payment = Payment(pay.takes_ms * MILLISECOND, pay.timeout_ms)
+                run.payment = Payment(pay.takes_ms * MILLISECOND, pay.timeout_ms, order=pay.order or "")
         if run.order.checkpoint is not None:
             return
         if run.stepper is not None:
@@ -463,11 +465,12 @@ class Workers:
         self._work(run)
 
     def _ask(self, run: Run) -> None:
-        _, timeout_ms, polls = run.payment or Payment(0)
+        _, timeout_ms, polls, _ = run.payment or Payment(0)
         self._site.tell(EffectAsked(run=run.order.run, key=run.effects[0], timeout_ms=timeout_ms, polls=polls))
 
     def _pay_once(self, run: Run, payment: Payment, answer: AnswerEffect) -> None:
         site, name = self._site, run.order.run
+        order = payment.order or task_in(name)
 
         def finish() -> None:
             run.pays = False
@@ -478,10 +481,10 @@ class Workers:
                 self._continue_after_effect(run)
 
         def charge() -> None:
-            site.charges.append(Charge(site.host, name))
+            site.charges.append(Charge(site.host, name, order))
             self._after(_DISK, run, finish)
 
-        if not answer.granted and any(task_in(one.run) == task_in(name) for one in site.charges):
+        if not answer.granted and any(one.order == order for one in site.charges):
             finish()
         elif answer.before == Before.RUNNING:
             self._after(_POLL, run, partial(self._ask, run))

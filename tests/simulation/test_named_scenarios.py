@@ -30,6 +30,7 @@ SIZES: dict[str, dict[int, int]] = {
     "projects": {3: 20},
     "decisions": {1: 10},
     "messages": {3: 15},
+    "takeovers": {3: 45},
     "answers": {4: 15},
     "mailboxes": {3: 15},
     "sessions": {3: 15},

@@ -57,8 +57,12 @@ class Lent(Checker):
                 name, _, borrower = run.partition("@")
                 host, where = world.host_of(PeerId(borrower)), f"{run} at {process.host.name}"
                 known = self._granted.setdefault((name.partition(".")[0], key), where)
-                if known != where and host is not None and honest(host) and not was_replaced(world, host):
+                if known != where and host is not None and _keeps_grants(world, host):
                     yield f"effect {key!r} was granted to {where}, but had already been granted to {known}"
+
+
+def _keeps_grants(world: World, borrower: Host) -> bool:
+    return is_sound(world, borrower) if was_replaced(world, borrower) else honest(borrower)
 
 
 def honest(host: Host) -> bool:

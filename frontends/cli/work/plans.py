@@ -33,7 +33,7 @@ from zenmesh.client.session import session_of
 from zenmesh.client.submission import as_list
 from zenmesh.codes import Code
 from zenmesh.coding.conversation.offers import coding_offers
-from zenmesh.common.coded_rows import field_code
+from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.files.trees.errors import some
 from zenmesh.plans.plan_file import PlanFile
 from zenmesh.plans.steps import works_on
@@ -213,7 +213,8 @@ def _tell_warnings(plan: Result) -> None:
     for step in plan["steps"]:
         for warning in step.get("warnings", ()):
             steps.setdefault(warning, []).append(step["name"])
-    for warning in (*(f"{some(names)}: {text}" for text, names in steps.items()), *plan.get("warnings", ())):
+    own = (one for one in warnings_in(plan) if one.code != Code.BACKUP_BEHIND)  # the client has shown that one
+    for warning in (*(f"{some(names)}: {text}" for text, names in steps.items()), *own):
         warn(warning)
 
 

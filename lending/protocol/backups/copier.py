@@ -332,6 +332,10 @@ class Copier(Service):
             row["obstacle"] = "too few of the other voters are online"
         return row
 
+    def _is_cut_off(self, peer: PeerId, backup: _Backup, now: Instant) -> bool:
+        link = self._context.links.get(peer)
+        return link is not None and now > link.since + WARN_AFTER and self._row(backup, now)["state"] == "connecting"
+
     def warnings(self, now: Instant) -> Iterator[str]:
         for peer, backup in self._backups.items():
             behind = 0 if backup.behind_since is None else now - backup.behind_since
@@ -341,6 +345,12 @@ class Copier(Service):
                     Code.BACKUP_NOT_READY,
                     f"tasks are paused because the backup {peer} may have taken over; they resume when that backup"
                     " or more members respond",
+                )
+            elif self._is_cut_off(peer, backup, now):
+                yield Coded(
+                    Code.BACKUP_NOT_READY,
+                    f"the backup {peer} could not take over, because it reaches too few of the other voters: run"
+                    " `zenmesh peers` on its machine",
                 )
             elif self._position and (behind > WARN_AFTER or backup.missing):
                 yield Coded(

@@ -40,6 +40,7 @@ WAIT_FOR_VOTERS = seconds(30)  # a new queen then assumes that it has missed a g
 class StoredLags(Struct, frozen=True, array_like=True):
     """The body of a BACKUP_LAG record: the lags of one swarm's backups, at its queen or at a voter."""
 
+    federation: bytes  # terms start again in another federation
     swarm: bytes
     lags: tuple[Lag, ...]
 
@@ -51,8 +52,11 @@ def gap_record(context: Context, backup: PeerId, keys: int = 0) -> Record:
 
 def reaches_other_voters(context: Context) -> bool:
     """Return True if this node is connected to enough other voters to confirm a takeover in its swarm."""
-    linked = (one.swarm for one in _other_voters(context) if context.links.of_swarm(one.swarm) is not None)
-    return context.chain.validators().is_quorum(linked)
+    linked = [one for one in _other_voters(context) if context.links.of_swarm(one.swarm) is not None]
+    carriers = (contact.carrier for one in linked if (contact := context.dialer.contacts().get(one.peer)))
+    member = context.chain.member(context.me.swarm)
+    needs_queen = member is not None and all(carrier == member.peer for carrier in carriers)  # as its only relay
+    return not needs_queen and context.chain.validators().is_quorum(one.swarm for one in linked)
 
 
 def why_no_takeover(context: Context) -> str:
@@ -87,7 +91,8 @@ class LagRecords(Service):
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.BACKUP_LAG:
             stored = cbor.decode_as(body, StoredLags)
-            self._stored[stored.swarm] = {lag.backup: lag for lag in stored.lags}
+            if stored.federation == self._context.federation:
+                self._stored[stored.swarm] = {lag.backup: lag for lag in stored.lags}
         return kind is RecordKind.BACKUP_LAG
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
@@ -101,7 +106,9 @@ class LagRecords(Service):
         self._send_soon(now)
 
     def _record(self, swarm: bytes) -> tuple[RecordKind, bytes]:
-        return RecordKind.BACKUP_LAG, cbor.encode_struct(StoredLags(swarm, tuple(self._stored[swarm].values())))
+        return RecordKind.BACKUP_LAG, cbor.encode_struct(
+            StoredLags(self._context.federation, swarm, tuple(self._stored[swarm].values()))
+        )
 
     def _merge(self, member: Member, lags: Iterable[Lag], out: Outbox) -> None:
         """Store a swarm's lags. A newer version replaces the keys, and any other adds to them."""

@@ -111,14 +111,19 @@ class Receiver(Service):
         """
         if link.peer in self._incoming and self._incoming[link.peer].extras:
             del self._incoming[link.peer]
-        self.chain_grew(now, out)
+        self._report_voters(now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
+        self._report_voters(now, out)
+
+    def _report_voters(self, now: Instant, out: Outbox) -> None:
         """Tell the queen if this backup has become able or unable to take over, by repeating the last answer."""
         for incoming in self._incoming.values():
             if incoming.answer is not None and incoming.answer.lacks_voters != (lacks := self._lacks_voters()):
                 incoming.answer = replace(incoming.answer, lacks_voters=lacks)
                 _answer(incoming.sender, incoming.answer, out)
+        if self._lacks_voters():  # no event reports that a relayed connection has become direct
+            self._context.timers.set("voters", now + AGAIN, self._report_voters)
 
     def _lacks_voters(self) -> bool:
         return self._context.backup() is not None and not reaches_other_voters(self._context)

@@ -321,6 +321,7 @@ class Submission(Service):
                     _check_same_work(known, task)
             may_rerun = options.rerun and known is not None and known.state in _REPEATABLE and not is_final(known)
             if known is None or (may_rerun and self._store.get(task.id) is None):
+                self._check_not_queens(task, known)
                 task.reuses_key = known is not None
                 known = new[task.key] = task
             accepted.append((known, _other_work(known, task) or self._offers.block_warning(known)))
@@ -338,6 +339,12 @@ class Submission(Service):
                 out.notify(Attached(task, options.wait_s))
         self._tasks.may_begin(now, out)
         return accepted
+
+    def _check_not_queens(self, task: Task, known: Task | None) -> None:
+        """Refuse a key at a backup if its queen has used it, because both nodes would grant its once-only actions."""
+        if self._context.backup() is not None and ((known and known.copied) or task.key in self._store.copied_keys()):
+            why = "NotLeader: this node is a backup, and its queen has a task with this key: submit it on that node"
+            raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
 
     # parsing the request
 

@@ -13,7 +13,7 @@ from lending.protocol.effects.call_io import ForTask
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, await_queen, backed, copy_of, cut_off, listed, lose_copies, take_over
-from tests.support.borrower import ask, batch, pool, sim_of, submit
+from tests.support.borrower import ask, batch, pool, refused, sim_of, submit
 from tests.support.lenders import ended, forget_feature, shown
 from wire.frame import code_of
 from wire.time import SECOND
@@ -208,6 +208,14 @@ def test_a_backup_without_the_ended_subtasks_does_not_trust_their_parent():
     assert answers(agents) == [GRANTED, UNKNOWN]
 
 
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_backup_refuses_a_key_of_its_queen(is_cancelled):
+    sim, _, task = with_delayed_payment()
+    if is_cancelled:
+        ask(sim, "alpha", TaskStop(task=task["id"]))
+    assert refused(sim, SPARE, TaskSubmit(type="indexer", key="order")).message.code == "not_queen"
+
+
 # responses and losses
 
 
@@ -289,13 +297,15 @@ def test_an_older_successor_is_not_told_of_interrupted_tasks(monkeypatch):
 # a new backup
 
 
-def test_a_backup_is_not_ready_until_it_reaches_the_other_voters():
+def test_a_backup_is_not_ready_until_it_reaches_the_other_voters(monkeypatch):
+    monkeypatch.setattr("lending.protocol.backups.copier.WARN_AFTER", SECOND)
     sim, _ = sim_of({"beta": (pool(),)})
     spare = sim.add_backup("alpha")
     lose(sim, MessageType.DISCOVERY)
     sim.certify_backups("alpha", spare)
     sim.world.run(5 * SECOND)
     assert (copy_of(sim)["state"], copy_of(sim)["changes"]) == ("connecting", 0)
+    assert "backup_not_ready" in ask(sim, "alpha", GetStatus())["warning_codes"]
     lose(sim)
     sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
     take_over(sim)
