@@ -15,7 +15,7 @@ from chaos.scenarios.scenario import load
 from chaos.simulator.runner import run
 from lending.protocol.effects.agent_io import Mode, Pool
 from tests.support.agents import working
-from tests.support.documents import documents
+from tests.support.documents import ROOT, documents
 
 
 def example(page: str, language: str) -> str:
@@ -37,6 +37,12 @@ async def test_an_example_agent_counts_words(tmp_path: Path, page: str) -> None:
 )
 def test_an_example_configuration_is_valid(page: str) -> None:
     check_config({"swarm": "alice", "project": "shop"} | tomllib.loads(example(page, "toml")))  # raises if invalid
+
+
+@pytest.mark.parametrize("name", ["support.py", "services.py"])
+def test_the_container_example_has_the_tutorials_code(name: str) -> None:
+    (tutorial,) = (one for one in documents() if one.name == "docs/start/tutorial.md")
+    assert (ROOT / "examples/containers" / name).read_text() in [block.text for block in tutorial.blocks()]
 
 
 def test_example_scenario_passes() -> None:

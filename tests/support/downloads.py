@@ -5,7 +5,10 @@ A test installs what it lacks, so this is never needed. CI runs it beside other 
 
 from __future__ import annotations
 
-from tests.support import claude_flow, npm, pypi, registry, small_model
+import os
+import shutil
+
+from tests.support import claude_flow, container_images, npm, pypi, registry, small_model
 
 if __name__ == "__main__":
     npm.coding_agents()
@@ -20,4 +23,6 @@ if __name__ == "__main__":
     pypi.agent_framework()
     pypi.tracing()
     registry.tools()
+    if os.geteuid() == 0 and shutil.which("debootstrap"):
+        container_images.base_archive()
     small_model.weights()

@@ -18,8 +18,10 @@ import pytest
 from chaos.live import netns
 from lending.sandbox.sandbox import find_sandbox
 from tests.support import earlier
+from tests.support.npm import CACHE
 
 SOAK = os.environ.get("ZENMESH_SOAK") == "1"
+_OF_CONDA = "etcd", "kube-apiserver", "kubectl", "docker-compose"
 
 found_sandbox = cache(find_sandbox)
 
@@ -59,6 +61,13 @@ NEEDS: dict[str, Need] = {
     "chromium": Need("a browser", "apt install chromium", partial(_no_tools, "chromium")),
     "java": Need("Java", "apt install default-jre-headless", partial(_no_tools, "java")),
     "systemd": Need("systemd's tools", "apt install systemd", partial(_no_tools, "systemd-analyze")),
+    "containers": Need(
+        "tools for containers",
+        ".ci/run installs them",
+        partial(
+            _no_tools, "buildah", "debootstrap", "bwrap", *(str(CACHE / "kubernetes/bin" / one) for one in _OF_CONDA)
+        ),
+    ),
     "transformers": Need(
         "a language model",
         ".venv/bin/pip install torch transformers",

@@ -60,7 +60,10 @@ def scratch_agent(pool: Pool, sandbox: Sandbox) -> Iterator[AgentContext]:
     Raises ConfigError if the pool requires a sandbox that cannot start.
     """
     if sandbox.problem and pool.confined:
-        raise ConfigError(f"agents[{pool.type}].closed", True, f"{sandbox.problem}: {sandbox.remedy}")
+        rule = f"{sandbox.problem}: {sandbox.remedy}"
+        if not (pool.coding_agent or pool.runs_code or pool.allow_hosts or pool.knows or pool.works_on):
+            rule += ". To run code that you trust without a sandbox, use --open or closed = false"
+        raise ConfigError(f"agents[{pool.type}].closed", True, rule)
     scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
     try:
         host = Host(scratch / "agents", ChunkStore(scratch / "chunks"), lambda report: None, None)
