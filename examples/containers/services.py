@@ -1,4 +1,5 @@
-# services.py
+"""The tutorial's stand-in for OpenAI and a payment provider."""
+
 import json
 
 from fastapi import FastAPI

@@ -1,4 +1,5 @@
-# support.py
+"""The tutorial's agent, which assesses a complaint and pays its refund once."""
+
 import os
 
 import httpx

@@ -42,7 +42,8 @@ def test_an_example_configuration_is_valid(page: str) -> None:
 @pytest.mark.parametrize("name", ["support.py", "services.py"])
 def test_the_container_example_has_the_tutorials_code(name: str) -> None:
     (tutorial,) = (one for one in documents() if one.name == "docs/start/tutorial.md")
-    assert (ROOT / "examples/containers" / name).read_text() in [block.text for block in tutorial.blocks()]
+    _docstring, code = (ROOT / "examples/containers" / name).read_text().split("\n\n", 1)
+    assert f"# {name}\n{code}" in [block.text for block in tutorial.blocks()]
 
 
 def test_example_scenario_passes() -> None:

@@ -167,7 +167,7 @@ async def test_an_open_pool_reaches_the_nodes_gateway_with_its_token(on_workers)
     with ScriptedModel() as model:
         async with on_workers(shell(model_api="openai", model_url=model.url)) as driver:
             ask = """curl -so /dev/null -w '%{http_code} ' $OPENAI_BASE_URL/chat/completions -d '{"model": "m"}'"""
-            assert await driver.printed(f'{ask}; {ask} -H "authorization: Bearer $OPENAI_API_KEY"') == "401 200"
+            assert await driver.printed(f'{ask}; {ask} -H "authorization: Bearer $OPENAI_API_KEY"') == "401 200 "
 
 
 @pytest.mark.long
