@@ -232,9 +232,11 @@ class HostedCalls(Service):
     def _choose(self, want: Requirements, now: Instant) -> SwarmId | None:
         if want.hosted is False or not self._offers.has_hosted(want.type):
             return None
+        offers = self._offers.candidates(want._replace(hosted=True))
+        working = [peer for peer, offer in offers.items() if offer.failing < offer.total]  # a request never moves
         owners = {
             peer: swarm
-            for peer in self._offers.candidates(want._replace(hosted=True))
+            for peer in working or offers
             if (swarm := self._context.swarm_of(peer))
             and now >= self._busy_until.get((swarm, want.type), 0)
             and self._channel(swarm).has_room
