@@ -54,8 +54,11 @@ class Availability:
     def set_zone(self, utc_offset_s: int, shifts: tuple[tuple[int, int], ...] = ()) -> None:
         self._zone = Zone(utc_offset_s, shifts)
 
-    def pause(self, peer: PeerId, pool: Pool, now: Instant) -> Pause | None:
-        """Return the pause that keeps `peer` from using the pool now, if any."""
+    def pause(self, peer: PeerId, pool: Pool, now: Instant, *, is_resumed: bool = False) -> Pause | None:
+        """Return the pause that keeps `peer` from using the pool now, if any.
+
+        The quota does not pause a resumed task, which may no longer need the model. The gateway still enforces it.
+        """
         wall_ms = self._context.wall_ms(now)
         if not self.is_open(peer, pool, now):
             opens_ms = self.changes_ms(pool, now) or 0
@@ -65,7 +68,8 @@ class Availability:
                 f" {cost:g} an hour"
             )
             return Pause(reason, opens_ms)
-        if (quota := self.quota(peer, pool, now)) and (limit := quota.limits.reached_by(quota.spent)):
+        quota = None if is_resumed else self.quota(peer, pool, now)
+        if quota and (limit := quota.limits.reached_by(quota.spent)):
             renews_ms = (quota.day + 1) * DAY_MS
             used_up = f"the daily quota of {limit} is used up until {self._clock(renews_ms)}"
             return Pause(f"{used_up}. To raise it, the lender can {_how_to_raise(quota, pool)}", renews_ms)

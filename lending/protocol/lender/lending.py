@@ -313,7 +313,7 @@ class Lending(Service):
         agents = [*booked, *islice(self._roster.leasable(pool, peer, request.conversation, room, now), most)]
         if room <= 0 and not agents and caller is None:
             return later(busy=False, reason=entitlement.why_no_room(peer))
-        if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
+        if (pause := self._lender.availability.pause(peer, pool, now, is_resumed=request.is_resumed)) is not None:
             return later(busy=False, reason=pause.reason, resumes_ms=pause.resumes_ms)
         if not agents and caller is not None:
             self._offers.caller_waits(caller, pool.type)

@@ -186,6 +186,8 @@ class OwnOffers:
         if offer.hosted and peer != self._context.me.peer:  # a caller must not learn how the agent works
             paused = PAUSED_AT_OWNER if pause and pause.is_upstream else offer.paused
             return replace(offer, paused=paused, hosts=None, tools=(), models=(), images=())
+        if pause and self._availability.pause(peer, pool, now, is_resumed=True) is None:
+            return replace(offer, free_to_resume=free)
         return offer
 
     def _counts(self, peer: PeerId, pool: Pool, now: Instant) -> tuple[int, int, int, int]:
@@ -223,7 +225,8 @@ class OwnOffers:
             wait = min(LOOK_AT_CLOCK, (min(resumes) - self._context.wall_ms(now)) * MILLISECOND)
             self._context.timers.set(("offers resume", peer), now + wait, again)
         at, last = self._last_sent.get(peer, (0, AgentOffers(offers=())))
-        awaited = any(offer.free and offer.type in self._waiting.get(peer, ()) for offer in offers.offers)
+        free = (offer.type for offer in offers.offers if offer.free or offer.free_to_resume)
+        awaited = any(type_ in self._waiting.get(peer, ()) for type_ in free)
         if peer == self._context.me.peer and self._callers_waiting:
             awaited, self._callers_waiting = True, {}
         if offers == last and not awaited:

@@ -11,7 +11,7 @@ from lending.protocol.effects.agent_io import (
     RunEnded,
 )
 from lending.protocol.lender.backlog import Backlogs
-from lending.protocol.lender.roster import LentLease, Run
+from lending.protocol.lender.roster import Run
 from lending.protocol.lender.state import LenderState
 from lending.protocol.lender.unfinished import Turn
 from lending.protocol.messages.task_messages import (
@@ -64,7 +64,8 @@ class RunOutcomes:
             pause = availability.pause_after_error(run.payer, run.pool, error, wait_s or UPSTREAM_PAUSE_S, now)
         result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)
         if pause is not None:
-            return replace(result, error=pause.reason, lost=True, trouble=True)
+            code = Code.QUOTA_USED_UP.value if ended.out_of_tokens else ""
+            return replace(result, error=pause.reason, error_code=code, lost=True, trouble=True)
         if ended.suspended is not None and ended.lost and not ended.out_of_tokens:
             saved = run.saved[-1] if run.saved else None
             result = replace(result, suspended=ended.suspended, trouble=True, checkpoint=saved)
@@ -80,7 +81,7 @@ class RunOutcomes:
             lost=ended.lost and not ended.out_of_tokens,
             trouble=ended.interrupted and ended.lost,
             files=ended.files,
-            others_wait=self._wanted_back(run.lent, now),
+            others_wait=self._wanted_back(run, now),
             exit_status=ended.exit_status,
             warning="; ".join(filter(None, (run.warning, ended.warning)))[:512],
             input_warning=run.warning[:512] if run.order.schema or run.order.request_key else "",
@@ -109,13 +110,13 @@ class RunOutcomes:
             result = replace(result, files=ended.files, output_files=ended.output_files, heard=_heard(ended))
         return result
 
-    def _wanted_back(self, lent: LentLease, now: Instant) -> bool:
+    def _wanted_back(self, run: Run, now: Instant) -> bool:
         """Return True if this node needs the agent back, so the borrower should not reuse the lease."""
-        lender, pool = self._lender, lent.agent.pool
+        lender, lent, pool = self._lender, run.lent, run.lent.agent.pool
         return (
             lender.offers.is_wanted_back(lent, now)
             or lender.availability.draining
-            or lender.availability.pause(lent.payer, pool, now) is not None
+            or lender.availability.pause(lent.payer, pool, now, is_resumed=run.order.is_resumed) is not None
             or not lender.entitlement.may_keep(lent)
         )
 

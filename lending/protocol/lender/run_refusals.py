@@ -56,7 +56,7 @@ class Refusals:
             return refusal
         if (full := self._over_quota(peer, order, pool)) is not None:
             return full
-        if (pause := self._lender.availability.pause(lent.payer, pool, now)) is not None:
+        if (pause := self._lender.availability.pause(lent.payer, pool, now, is_resumed=order.is_resumed)) is not None:
             return _for_later(order, pause.reason, UPSTREAM_PAUSE_S)
         return None
 

@@ -155,6 +155,7 @@ class Offer(Struct, frozen=True, array_like=True):
     compatible: Annotated[bytes, Meta(max_length=MAX_EARLIER * HASH_BYTES)] = b""
     hosted: bool = False  # it takes requests instead of leases (see `lending.protocol.hosted`)
     unmetered: bool = False  # it has no model gateway, so the lender cannot enforce spending limits
+    free_to_resume: Natural | None = None  # if only the quota pauses the pool: the free agents for resumed tasks
 
     EARLIER_FIELDS = 8
 
@@ -206,6 +207,7 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
     conversation: Conversation = ""  # the agent is for the next turn of this conversation
     context: Purpose = b""
     caller: Annotated[bytes, Meta(max_length=16)] = b""  # only from a node to itself: the swarm that the work is for
+    is_resumed: bool = False  # as in `TaskOrder`
 
     EARLIER_FIELDS = 8
 
@@ -480,6 +482,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     request_key: Annotated[str, Meta(max_length=128)] = (
         ""  # only from a node to itself: the key at the lease's caller
     )
+    is_resumed: bool = False  # it may no longer need the model, so it starts even if the quota is used up
 
     EARLIER_FIELDS = 18
 

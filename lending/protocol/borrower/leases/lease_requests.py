@@ -48,7 +48,7 @@ class LeaseRequests(Service):
         self._requests: dict[bytes, Request] = {}  # by correlation ID
         # (lender, type, conversation) -> the priority last sent.
         self._waits_at: dict[tuple[PeerId, str, str], int] = {}
-        self._own_refusals: dict[tuple[bytes, str], str] = {}  # by caller and type
+        self._own_refusals: dict[tuple[bytes, str, bool], str] = {}  # by `_own_kind`
         self.forecast = Forecast(context, offers)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -106,15 +106,15 @@ class LeaseRequests(Service):
         The node's offers to itself do not say what is free for that caller, so it asks for one at a time, until it is
         refused.
         """
-        asked = ((one.want.caller, one.want.type) for one in self._requests.values())
-        if (want.caller, want.type) in (*asked, *self._own_refusals):
+        asked = (_own_kind(one.want) for one in self._requests.values())
+        if _own_kind(want) in (*asked, *self._own_refusals):
             return False
         self._request_one(self._context.me.peer, want, now, out)
         return True
 
     def own_refusal(self, want: Requirements) -> str:
         """Return why this node's agents are not working for a caller, or ""."""
-        return self._own_refusals.get((want.caller, want.type), "")
+        return self._own_refusals.get(_own_kind(want), "")
 
     def ask_booked(self, want: Requirements, lender: PeerId, unused: int, now: Instant, out: Outbox) -> bool:
         """Request one of a booking's `unused` agents. Return False if all of them have already been requested."""
@@ -202,6 +202,7 @@ class LeaseRequests(Service):
             conversation=want.conversation,
             context=request.context.encode(),
             caller=caller,
+            is_resumed=want.is_resumed,
         )
         self._direct.send(request.peer, MessageType.LEASE_REQUEST, message, now, out)
 
@@ -227,7 +228,7 @@ class LeaseRequests(Service):
     def _on_refusal(self, peer: PeerId, refusal: LeaseRefusal, now: Instant, out: Outbox) -> None:
         request = self._answered(refusal.correlation)
         if request.want.caller and peer == self._context.me.peer:
-            self._own_refusals[request.want.caller, request.want.type] = refusal.reason
+            self._own_refusals[_own_kind(request.want)] = refusal.reason
             self._decline(Declined(request, refusal.reason, refusal), out)
             return
         self._tell_priority(peer, request.want)
@@ -252,3 +253,8 @@ class LeaseRequests(Service):
         If so, an earlier call to `ask` may have failed because of that limit, and should be retried.
         """
         return len(self._requests) >= MAX_REQUESTS - 1
+
+
+def _own_kind(want: Requirements) -> tuple[bytes, str, bool]:
+    """Return what determines this node's answer to its own request for a caller."""
+    return want.caller, want.type, want.is_resumed

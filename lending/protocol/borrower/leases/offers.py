@@ -75,6 +75,7 @@ class Requirements(NamedTuple):
     hosted: bool | None = None  # whether the agent must be another swarm's hosted agent; None: either
     owner: bytes = b""  # the swarm whose hosted agent has already been sent the task's key
     caller: bytes = b""  # the swarm that this node's own agents would be working for
+    is_resumed: bool = False  # a pool whose quota is used up may run the task, if no other pool can
 
 
 @dataclass(slots=True)
@@ -143,7 +144,7 @@ class ReceivedOffers:
         `why` is empty if all agents were busy.
         """
         if (offer := self.of(peer, type_)) is not None:
-            self.adjust(peer, type_, -offer.free)
+            self.adjust(peer, type_, -offer.total)
         if why:
             self._denied[peer, type_] = why
 
@@ -154,7 +155,9 @@ class ReceivedOffers:
         """
         offer = self.of(peer, type_)
         if offer is not None:
-            self._offers[peer][type_] = replace(offer, free=max(0, min(offer.total, offer.free + change)))
+            name = "free" if offer.free_to_resume is None else "free_to_resume"
+            free = max(0, min(offer.total, getattr(offer, name) + change))
+            self._offers[peer][type_] = replace(offer, **{name: free})
 
     def succeeded(self, peer: PeerId, type_: str) -> None:
         self._records[peer, type_] = _Record()
@@ -395,7 +398,14 @@ class ReceivedOffers:
 
         Lenders that have been failing are left out if a better lender is available.
         """
-        found = {peer: offer for peer, offer in self.matching(want) if offer.total and not offer.paused}
+        matching = [(peer, offer) for peer, offer in self.matching(want) if offer.total]
+        found = {peer: offer for peer, offer in matching if not offer.paused}
+        if want.is_resumed and not found:
+            found = {
+                peer: replace(offer, free=offer.free_to_resume)
+                for peer, offer in matching
+                if offer.free_to_resume is not None
+            }
         found = {peer: offer for peer, offer in found.items() if peer not in want.failed} or found
         found = {peer: offer for peer, offer in found.items() if peer == want.prefers} or found
         records = {peer: self._records[peer, want.type] for peer in found if (peer, want.type) in self._records}

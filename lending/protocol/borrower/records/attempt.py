@@ -61,6 +61,12 @@ def last_schema(attempts: Sequence[Attempt]) -> bytes:
     return next((one.schema for one in reversed(attempts) if one.schema and not one.was_mismatch), b"")
 
 
+def is_resumed(attempts: Sequence[Attempt], *, is_cleanup: bool) -> bool:
+    """Return True if a task may run despite a used-up quota: it has not run out of quota since it was suspended."""
+    causes = (one.cause_code for one in reversed(attempts) if one.cause_code in (Code.SUSPENDED, Code.QUOTA_USED_UP))
+    return next((cause == Code.SUSPENDED for cause in causes), is_cleanup)
+
+
 def task_of(run: str) -> str:
     """Return the ID of the task that a run belongs to."""
     return run.partition(".")[0]

@@ -63,6 +63,8 @@ class TaskOrders:
         order = task.order(self._context.wall_ms(now), ahead=bool(borrowed.run))
         if group is not None and Feature.REPLAY in group.want.needs:
             order = replace(order, has_history=True)
+        if group is not None and group.want.is_resumed:
+            order = replace(order, is_resumed=True)
         # The input is checked only if there is a better lender to wait for.
         if (began := last_schema(task.attempts)) and group is not None and self._offers.has_schema(group.want, began):
             order = replace(order, began=began)

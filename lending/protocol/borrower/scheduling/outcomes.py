@@ -113,8 +113,8 @@ class Outcomes:
         else:
             task.lost += AGENT_LOST
             delay = self._backoff(task, result.retry_after_s)
-        is_mismatch = result.error_code == Code.SCHEMA_MISMATCH
-        cause = Coded(Code.SCHEMA_MISMATCH, result.error) if is_mismatch else result.error
+        keeps_code = result.error_code in (Code.SCHEMA_MISMATCH, Code.QUOTA_USED_UP)
+        cause = Coded(result.error_code, result.error) if keeps_code else result.error
         self._tasks.requeue(task, cause, delay, now, out)
 
     def _suspend(self, task: Task, awaited: Awaited, now: Instant, out: Outbox) -> None:

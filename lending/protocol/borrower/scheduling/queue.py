@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 
 from lending.protocol.borrower.leases.offers import Requirements
-from lending.protocol.borrower.records.attempt import last_schema
+from lending.protocol.borrower.records.attempt import is_resumed, last_schema
 from lending.protocol.borrower.records.task import Task
 
 _NUMBER = attrgetter("number")
@@ -101,6 +101,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         despite_block=task.despite_block,
         hosted=None if task.may_be_hosted else False,
         caller=task.terms.caller,
+        is_resumed=is_resumed(task.attempts, is_cleanup=bool(task.cleans_up)),
         failed=tuple(sorted({one.lender for one in task.attempts if one.unfit or (one.failed and picky)})),
         needs=tuple(order.needs()),
         choices=task.choices,
