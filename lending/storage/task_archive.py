@@ -129,6 +129,7 @@ _CONDITIONS = {
     "key_prefix": "key >= :key_prefix AND key < :key_prefix || x'ff'",  # UTF-8 never contains this byte
     "ended_since_ms": "ended_ms >= :ended_since_ms",
     "top_level": "parent IS NULL",
+    "mentions": "instr(head, :mentions)",
     "last_of_key": """NOT EXISTS (
         SELECT 1 FROM tasks AS later INDEXED BY by_key WHERE later.key = tasks.key AND later.number > tasks.number
     )""",

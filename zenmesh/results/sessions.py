@@ -47,7 +47,7 @@ class SessionList(TypedDict):
 
 
 class RemovedSession(WorkChange):
-    """The outcome of deleting a session."""
+    """The outcome of deleting a session. `warnings` also says where its state remains."""
 
     removed: bool
     """False if the session did not exist."""

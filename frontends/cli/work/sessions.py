@@ -71,7 +71,7 @@ def rm(
     as_json: JsonOption = False,
     is_shared: SharedOption = False,
 ) -> None:
-    """Delete a session's state. Its finished tasks are kept."""
+    """Erase a session's state from the disk. To erase its tasks too, use `task rm --session`."""
     node = node_of(home, credentials, shared=is_shared)
     removed = node.remove_session(type_, name, caller=caller)
     print_result({"removed": removed}, as_json, lambda _: say("removed" if removed else "no such session"))

@@ -1,4 +1,4 @@
-"""The options that select tasks by key, time and wait, for `task list` and `task retry`."""
+"""The options that select tasks by key, user, time and wait, for `task list`, `task retry` and `task rm`."""
 
 from __future__ import annotations
 
@@ -26,6 +26,23 @@ SinceFilter = Annotated[
 ]
 UntilFilter = Annotated[
     str | None, typer.Option("--until", metavar="TIME", help="Include only tasks that ended before this time.")
+]
+UserFilter = Annotated[
+    str | None,
+    typer.Option("--user", metavar="NAME", help="Include only this user's tasks, and those that they started."),
+]
+SessionFilter = Annotated[
+    str | None,
+    typer.Option("--session", metavar="NAME", help="Include only this session's tasks, and those that they started."),
+]
+CallerFilter = Annotated[
+    str | None,
+    typer.Option(
+        "--caller",
+        metavar="SWARM",
+        help="Include only this swarm's requests to your hosted agents. --key, --user and --session then refer to"
+        " its names.",
+    ),
 ]
 WaitingForFilter = Annotated[
     str | None,

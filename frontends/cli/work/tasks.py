@@ -327,16 +327,11 @@ def list_(
         bool, typer.Option("--unresolved", help="Include only failed tasks that have not been run again.")
     ] = False,
     is_shared: shared.SharedOption = False,
-    caller: Annotated[
-        str | None,
-        typer.Option(
-            "--caller",
-            metavar="SWARM",
-            help="Include only this swarm's requests to your hosted agents. --key then refers to its keys.",
-        ),
-    ] = None,
+    caller: filters.CallerFilter = None,
     waiting_for: filters.WaitingForFilter = None,
     min_wait: filters.MinWaitFilter = None,
+    user: filters.UserFilter = None,
+    session: filters.SessionFilter = None,
 ) -> None:
     """List the tasks that this node submitted, newest last."""
     node = node_of(home, credentials, shared=is_shared)
@@ -348,6 +343,8 @@ def list_(
         limit=limit,
         before=before,
         caller=caller,
+        user=user,
+        session=session,
     )
     fields |= filters.fields_of(key, key_prefix, since, until) | without_none(unresolved=unresolved or None)
     fields |= filters.wait_fields_of(waiting_for, min_wait)
@@ -491,14 +488,19 @@ def rm(
     as_json: JsonOption = False,
     is_shared: shared.SharedOption = False,
     key: filters.KeyFilter = None,
+    user: filters.UserFilter = None,
+    session: filters.SessionFilter = None,
+    caller: filters.CallerFilter = None,
 ) -> None:
     """Delete finished tasks locally and on their lenders. Their subtasks and files are deleted too."""
     fields = without_none(state=shared.state_of(state), type=type_, key=key, fetched=fetched or None)
+    fields |= without_none(user=user, session=session, caller=caller)
     if older_than is not None:
         fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))
     if not (tasks or fields or all_):
         raise UsageError(
-            "specify which tasks to delete: IDs, --key, --state, --type, --older-than, --fetched or --all"
+            "specify which tasks to delete: IDs, --key, --user, --session, --state, --type,"
+            " --older-than, --fetched or --all"
         )
     node = node_of(home, credentials, shared=is_shared)
     if tasks:
@@ -529,7 +531,7 @@ def _unapplied(node: Client, fields: Result) -> list[str]:
         and (work := row["last_work"])
         and fields.get("state") in (None, work["state"])
         and fields.get("type") in (None, work["type"])
-        and fields.get("key") in (None, work.get("key"))
+        and all(fields.get(name) in (None, work.get(name)) for name in ("key", "user", "session", "caller"))
         and (work["ended_ms"] or 0) <= ended_by_ms
     ]
 

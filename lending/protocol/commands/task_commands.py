@@ -50,6 +50,7 @@ Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
 Period = Annotated[int, Meta(ge=1, le=30 * 24 * 3600)]
 _NO_NAME = "a session's name must have 1 to 256 characters, and no control characters"
 SessionName = Annotated[str, rule(_NO_NAME, pattern=r"^[^\x00-\x1f\x7f-\x9f]{1,256}\Z")]
+UserName = Annotated[str, Meta(min_length=1, max_length=256)]  # an empty one would match the tasks without a user
 WaitingFor = Annotated[str, one_of(*get_args(WaitKind))]
 IfBusy = Annotated[str, one_of("queue", "cancel", "reject")]
 Key = Annotated[str, Meta(min_length=1, max_length=128)]
@@ -345,6 +346,10 @@ class TaskList(ServiceOperation):
     """Only list open tasks whose `waiting_for` has this value."""
     min_wait_s: Annotated[int, Meta(ge=0, le=10**9)] | None = None
     """Only list open tasks whose current wait has lasted at least this many seconds."""
+    user: UserName | None = None
+    """Only list this user's tasks, and those that they started. Requests to hosted agents need `caller`."""
+    session: SessionName | None = None
+    """Like `user`, for the tasks in sessions with this name."""
 
 
 @operation("task/rm")
@@ -366,6 +371,12 @@ class TaskRemove(ServiceOperation):
     """Remove all ended tasks. Required if no filter is given."""
     key: Key | None = None
     """Only remove tasks with this key."""
+    user: UserName | None = None
+    """Only remove this user's tasks, and those that they started. Requests to hosted agents need `caller`."""
+    session: SessionName | None = None
+    """Like `user`, for the tasks in sessions with this name. The sessions keep their states."""
+    caller: Type | None = None
+    """Only remove this swarm's requests to hosted agents, and the tasks that they started. `key` is its own."""
 
     def patience_s(self) -> float:
         return float(MAX_WAIT_S)

@@ -22,12 +22,14 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.api.failures import keep_resolved
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
+from lending.protocol.borrower.api.subjects import subject_of
 from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.borrower.records.attempt import Attempt
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import ENDED, Task
 from lending.protocol.commands.task_commands import MAX_WAIT_S, Id, TaskRemove, TaskState
 from lending.protocol.copies.requests import HERE, DeletionRequests, Request
+from lending.protocol.copies.subject_tasks import find_removable
 from lending.protocol.effects.archive_io import ArchiveWritten, Retention, Search
 from lending.protocol.messages.task_messages import MAX_DELETED, DeleteCopies
 from lending.protocol.transfers.files import Files
@@ -182,8 +184,12 @@ class Removals(Service):
             ended_by_ms=None if age_s is None else self._context.wall_ms(now) - age_s * 1000,
             retention=Retention.FETCHED if asked.fetched else None,
         )
-        named = [replace(search, prefix=id_) for id_ in dict.fromkeys(map(self._removable, asked.tasks))]
-        self._start(_Removal(request_id, deque(named or [search])), now, out)
+        ids = dict.fromkeys(map(self._removable, asked.tasks))
+        searches, warnings = [replace(search, prefix=id_) for id_ in ids] or [search], list[str]()
+        if (asked.user, asked.session, asked.caller) != (None, None, None):
+            subject = subject_of(self._context, asked)
+            searches, warnings = find_removable(self._context, self._store, subject, search, ids.keys())
+        self._start(_Removal(request_id, deque(searches), warnings=warnings), now, out)
 
     def _resume(self, request_id: int, asked: ResumeRemoval, now: Instant, out: Outbox) -> None:
         so_far = asked.progress

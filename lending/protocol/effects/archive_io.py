@@ -100,6 +100,7 @@ class Search(Struct, frozen=True, kw_only=True):
     ended_since_ms: int | None = None
     top_level: Literal[True] | None = None  # only tasks without a parent
     last_of_key: Literal[True] | None = None  # only tasks whose key no later archived task has reused
+    mentions: bytes | None = None  # only for reads: only archived tasks whose head contains these bytes
 
 
 class Totals(Struct, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ from itertools import count
 from msgspec import Struct
 
 from lending.protocol.borrower.monitoring.metrics import TaskMetrics
+from lending.protocol.borrower.records.store import shared_archive_warnings
 from lending.protocol.effects.archive_io import Search
 from lending.protocol.effects.notify_io import NotifyConfigured
 from lending.protocol.lender.lending import Lending
@@ -325,3 +326,5 @@ class FleetHost(Service):
         if self._term is not None:
             yield from self._term.borrower.store.warnings(now)
             yield from self._term.borrower.restored.warnings(now)
+        elif self._context.me.peer in self._log.voters():
+            yield from shared_archive_warnings(self._context, self.replica.totals)

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from msgspec import Struct, msgpack
 
 from lending.protocol.borrower.records.store import RETRY_AFTER
-from lending.protocol.effects.archive_io import ArchiveWritten, WriteArchive
+from lending.protocol.effects.archive_io import ArchiveWritten, Totals, WriteArchive
 from lending.protocol.shared.archive_io import (
     CopiedPage,
     SharedArchiveUpdated,
@@ -66,6 +66,7 @@ class ArchiveReplica(Service):
         self._writes: deque[_Update] = deque()
         self._pages: deque[_Update] = deque()
         self._current: _Update | None = None
+        self.totals = Totals()  # after the last write since this node started
         self._error = ""
         self._failures = 0
         self._timeout = FIRST_TIMEOUT
@@ -200,7 +201,8 @@ class ArchiveReplica(Service):
         else:
             if not self._error and (order.page is None or order.page.is_last):
                 self.position = max(self.position, order.position)
-            self._has_erased |= order.write is not None and order.write.erase
+            if order.write is not None:
+                self.totals, self._has_erased = updated.written.totals, self._has_erased or order.write.erase
             if order.page is None:
                 self._plan_erasure(updated.is_erasure_due, now)
             elif order.page.is_last and not self._error:

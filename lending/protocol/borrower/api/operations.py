@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.api.failures import is_unresolved
 from lending.protocol.borrower.api.replies import Answers, Refused, output_of, refusable
+from lending.protocol.borrower.api.subjects import subject_of
 from lending.protocol.borrower.api.tree import ShowTree, show_tree
 from lending.protocol.borrower.api.waiters import GRACE_S
 from lending.protocol.borrower.notices import Attached
@@ -141,7 +142,11 @@ class TaskOperations(Service):
             tests.append(partial(is_unresolved, self._store, now=now))
         if operation.swarm is not None:
             search = self._at_swarm(operation.swarm, search, tests)
-        if operation.caller is not None:
+        has_subject = operation.user is not None or operation.session is not None
+        if has_subject:
+            tests.append((subject := subject_of(self._context, operation)).matches)
+            search = subject.narrow(search)
+        if operation.caller is not None and (not has_subject or operation.key or operation.key_prefix):
             search = self._of_caller(operation.caller, search, tests)
         if operation.waiting_for is not None or operation.min_wait_s is not None:
             found = self._search_waiting(operation, search, tests, now)

@@ -622,7 +622,8 @@ class Submission(Service):
         delays = self._tasks.delays
         if tasks[0].is_delayed and (full := delays.why_full(tasks)):
             raise Refused(FailureKind.REJECTED, f"the task was rejected: {full}")
-        full = self._store.archive_full_message(batch=batch)
+        is_subtask = bool(tasks[0].parent or self._store.active(tasks[0].started_by))
+        full = self._store.archive_full_message(batch=batch, is_subtask=is_subtask)
         if waiting + len(tasks) > MAX_QUEUE and not tasks[0].is_delayed:
             full = f"the queue is limited to {MAX_QUEUE} tasks and already contains {waiting}"
         elif size >= (MAX_BATCH_BYTES + delays.size if batch else MAX_BYTES):

@@ -71,11 +71,8 @@ COMPACT_AFTER = 2000  # archived tasks
 DAY_MS = 24 * 3600 * 1000
 KEEP_FILES_MS = 7 * DAY_MS
 KEEP_LAST_WORK_MS = 30 * DAY_MS  # long enough to outlast a holiday
-NEARLY_FULL = 80  # per cent of the archive filled by unfetched results
-_SHARED_ARCHIVE_FULL = (  # shared tasks are never evicted, because that would forget their keys
-    "the archive of shared tasks is full: remove old ones with `zenmesh task rm --shared`, or raise"
-    " limits.task_archive_mib on every voter"
-)
+NEARLY_FULL = 80  # per cent of the archive filled by unfetched results, or by shared tasks
+FULL_FOR_SUBTASKS = 110  # per cent of the shared archive; the reserve lets accepted tasks finish
 
 Removed = Callable[[ArchiveWritten, Instant, Outbox], None]
 
@@ -147,6 +144,7 @@ class TaskStore(Service):
         # Names a node that could take over these tasks but would misread a history or a large step, or returns "".
         self.older_successor: Callable[[], str] = str
         self.copied_keys: Callable[[], Iterable[str]] = tuple  # on a backup: the keys of the queen's open tasks
+        self.on_effect: Callable[[Effect], None] = lambda effect: None  # when one is saved or restored
         # pending journal writes
         self._unsaved: dict[str, Task] = {}
         self._unsaved_lines: dict[str, int] = {}  # by task: the last line that is saved
@@ -175,6 +173,7 @@ class TaskStore(Service):
             case RecordKind.EFFECT:
                 effect = cbor.decode_as(body, Effect)
                 self._effects[effect.task_key, effect.key] = effect
+                self.on_effect(effect)
             case RecordKind.OUTPUT:
                 output = cbor.decode_as(body, SavedOutput)
                 self._live.setdefault(output.task, Live()).restore(output)
@@ -229,11 +228,10 @@ class TaskStore(Service):
                 Code.ARCHIVE_TROUBLE,
                 f"cannot write the task archive, so ended tasks are being kept in memory: {self._error}",
             )
-        crowded = self.archive_full_message(batch=True)
         if self.is_shared:
-            yield from [Coded(Code.ARCHIVE_TROUBLE, crowded)] if crowded else []
+            yield from shared_archive_warnings(self._context, self._totals)
             return
-        if crowded:
+        if crowded := self.archive_full_message(batch=True):
             yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. At 100%, the oldest results are removed")
         if evicted := self._context.counters["results_evicted"]:
             yield Coded(
@@ -251,14 +249,15 @@ class TaskStore(Service):
         queued = self._states[TaskState.QUEUED] - len(self._resting)
         return queued + (len(self._unarchived) if self._error else 0), self._bytes
 
-    def archive_full_message(self, *, batch: bool) -> str:
+    def archive_full_message(self, *, batch: bool, is_subtask: bool = False) -> str:
         """Return an error message if the archive is too full to accept a new task, or "" if there is room.
 
         Batches are rejected sooner than single tasks, once the archive is NEARLY_FULL.
         """
         limit, sizes = config_of(self._context).archive_bytes, self._totals.sizes
         if self.is_shared:
-            return _SHARED_ARCHIVE_FULL if sum(sizes) >= limit else ""
+            percent = 100 * sum(sizes) // limit
+            return _shared_archive_message(percent) if percent >= (FULL_FOR_SUBTASKS if is_subtask else 100) else ""
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
             return ""
@@ -530,6 +529,7 @@ class TaskStore(Service):
         self.commit(now, out)
         self._effects[effect.task_key, effect.key] = effect
         out.persist(RecordKind.EFFECT, cbor.encode_struct(effect))
+        self.on_effect(effect)
         if effect.step is not None:
             self._unarchived_bytes += effect.size
             self._write_by(now + (1 if self._unarchived_bytes >= ARCHIVE_AT_BYTES else ARCHIVE_TOGETHER))
@@ -680,6 +680,18 @@ class TaskStore(Service):
                 del self._by_key[task.key]
         for key in archived.effects:
             self._effects.pop(key, None)
+
+
+def shared_archive_warnings(context: Context, totals: Totals) -> Iterator[str]:
+    if (percent := 100 * sum(totals.sizes) // config_of(context).archive_bytes) >= NEARLY_FULL:
+        yield Coded(Code.ARCHIVE_TROUBLE, _shared_archive_message(percent))
+
+
+def _shared_archive_message(percent: int) -> str:
+    """Shared tasks are never evicted, because that would forget their keys."""
+    state = "is full" if percent >= 100 else f"is {percent}% full, and refuses new tasks at 100%"
+    remedies = "remove old ones with `zenmesh task rm --shared`, or raise limits.task_archive_mib on every voter"
+    return f"the archive of shared tasks {state}: {remedies}"
 
 
 def _effect_for_archive(effect: Effect, wall_ms: int) -> ArchivedEffect:

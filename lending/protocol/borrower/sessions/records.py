@@ -13,7 +13,7 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Task
 from lending.protocol.borrower.sessions.expected import is_expected
 from lending.protocol.effects.agent_io import StepResult
-from lending.protocol.effects.archive_io import SESSION_HEAD
+from lending.protocol.effects.archive_io import SESSION_HEAD, SESSION_PREFIX
 from lending.protocol.messages.step_messages import StoredStep, state_digest
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
@@ -21,6 +21,7 @@ from wire.time import Instant
 NO_STATE = b"null"
 SLOTS = "state0", "state1"
 MAX_REMOVALS = 16  # that a session remembers
+_REMOVED = "removed"  # in a slot, instead of the run that wrote it
 
 
 class Head(Struct, frozen=True, array_like=True, kw_only=True):
@@ -58,6 +59,12 @@ def is_applied(removal: int, applied: tuple[int, ...]) -> bool:
     A lower ID alone does not show this, because the caller's clock may have been set back.
     """
     return removal in applied or (len(applied) == MAX_REMOVALS and removal < applied[0])
+
+
+def is_removal(effect: Effect) -> bool:
+    """Return True for a slot that the removal of its session has emptied."""
+    is_marked = effect.step is not None and effect.step.result.arguments == _REMOVED
+    return is_marked and effect.task_key.startswith(SESSION_PREFIX)
 
 
 _HEAD = msgpack.Decoder(Head)
@@ -107,7 +114,7 @@ class SessionRecords:
         """Erase a session. The head `empty` remains, so that backups and owners learn of the removal."""
         self.write_head(key, empty, now, out)
         for slot in SLOTS:
-            self._write(key, slot, b"", now, out)
+            self._write(key, slot, b"", now, out, _REMOVED)
 
     def _read(self, key: str, name: str) -> bytes | None:
         effect = self._store.effect(key, name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.reports import is_json
+from lending.protocol.borrower.sessions.erasure import SessionErasure
 from lending.protocol.borrower.sessions.records import Head
 from lending.protocol.borrower.sessions.turns import SessionTurns
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
@@ -33,6 +35,7 @@ from wire.time import Instant
 from zenmesh import results
 from zenmesh.agent_contract import SESSION_STATE, SESSION_STATE_TOO_LARGE
 from zenmesh.codes import Code, Coded
+from zenmesh.common.coded_rows import warning_fields
 
 _STATE_MISSING = (
     "this node does not have the session's state, because it took over before its copy was complete: remove the"
@@ -60,7 +63,7 @@ class ShowSession(_OnSession):
 @operation("session/rm")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveSession(_OnSession):
-    """Delete a session's state, but not its tasks. Fails if the session has unfinished tasks."""
+    """Erase a session's state from the disk, but not its tasks. Fails if the session has unfinished tasks."""
 
 
 @operation("session/list")
@@ -89,6 +92,7 @@ class Sessions(Service):
         self._turns = turns
         self._answers = answers
         self._steps = steps
+        self._erasure = SessionErasure(context, store)
         steps.on_session_state = self._answer_step
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -97,6 +101,9 @@ class Sessions(Service):
             RemoveSession: refusable(self._remove),
             ListSessions: refusable(self._list),
         }
+
+    def end_step(self, now: Instant, out: Outbox) -> None:
+        self._erasure.end_step(now)
 
     def _answer_step(self, task: Task, request: StepRequest, count: int, now: Instant, out: Outbox) -> StepAnswer:
         """Answer the run that holds `task`. `count` is as in `StepAnswer`. Raises StoreError."""
@@ -132,7 +139,24 @@ class Sessions(Service):
         if tasks := self._turns.open_tasks(key := self._key(asked)):
             why = f"the session {asked.name!r} is busy with {tasks[0].label}: cancel its tasks, or wait for them"
             raise Refused(FailureKind.REJECTED, Coded(Code.SESSION_BUSY, why))
-        self._answers.reply(request_id, results.RemovedSession(removed=self._turns.remove(key, now, out)), now, out)
+        result = results.RemovedSession(removed=self._turns.remove(key, now, out))
+        warnings = [self._kept_by(owner, asked) for owner in self._turns.read_head(key).removed_from]
+
+        def reply(error: str, then: Instant, late: Outbox) -> None:
+            if error:
+                warnings.append(Coded(Code.ARCHIVE_TROUBLE, f"the state will be erased from the disk later: {error}"))
+            self._answers.reply(request_id, {**result, **(warning_fields(warnings) if warnings else {})}, then, late)
+
+        if self._store.is_shared:  # its receipt needs the result now, and each voter erases its own files
+            reply("", now, out)
+        else:
+            self._erasure.erase(now, out, reply)
+
+    def _kept_by(self, owner: bytes, asked: RemoveSession) -> str:
+        name, me = (unique_name(self._context.chain, SwarmId(one)) for one in (owner, self._context.me.swarm))
+        command = shlex.join([asked.type, asked.name, "--caller", me])
+        why = f"{name} keeps the state until the session's next task"
+        return Coded(Code.COPIES_REMAIN, f"{why}: ask {name} to run `zenmesh session rm {command}`")
 
     def _list(self, request_id: int, asked: ListSessions, now: Instant, out: Outbox) -> None:
         if asked.prefix and asked.type is None:

@@ -6,13 +6,16 @@ import pytest
 
 from lending.protocol.borrower.sessions.service import ShowSession
 from lending.protocol.commands.task_commands import TaskRemove, TaskSubmit
+from lending.protocol.effects.agent_io import SubtaskRequest
 from lending.protocol.effects.archive_io import ArchiveWritten, Search
 from lending.protocol.shared.archive_io import SharedArchiveUpdated
 from lending.protocol.shared.entries import PART_BYTES, ChangeKind, encode_records, replay_journal, split_change
 from lending.storage.shared_archive import MemorySharedArchive
+from mesh.protocol.commands import GetStatus
 from mesh.protocol.shared_log.service import SharedLog
-from tests.support.lenders import pass_days
+from tests.support.lenders import ask, pass_days
 from tests.support.shared_fleet import NAMES, SharedFleet, shared_fleet
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
 from wire.time import SECOND
 
 
@@ -24,6 +27,19 @@ def finish(fleet: SharedFleet, key: str, **fields) -> dict:
     task = fleet.wait(fleet.submit(key=key, swarm=fleet.other, **fields))
     fleet.sim.world.run(2 * SECOND)
     return task
+
+
+class SharedParent(Worker):
+    """A shared task that keeps running, and may call other agents."""
+
+    def __init__(self, fleet: SharedFleet) -> None:
+        self._fleet = fleet
+        super().__init__(fleet.sim, fleet.agents)
+
+    def submit(self) -> None:
+        takes, self.agents.takes = self.agents.takes, 1000 * SECOND
+        self.task = self._fleet.start(subtask_depth=1, swarms=(self._fleet.one, self._fleet.leader))
+        self.run, self.agents.takes = self.agents.runs[-1], takes
 
 
 def test_the_journal_starts_at_the_last_complete_snapshot() -> None:
@@ -94,6 +110,28 @@ def test_a_key_is_kept_for_30_days_whatever_the_limits_of_the_leader() -> None:
         assert fleet.submit(key="first")["id"] == first["id"]  # reading a result starts an archive write
         fleet.sim.world.run(3 * SECOND)
         assert [archived(fleet, name) for name in NAMES] == [2 if is_kept else 0] * 3
+
+
+@pytest.mark.long
+def test_a_filling_archive_warns_on_every_voter_and_has_a_reserve_for_subtasks() -> None:
+    fleet = shared_fleet(archive_bytes=100_000)
+
+    def fill(key: str, size: int) -> list[bool]:
+        finish(fleet, key, input=b'"%s"' % (b"x" * size))
+        return ["archive of shared" in str(ask(fleet.sim, name, GetStatus())["warnings"]) for name in NAMES]
+
+    def call(name: str) -> str:
+        request = SubtaskRequest("start", "", b'{"type": "indexer"}', b"1")
+        return parent.answer(parent.send(name, subtask=request)).error
+
+    parent = SharedParent(fleet)
+    assert (fill("a", 70_000), fill("b", 12_000)) == ([False] * 3, [True] * 3)
+    fill("c", 17_000)
+    assert "is full" in fleet.refused(TaskSubmit(type="indexer")).message
+    fleet.agents.work = lambda run: b'"%s"' % (b"x" * 10_000)
+    assert call("within the reserve") == ""
+    fleet.sim.world.run(15 * SECOND)
+    assert "is full" in call("beyond it")
 
 
 @pytest.mark.long
