@@ -6,13 +6,11 @@ from tests.support.hosting import World, hosted
 from tests.support.lenders import tell
 
 
-def test_requests_go_to_the_only_owner_whose_pool_works():
-    world = World(beta=(hosted(),), gamma=(hosted(),), delta=(hosted(),))
-    for owner in ("beta", "gamma"):
-        for agent in hosted().agents():
-            tell(world.sim, owner, AgentGone(agent=agent, reason=Hold.REFUSED))
+def test_requests_go_to_a_working_owner_even_if_a_broken_one_is_cheaper():
+    world = World(beta=(hosted(count=1),), gamma=(hosted(count=1, cost_milli=1),))
+    tell(world.sim, "beta", AgentGone(agent="indexer-1", reason=Hold.REFUSED))
+    world.run(3)
+    tasks = [submit(world.sim) for _ in range(10)]
     world.run(2)
-    tasks = [submit(world.sim) for _ in range(20)]
-    world.run(2)
-    assert world.tasks("beta") == world.tasks("gamma") == []
-    assert {wait(world.sim, task)["swarm"] for task in tasks} == {"delta"}
+    assert world.tasks("beta") == []
+    assert {wait(world.sim, task)["swarm"] for task in tasks} == {"gamma"}
