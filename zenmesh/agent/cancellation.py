@@ -109,7 +109,7 @@ class CancelHandlers:
         attempt, replay, errors = self._context.attempt, self._context.replay, []
         await replay.await_loaded(runner)
         with attempt.changes:
-            replay.check_path("before its on_cancel handlers")
+            replay.checks.check_actions(is_strict=replay.is_strict)
         attempt.check()
         if replay.store.error:
             raise Failed(replay.store.error)

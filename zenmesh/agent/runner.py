@@ -18,7 +18,7 @@ from zenmesh.agent.process.connection import Connection
 from zenmesh.agent.process.event_loop import run_asyncio, run_cancellable, run_until_complete
 from zenmesh.agent.process.failures import on_sigint, reporting_errors
 from zenmesh.agent.task import Task
-from zenmesh.agent.typed_function import adapt_function, describe_function
+from zenmesh.agent.typed_function import adapt_function, describe_function, find_default_parameter
 
 MAX_CONCURRENCY = 1000
 
@@ -27,11 +27,16 @@ class Agent:
     """A function that performs tasks. Create one with the `agent` decorator, and start it with `run`."""
 
     def __init__(
-        self, work: Callable[..., object], ready: dict[str, object], loop: str = "asyncio", strict: bool = False
+        self,
+        work: Callable[..., object],
+        ready: dict[str, object],
+        loop: str = "asyncio",
+        strict: bool = False,
+        on_warning: str = "warn",
     ) -> None:
         self.is_hosted = ready.get("hosted") is True
         """Whether the function runs only as a hosted agent."""
-        self.work = _make_strict(adapt_function(work), self.is_hosted) if strict else adapt_function(work)
+        self.work = _with_checks(adapt_function(work), self.is_hosted, strict, on_warning)
         """The decorated function. It takes only the task, because a typed function is wrapped."""
         self.__name__: str = getattr(work, "__name__", type(work).__name__)
         self.__doc__ = work.__doc__
@@ -148,13 +153,21 @@ class Agent:
             await asyncio.to_thread(old.shutdown)
 
 
-def _make_strict(work: Callable[[Task], object], is_hosted: bool) -> Callable[[Task], object]:
+def _with_checks(
+    work: Callable[[Task], object], is_hosted: bool, is_strict: bool, on_warning: str
+) -> Callable[[Task], object]:
+    if not ((parameter := find_default_parameter(work)) or is_strict):
+        return work
+
     @wraps(work)
     def call(task: Task) -> object:
         __tracebackhide__ = True
         if is_hosted and not task._context.is_hosted:
             raise Failed("this agent must be hosted, but its node is too old: the lender must upgrade zenmesh")
-        task._context.replay.is_strict = True
+        task._context.replay.is_strict |= is_strict
+        task._input.parameter = parameter
+        if on_warning == "fail":
+            task._context.replay.warnings.make_fatal()
         return work(task)
 
     return call
@@ -169,6 +182,7 @@ def agent(
     concurrency: int = 1,
     strict: bool = False,
     hosted: bool = False,
+    on_warning: Literal["warn", "fail"] = "warn",
 ) -> Callable[[Callable[[Task], object] | Callable[[Task, Any], object]], Agent]:
     """Turn a function, plain or async, into an `Agent`.
 
@@ -183,11 +197,15 @@ def agent(
             Otherwise, that is only a warning.
         hosted: Run each request from another swarm as this node's own task, whose steps, questions and subtasks the
             caller can neither see nor change. It implies `strict`.
+        on_warning: With "fail", a replay warning fails the task before its next step, call or result. Use it for
+            anything that handles money. It implies `strict`.
     """
     if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
         raise ValueError(f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, not {concurrency!r}")
     if loop not in ("asyncio", "trio"):
         raise ValueError(f'loop must be "asyncio" or "trio", not {loop!r}')
+    if on_warning not in ("warn", "fail"):
+        raise ValueError(f'on_warning must be "warn" or "fail", not {on_warning!r}')
     dependencies = {"programs": list(programs), "variables": list(variables)}
 
     def decorate(work: Callable[..., object]) -> Agent:
@@ -197,7 +215,7 @@ def agent(
             ready["concurrency"] = concurrency
         elif concurrency > 1:
             raise TypeError(f"concurrency={concurrency} requires an async function: use `async def`, or raise count")
-        return Agent(work, ready, loop, strict or hosted)
+        return Agent(work, ready, loop, strict or hosted or on_warning == "fail", on_warning)
 
     return decorate
 

@@ -44,6 +44,7 @@ class TaskSession:
         """
         if self.name is None:
             raise Failed(_NO_SESSION, retry=False)
+        self._context.state_uses[self._context.replay.current_key] += 1
         return self._state
 
     @state.setter
@@ -52,6 +53,7 @@ class TaskSession:
             raise Failed(_NO_SESSION, retry=False)
         if self._context.replay.current_key:
             raise Failed(_IN_STEP, retry=False)
+        self._context.state_uses[()] += 1
         self._state = value
 
     @property

@@ -16,6 +16,7 @@ from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.common.waiting import Runner, resolve_awaitable, run_blocking
 from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.errors import Failed
+from zenmesh.agent.replay.task_input import TaskInput
 from zenmesh.agent.saved_state import SavedState
 from zenmesh.agent.session import TaskSession
 from zenmesh.agent.steps.blocking import off_loop
@@ -52,8 +53,6 @@ class Task:
         """The task ID."""
         self.key: str = message["key"]
         """The borrower's `--key`, with a suffix if another borrower of this pool has used the same key."""
-        self.input: Any = message["input"]
-        """The input, decoded from JSON. Text input is a `str`."""
         self.caller: str = message.get("caller", "")
         """The name of the swarm that submitted the task, or its ID if several swarms have used that name."""
         self.user: str | None = message.get("user")
@@ -75,9 +74,19 @@ class Task:
         has_state = resumed and next(self.state.glob("*"), None) is not None
         self._context = TaskContext(self._attempt, message, hooks or Hooks(), has_state=has_state)
         self._handlers = CancelHandlers(self._context)
+        self._input = TaskInput(self._context.replay, message["input"])
         self._inbox = Inbox(self._context)
         self.session = TaskSession(self._context, message.get("session"))
         """The task's session, with its `name` and `state`. It is false if the task has none."""
+
+    @property
+    def input(self) -> Any:
+        """The input, decoded from JSON. Text input is a `str`."""
+        return self._input.read()
+
+    @input.setter
+    def input(self, value: Any) -> None:
+        self._input.value = value
 
     @property
     def after(self) -> list[dict[str, Any]]:

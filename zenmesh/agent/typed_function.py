@@ -48,6 +48,16 @@ def adapt_function(function: Callable[..., object]) -> Callable[[Task], object]:
     return adapted
 
 
+def find_default_parameter(function: Callable[..., object]) -> str:
+    """Return the name of the function's second parameter if it has a default value, and so receives no input."""
+    try:
+        second = list(read_signature(function).parameters.values())[1]
+    except (TypeError, ValueError, IndexError):
+        return ""
+    is_positional = second.kind in (second.POSITIONAL_ONLY, second.POSITIONAL_OR_KEYWORD)
+    return second.name if is_positional and second.default is not second.empty else ""
+
+
 def describe_function(function: Callable[[Task], object]) -> dict[str, object]:
     """Return the fields that an adapted function adds to the `ready` message.
 

@@ -165,7 +165,8 @@ class WorkerRun:
     cancelled: bool = False
     """Whether `answers` has cancelled the task."""
     warnings: list[str] = field(default_factory=list)
-    """The warnings that a node would add to the task, for example because an attempt took a different path."""
+    """The warnings that a node would add to the task, for example because an attempt took a different path.
+    Each is a `str` with a `code`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -334,8 +335,8 @@ class Execution:
 
     def _note_warnings(self, task: Task) -> None:
         replay = task._context.replay
-        self.skipped += replay.skipped
-        self.run.warnings += (text for text in replay.warnings if text not in self.run.warnings)
+        self.skipped += replay.checks.skipped
+        self.run.warnings += [one for one in replay.warnings.issued.values() if one not in self.run.warnings]
 
     def _record_or_raise(self, error: BaseException, task: Task) -> None:
         """Record the worker's exception if the submission allows it, and otherwise raise it."""
@@ -345,6 +346,9 @@ class Execution:
         if advice := advice_for(leaves[0], task):
             leaves[0].add_note(advice.removeprefix(". "))
         if not all(isinstance(one, self.submission.allow) for one in failures):
+            for warning in dict.fromkeys([*self.run.warnings, *task._context.replay.warnings.issued]):
+                if warning not in str(failures[0]):
+                    failures[0].add_note(f"warning: {warning}")
             raise error if failures[0] is leaves[0] else failures[0]
         self.run.error = cast("Exception", failures[0])
 

@@ -47,7 +47,7 @@ class StepRequests:
 
     def __init__(self, attempt: Attempt, *, is_supported: bool, max_result: int) -> None:
         self._attempt = attempt
-        self._is_supported = is_supported
+        self.is_supported = is_supported
         self._max_result = max_result
         self._ids = itertools.count(1)
         # `attempt.changes` guards the fields below.
@@ -115,7 +115,7 @@ class StepRequests:
 
     def send(self, op: str, name: str, on_answer: OnAnswer, **fields: object) -> None:
         """Send a request. Any thread may call `on_answer`, which holds the task's lock."""
-        if not self._is_supported:  # an old lender forwards only this text: see `old_sentences.py`
+        if not self.is_supported:  # an old lender forwards only this text: see `old_sentences.py`
             raise unstored(Failed(_NO_STEPS))
         request = _Request(op, name, fields, on_answer)
         is_too_large = self._max_result < MAX_RESULT and size_of(fields.get("value")) > self._max_result

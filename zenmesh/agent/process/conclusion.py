@@ -59,7 +59,8 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
     """End the attempt, check its path, and record a failure in its history. Return the outcome to report."""
     __tracebackhide__ = True
     attempt, context = task._attempt, task._context
-    if (context.has_history or context.replay.is_strict) and context.has_steps and not attempt.is_stopping:
+    needs_history = context.has_history or context.replay.is_strict or task._input.is_ignored
+    if (needs_history or context.replay.warnings.issued) and context.has_steps and not attempt.is_stopping:
         await context.replay.await_loaded(runner)  # the function may have skipped all its steps
     attempt.end()
     await runner.wait(attempt.changes, lambda: not attempt.granted)
@@ -70,6 +71,10 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
             if context.has_unordered_result:
                 raise Interrupted
             context.replay.check_result()
+            task._input.check_read()
+            await runner.wait(
+                attempt.changes, lambda: not context.replay.warnings.unconfirmed or attempt.is_dismissed
+            )
         if attempt.failure is not None:
             raise attempt.failure
         await task.session._send(runner)
@@ -83,15 +88,15 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
 
 
 async def _await_history(task: Task, runner: Runner) -> None:
-    attempt, store = task._attempt, task._context.replay.store
-    await runner.wait(attempt.changes, lambda: store.flush() or attempt.is_dismissed)
+    attempt, replay = task._attempt, task._context.replay
+    await runner.wait(attempt.changes, lambda: replay.is_stored() or attempt.is_dismissed)
     if attempt.is_cancelled:  # the borrower answers only if it was the lender that stopped the task
-        await runner.wait(attempt.changes, store.flush, _LAST_WRITE_S)
+        await runner.wait(attempt.changes, replay.is_stored, _LAST_WRITE_S)
 
 
 def report_result(task: Task, value: object) -> None:
-    """Send the function's result to the node, with the attempt's warnings."""
-    warning = "; ".join(task._context.replay.warnings)[:_MAX_WARNING]
+    """Send the function's result to the node, with the warnings that an older borrower has not shown."""
+    warning = "; ".join(task._context.replay.warnings.unshown)[:_MAX_WARNING]
     task._attempt.send("result", value=value, **({"warning": warning} if warning else {}))
 
 

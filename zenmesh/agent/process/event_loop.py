@@ -62,6 +62,7 @@ async def _run_until_interrupted(task: Task, work: Callable[[Task], object]) -> 
         with attempt.changes:
             attempt.on_interrupt = thread_safe(partial(attempt.cancel, cancel))
             attempt.cancel_soon()
+        task._context.replay.enter_function()
         try:
             if task.session._is_unread:
                 await task.session._read(ASYNC_RUNNER)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import sys
+from collections import deque
 from typing import NamedTuple
 
 from zenmesh.agent.errors import Failed, is_group
 
-_REMEMBERED = 1000  # exceptions. Each keeps its traceback's frames alive
+_REMEMBERED = 1000  # exceptions of steps that have failed again since. Each keeps its traceback's frames alive
 
 
 class Causes(NamedTuple):
@@ -22,12 +23,17 @@ class FailureCauses:
 
     def __init__(self) -> None:
         self._steps: dict[int, tuple[BaseException, list[str]]] = {}  # by the exception's identity
+        self._latest: dict[str, int] = {}  # by step
+        self._earlier: deque[int] = deque()
 
     def note(self, error: BaseException, steps: list[str]) -> None:
         """Record that `error` has passed through these steps, innermost first."""
         self._steps[id(error)] = error, list(dict.fromkeys(steps))
-        if len(self._steps) > _REMEMBERED:
-            self._steps.pop(next(iter(self._steps)), None)
+        if (earlier := self._latest.get(steps[-1], id(error))) != id(error):
+            self._earlier.append(earlier)
+        self._latest[steps[-1]] = id(error)
+        if len(self._earlier) > _REMEMBERED:
+            self._steps.pop(self._earlier.popleft(), None)
 
     def is_failure_of(self, error: BaseException, step: str) -> bool:
         """Return True if `error` is a recorded outcome of `step`."""

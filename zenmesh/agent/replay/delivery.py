@@ -2,9 +2,10 @@
 
     recorded outcomes ──► stored results without a position ──► new steps start ──► their outcomes, as they are stored
 
-Between two deliveries the event loop runs until it is idle, in the first attempt too. The function therefore reacts
-to each outcome in the same way in every attempt, for example by cancelling the loser of a race. There is no
-background task, because trio has none: each step waits for its own turn, and then wakes the next.
+Between two deliveries the code around the step runs until it waits, in the first attempt too. The function therefore
+reacts to each outcome in the same way in every attempt, for example by cancelling the loser of a race. There is no
+background task, because trio has none: each step waits for its own turn, and then wakes the next. Wherever this
+module stops waiting, or delivers an outcome out of order, it reports that.
 """
 
 from __future__ import annotations
@@ -15,7 +16,9 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable
+from contextvars import Context
 from dataclasses import dataclass, field
+from typing import Any
 
 from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.step_requests import StepRequests
@@ -23,6 +26,7 @@ from zenmesh.agent.common.waiting import Runner, Signal, settle
 from zenmesh.agent.errors import Failed, unstored
 from zenmesh.agent.replay.history import CANCELLED, OK, SKIPPED, STARTED, Entry, Key
 from zenmesh.agent.replay.history_store import HistoryStore
+from zenmesh.agent.replay.idle import await_idle
 
 _THREAD_S = 0.005  # how long a thread has to react to an outcome, before another thread receives the next
 
@@ -36,10 +40,12 @@ class Turn:
     key: Key
     runner: Runner
     cannot_wait: bool  # it blocks the event loop that would ask for the steps before it
+    is_around: Callable[[Context], bool]  # whether code with a context encloses it, instead of being another step's
     recorded: Entry | None = None  # its outcome in the history, until that is delivered
     new: Entry | None = None  # its outcome in this attempt, until that is delivered
     rank: Rank | None = None
     is_delivering: bool = False
+    may_be_nested: bool = False  # see `Entry`
     began: float = field(default_factory=time.monotonic)
     signal: Signal = field(default_factory=Signal)
 
@@ -51,12 +57,24 @@ class Turn:
 class Turns:
     """The steps that are in progress, and the order in which they may continue. `attempt.changes` guards it."""
 
-    def __init__(self, attempt: Attempt, requests: StepRequests, store: HistoryStore, patience_s: float) -> None:
+    def __init__(
+        self,
+        attempt: Attempt,
+        requests: StepRequests,
+        store: HistoryStore,
+        patience_s: float,
+        report: Callable[[str], None],
+    ) -> None:
+        self.trio_task: Any = None  # the one that runs the function
         self.progress = 0  # counts the deliveries of earlier attempts' outcomes
         self._attempt = attempt
         self._requests = requests
         self._store = store
         self.patience_s = patience_s
+        self._report = report
+        self._idle_s: float | None = patience_s  # None once the function has been found never to wait
+        self._positions: dict[Key, int] = {}  # of the recorded outcomes
+        self._furthest = -1, ""  # the position and the name of the latest of them that has been delivered
         self._progress_at = 0.0
         self._last_thread = 0
         self._open: dict[Key, Turn] = {}
@@ -79,6 +97,8 @@ class Turns:
     def begin(self, entries: list[Entry]) -> None:
         """Start replaying these entries."""
         self._recorded = OrderedDict.fromkeys(entries)
+        outcomes = (entry for entry in entries if entry.kind not in (STARTED, CANCELLED) and not entry.overtakes)
+        self._positions = {entry.key: position for position, entry in enumerate(outcomes)}
         for entry in entries:
             for length in range(1, len(entry.key)):
                 self._inside.setdefault(entry.key[:length], []).append(entry)
@@ -142,6 +162,8 @@ class Turns:
         timer = Signal()  # only the end of the attempt sets it
         await self._attempt.wait(timer, turn.runner, 0 if turn.runner.blocks else seconds + self.patience_s)
         with self._attempt.changes:
+            self._report(f"it has not cancelled step {turn.name!r}, as it did before")
+            self._check()
             self._looking.add(turn)
             self._leave(turn)
 
@@ -167,6 +189,8 @@ class Turns:
             await self._await(turn, lambda: turn.recorded is None or self._first() is turn.recorded)
             with self._attempt.changes:
                 is_replayed = turn.recorded is not None and turn.recorded.kind == outcome.kind
+                if is_replayed:
+                    self._check_position(turn)
                 if turn.recorded is not None:
                     self._leave(turn)
                 if is_replayed:
@@ -176,6 +200,9 @@ class Turns:
         if turn.rank is not None:
             await self._await(turn, lambda: not (self._recorded or self._looking) and self._first_found() is turn)
         with self._attempt.changes:
+            self._check_position(turn)
+            outcome.is_concurrent, outcome.overtakes = not self._is_alone(turn), turn.cannot_wait and bool(self._new)
+            outcome.may_be_nested = turn.may_be_nested
             store.add(outcome, is_derivable=self._is_derivable(turn, outcome))
             turn.new, self._new[outcome], required = outcome, None, store.required
         await self.await_store(turn, lambda: store.stored >= required)
@@ -206,10 +233,14 @@ class Turns:
         self._check()
 
     async def _settle(self, turn: Turn) -> None:
-        if not turn.runner.blocks:
+        if turn.runner.blocks:
+            if self._last_thread not in (0, threading.get_ident()):
+                await self._attempt.wait(Signal(), turn.runner, _THREAD_S)
+        elif self._idle_s is None:
             await settle()
-        elif self._last_thread not in (0, threading.get_ident()):
-            await self._attempt.wait(Signal(), turn.runner, _THREAD_S)
+        elif not await await_idle(turn.is_around, self.trio_task, self._idle_s) and self._idle_s is not None:
+            self._idle_s = None
+            self._report(f"it was still busy outside its steps when it received the outcome of {turn.name!r}")
 
     def _check(self) -> None:
         self._attempt.check_running()
@@ -220,6 +251,15 @@ class Turns:
 
     def _first(self) -> Entry | None:
         return next(iter(self._recorded or self._new), None)
+
+    def _check_position(self, turn: Turn) -> None:
+        """Report a recorded outcome that is being delivered after one that originally followed it."""
+        if (position := self._positions.pop(turn.key, None)) is None:
+            return
+        if position < self._furthest[0]:
+            self._report(f"it has received the outcome of {self._furthest[1]!r} before that of {turn.name!r}")
+            self._check()
+        self._furthest = max(self._furthest, (position, turn.name))
 
     def _first_found(self) -> Turn | None:
         while self._found and self._found[0][2].rank is None:
@@ -239,15 +279,17 @@ class Turns:
         self._looking.discard(turn)
         self._wake_next()
 
+    def _is_alone(self, turn: Turn) -> bool:
+        return len(self._open) == sum(turn.key[: length + 1] in self._open for length in range(len(turn.key)))
+
     def _is_derivable(self, turn: Turn, outcome: Entry) -> bool:
         """Return True if a replay would deliver this outcome at the same point without its entry."""
-        is_alone = len(self._open) == sum(turn.key[: length + 1] in self._open for length in range(len(turn.key)))
         is_ranked = turn.rank is not None and turn.rank[0] == 0
         has_handlers = bool(self._store.history.handlers)  # a cleanup must know how far to replay
         return (
             outcome.kind == OK
             and not (outcome.paths or outcome.cancellations or has_handlers)
-            and (is_alone or is_ranked)
+            and (is_ranked or not outcome.is_concurrent)
         )
 
     def _leave(self, turn: Turn) -> None:
@@ -288,6 +330,10 @@ class Turns:
 
     def _skip_recorded(self) -> None:
         """Stop following the history, because edited code no longer asks for its next step."""
+        first = next((one for one in self._recorded if one.kind != STARTED and not one.may_be_nested), None)
+        if first is not None and first.is_concurrent and first.kind != CANCELLED and first.key not in self._open:
+            self._report(f"it has not asked for the concurrent step {first.name!r} in time")
+            self._check()
         entries, self._recorded = self._recorded, OrderedDict()
         for key in dict.fromkeys(entry.key for entry in entries):
             self._store.add(Entry(SKIPPED, key), is_derivable=True)

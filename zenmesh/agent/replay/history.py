@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 # The name of each enclosing step and of the step itself, with the number of earlier uses of that name.
 Key = tuple[tuple[str, int], ...]
 Place = tuple[object, ...]
+Scope = tuple[str, ...]  # the names of the enclosing steps
 
 # Entries about a step.
 OK = "ok"
@@ -26,6 +27,12 @@ UNSTORED = "unstored"  # an exception that is not replayed, because its cause ma
 STARTED = "started"  # a once-only step
 ACTED = "acted"  # `Task.once` after a failure. A replay need not repeat the call, so it has no position
 SKIPPED = "skipped"  # an attempt stopped waiting for the function to ask for this step
+# Notes, which only `path_checks.py` and `warnings.py` use. They have no position.
+CALLED = "called"  # a call or a model request has started
+ASKED = "asked"  # the function has begun to wait for an answer or a message. `causes` are the results before that
+CHANGED = "changed"  # a step has changed something that outlives it. `group` says what
+WARNED = "warned"
+INPUT_READ = "input_read"
 # Entries about a cancellation handler.
 REGISTERED = "registered"
 WITHDRAWN = "withdrawn"
@@ -51,12 +58,20 @@ class Entry:
     traces: dict[str, Any] | None = None  # the effects of a failed step on its attempt, such as its writes
     seconds: float = 0  # how long a cancelled step had been running
     paths: str = ""  # a hash of the paths among a step's arguments
+    is_answer: bool = False  # to a question
+    is_concurrent: bool = False  # another step was in progress
+    overtakes: bool = False  # it blocked the event loop, so it was delivered before the outcomes that were waiting
+    group: str = ""  # describes the calls that can take each other's place, such as those to one agent type
+    after: str = ""  # the step whose outcome preceded this call or once-only step
+    warning: dict[str, Any] | None = None  # see `warnings.py`
     # For the failure of the function or of an enclosing step:
     raised: list[str] = field(default_factory=list)  # the causes that have ended it, instead of being handled
     unreached: list[str] = field(default_factory=list)  # the values of `History.followers` that it did not ask for
     is_cautious: bool = False  # its exception must not be taken for a report of the failures that it collected
     is_strict: bool = False  # a once-only step that was followed by a `Fallback` must not run again
-    may_be_nested: bool = False  # a once-only step began in a thread, perhaps of a step that a replay skips
+    is_batch: bool = False  # it is an exception group
+    keeps_answered: bool = False  # since 0.11. The retries that earlier releases have begun keep their rule
+    may_be_nested: bool = False  # the step began in a thread, perhaps of a step that a replay skips
     cancellations: int = 0  # how many the step's function has caught
     times: int = 1  # the number of consecutive uses that have failed in the same way
 
@@ -113,13 +128,21 @@ class History:
         self.handlers: dict[str, bool] = {}  # whether each cancellation handler is still registered
         # By the `_place` of a failure: the next step that was once-only, or contained such a step.
         self.followers: dict[Place, str] = {}
-        self.repeated: dict[str, str] = {}  # the steps that have run again despite a `Fallback`, with its action
+        self.once_only: set[str] = set()  # a replay may skip their starts, together with an enclosing step
+        self.calls: dict[str, Entry] = {}  # of all tries
+        self.after: dict[str, str] = {}  # `Entry.after`, by step
+        self.deferred: set[str] = set()  # the calls and once-only steps after a failure that a retry is meant to fix
+        self.preceding: dict[str, list[str]] = {}  # by question or wait for a message: the results just before it
+        self.answered_after: set[str] = set()  # all of those results
+        self.changes: dict[str, str] = {}  # by step
+        self.lasting_warnings: dict[str, str] = {}  # their codes, by text
+        self.stops: dict[str, set[str]] = {}  # by task ID: the warnings that have stopped it
+        self.has_read_input = False
         self.failed_tries = 0  # of the function
         self.has_unsaved_failure = False  # a step has failed since the last `Task.save`
         self._ranks: dict[str, int] = {}  # the order of the results that are no longer in `ordered`
         self._failures: dict[Place, tuple[int, Entry]] = {}  # the same for failures, by `_place`
-        self._replaced: dict[str, str] = {}  # like `repeated`, for the steps that would run again
-        self._once_only: set[str] = set()  # a replay may skip their starts, together with an enclosing step
+        self._acted_on: dict[Place, str] = {}  # the forgotten failures that an action or an answer has followed
         self._scopes: dict[Key, list[Entry]] = {}  # by unfinished step: the entries inside it. () is the function
         self._retired: set[Entry] = set()
         self._unfollowed: list[Entry] = []  # the failures since the last once-only step
@@ -140,12 +163,16 @@ class History:
 
     def fallback_before(self, end: Entry) -> Fallback | None:
         """Return a fallback for a failure that was then raised again, and has ended a step or the function."""
-        fallbacks = _fallbacks(self._scopes.get(end.key, []), self._once_only)
+        fallbacks = _fallbacks(self._scopes.get(end.key, []), self.once_only)
         return next((one for one in fallbacks if not set(one.handled).isdisjoint(end.raised)), None)
 
     def kept_failure(self, key: Key) -> tuple[int, Entry] | None:
         """Return a failure that is not in `ordered` but must still be replayed, with its preferred position."""
         return self._failures.get(_place(key))
+
+    def acted_on(self, key: Key) -> str | None:
+        """Return the action or the question that has followed a failure of this step, if a retry forgot it."""
+        return self._acted_on.get(_place(key))
 
     def add(self, entry: Entry) -> None:
         """Apply the next entry. Unknown kinds are ignored."""
@@ -157,8 +184,7 @@ class History:
             self._add_step(entry)
         elif kind == ACTED:
             self._follow_failures(entry.key)
-            for length in range(len(entry.key)):
-                self._scopes.setdefault(entry.key[:length], []).append(entry)
+            self._enter(entry)
         elif kind == SKIPPED:
             self.ordered.pop((entry.key, True), None)
             if (outcome := self.ordered.pop((entry.key, False), None)) is not None:
@@ -170,6 +196,29 @@ class History:
             self._scopes.setdefault((), []).append(entry)
         elif kind in (FAILED, STOPPED, RESUMED):
             self._retire((), entry)
+        else:
+            self._add_note(entry)
+
+    def _add_note(self, entry: Entry) -> None:
+        if entry.kind == CALLED:
+            self.calls[entry.name], self.after[entry.name] = entry, entry.after
+            self._enter(entry)
+        elif entry.kind == ASKED:
+            self.preceding[entry.name] = entry.causes
+            self.answered_after.update(entry.causes)
+        elif entry.kind == CHANGED:
+            self.changes[entry.name] = entry.group
+        elif entry.kind == INPUT_READ:
+            self.has_read_input = True
+        elif entry.kind == WARNED and (warning := entry.warning) is not None:
+            if warning["is_lasting"]:
+                self.lasting_warnings[str(warning["text"])] = str(warning["code"])
+            if warning["stopped"]:
+                self.stops.setdefault(str(warning["stopped"]), set()).add(warning["text"])
+
+    def _enter(self, entry: Entry) -> None:
+        for length in range(len(entry.key)):
+            self._scopes.setdefault(entry.key[:length], []).append(entry)
 
     def change_task(self) -> None:
         """Continue with a task that reruns the previous one, which may have ended without its function failing."""
@@ -186,13 +235,13 @@ class History:
                 self.started[entry.name] = key
             self.completed_earlier.discard(entry.name)
             self._follow_failures(key)
-            self._once_only.add(entry.name)
-            if entry.name in self._replaced:
-                self.repeated[entry.name] = self._replaced.pop(entry.name)
+            self.once_only.add(entry.name)
+            self.after[entry.name] = entry.after
         elif entry.kind != UNSTORED and key in self._scopes:
             self._retire(key, entry)
         if not is_start:
             self._failures.pop(_place(key), None)
+            self._acted_on.pop(_place(key), None)
             if (replaced := self.ordered.pop((key, False), None)) is not None:
                 self._retired.add(replaced)
         if entry.kind == OK and entry.paths:
@@ -201,8 +250,7 @@ class History:
             self.has_unsaved_failure = True
             self._unfollowed.append(entry)
         self.ordered[key, is_start] = entry
-        for outer in enclosing:
-            self._scopes.setdefault(outer, []).append(entry)
+        self._enter(entry)
 
     def _follow_failures(self, key: Key) -> None:
         failures, self._unfollowed = self._unfollowed, []
@@ -218,17 +266,18 @@ class History:
     def _retire(self, scope: Key, end: Entry) -> None:
         """Take the entries inside a step, or inside the function, out of the order. `end` is how it has ended."""
         entries = self._scopes.pop(scope, [])
-        fallbacks = [] if end.kind == OK else _fallbacks(entries, self._once_only)
+        fallbacks = [] if end.kind == OK else _fallbacks(entries, self.once_only)
         kept = set() if end.kind == OK else _failures_to_keep(entries, end, fallbacks)
         if unreached := set(end.unreached):  # for example, new code no longer catches the exception
             kept.update(one for one in entries if one.is_failure and self.followers.get(_place(one.key)) in unreached)
-        replayed = {one.name for one in kept}
-        self._replaced |= {one.failed: one.action for one in fallbacks if one.failed not in replayed}
+        if end.kind != OK:
+            forgotten = {one for one in entries if one.is_failure and one not in kept and one not in self._retired}
+            self._note_forgotten(entries, forgotten, end)
         if not scope and end.kind != RESUMED:
             self.failed_tries += 1
             self.completed_earlier |= self.started.keys() & _expected_again(entries, end)
         for entry in entries:
-            if entry in self._retired or entry.kind in (SAVED, ACTED):
+            if entry in self._retired or entry.kind in (SAVED, ACTED, CALLED):
                 continue
             self._retired.add(entry)
             self.ordered.pop((entry.key, entry.kind == STARTED), None)
@@ -246,6 +295,32 @@ class History:
             self._retired.clear()
             self._unfollowed.clear()
 
+    def _note_forgotten(self, entries: Sequence[Entry], forgotten: set[Entry], end: Entry) -> None:
+        """Remember what has followed the failures that the next try will not see."""
+        is_deferring, reported = False, set(end.causes)
+        for entry in entries:
+            is_deferring |= entry in forgotten and (entry.name in reported or not reported)
+            if is_deferring and entry.kind in (CALLED, STARTED):
+                self.deferred.add(entry.name)
+        reactions: dict[str, str] = {}  # by failed step: an action in its `except` block
+        later: dict[str, list[str]] = {}  # the next two calls by group, and the next two actions or answers by ""
+        raised = set(end.raised)
+        for entry in reversed(entries):
+            if entry.kind in (STARTED, ACTED, CALLED):
+                reactions.update((name, entry.name) for name in entry.causes if name != entry.name)
+            if entry.kind in (STARTED, ACTED, CALLED) or entry.is_answer:
+                others = [name for name in later.get(entry.group, ()) if name != entry.name]
+                later[entry.group] = [entry.name, *others[:1]]
+            elif entry in forgotten:
+                place, call = _place(entry.key), self.calls.get(entry.name)
+                followers = [*later.get("", ()), *(later.get(call.group, ()) if call else ())]
+                followers += [self.followers[place]] if place in self.followers else []
+                if end.is_batch and (entry.name in raised or entry.kind == CANCELLED):
+                    followers = []
+                follower = reactions.get(entry.name) or next((one for one in followers if one != entry.name), None)
+                if follower is not None:
+                    self._acted_on[place] = follower
+
     def _keep(self, outcome: Entry) -> None:
         if outcome.kind == OK:
             self._ranks[outcome.name] = next(self._counter)
@@ -260,7 +335,8 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry, fallbacks: Iterable[
     is assumed for a failure that did not end the try, if a once-only step started in its `except` block, or if one
     started after it and before whatever stopped the try. A function that raises its own exception may be reporting
     the failures that it has collected, so those are forgotten, unless `end` is cautious. A strict agent also keeps
-    the failure of a once-only step that has a fallback, even if that failure ended the try.
+    the failure of a once-only step that has a fallback, even if that failure ended the try. An answer counts like a
+    once-only step, but only if a later step's failure ended the try.
     """
     starts = [entry for entry in entries if entry.kind in (STARTED, ACTED)]
     handled = {name for entry in starts for name in entry.causes} - _ending(starts, end)
@@ -272,9 +348,11 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry, fallbacks: Iterable[
         kept.update(one for one in unsaved if one.is_failure)
     fatal = (index for index, entry in enumerate(entries) if entry.kind in _RAISING and entry.name in end.causes)
     was_stopped = end.is_cautious or end.kind in (CANCELLED, STOPPED, RESUMED)
+    stop = next(fatal, None)
+    keeps_answered = end.keeps_answered and stop is not None
     started_later: set[str] = set()
-    for entry in reversed(entries[: next(fatal, len(entries) if was_stopped else 0)]):
-        if entry.kind in (STARTED, ACTED):
+    for entry in reversed(entries if stop is None and was_stopped else entries[: stop or 0]):
+        if entry.kind in (STARTED, ACTED) or (keeps_answered and entry.is_answer):
             started_later.add(entry.name)
         elif entry.is_failure and len(started_later) > (entry.name in started_later):
             kept.add(entry)
@@ -311,6 +389,10 @@ def _expected_again(entries: Iterable[Entry], end: Entry) -> set[str]:
         elif entry.kind == STARTED and not raised.isdisjoint(entry.causes):
             reactions.add(entry.name)
     return succeeded - reactions
+
+
+def scope_of(key: Key) -> Scope:
+    return tuple(name for name, _ in key[:-1])
 
 
 def _is_not_save(entry: Entry) -> bool:

@@ -2,7 +2,7 @@
 
 Only one page is written at a time, so the stored history is always a prefix of the entries. An entry that a replay
 can derive from the stored results is written only with the next one that it cannot. A task whose steps succeed one
-after another therefore writes no page at all.
+after another therefore writes no page at all. A note has no position, so it is written without those entries.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, Answer, StepRequests, size_of
 from zenmesh.agent.replay.history import Entry, History
-from zenmesh.agent_contract import CANCELLED, page_name
+from zenmesh.agent_contract import ACCEPTED, CANCELLED, page_name
 
 _PAGE_BYTES = MAX_SMALL // 2  # a page is full at this size. A single entry may be larger
 _STORED_REPEATS = 100  # further equal failures of a step are only counted, as in a loop that polls a service
@@ -30,6 +30,7 @@ class HistoryStore:
         self.is_loaded = False
         self.is_durable = False  # if false, the borrower is too old, and nothing is written
         self.was_cancelled = False  # the task's key belongs to a task whose cancellation handlers were started
+        self.accepted: set[str] = set()  # the warnings that a person has allowed the task to continue after
         self.error = ""  # why the history cannot be read or written
         self.required = 0  # how many of this attempt's entries must be stored before the function continues
         self.stored = 0
@@ -38,7 +39,7 @@ class HistoryStore:
         self._on_change = on_change
         self._pages: list[Any] | None = None  # those read so far
         self._next_page = 0
-        self._added = 0
+        self._optional: list[Entry] = []  # the latest entries, which need not be stored yet
         self._unwritten: deque[Entry] = deque()
         self._is_writing = False
         self._last: Entry | None = None
@@ -62,13 +63,18 @@ class HistoryStore:
         was_counting = self._repeats >= _STORED_REPEATS
         self._repeats = self._repeats + 1 if self._last is not None and entry.repeats(self._last) else 0
         self._last = entry
-        self._added += 1
-        if self._unwritten and entry.repeats(self._unwritten[-1]) and self._unwritten[-1].times < _MAX_TIMES:
-            self._unwritten[-1] = replace(self._unwritten[-1], times=self._unwritten[-1].times + 1)
+        if self._optional and entry.repeats(self._optional[-1]) and self._optional[-1].times < _MAX_TIMES:
+            self._optional[-1] = replace(self._optional[-1], times=self._optional[-1].times + 1)
         else:
-            self._unwritten.append(entry)
+            self._optional.append(entry)
         if self._repeats < _STORED_REPEATS and (was_counting or not is_derivable):
             self._require_all()
+
+    def note(self, entry: Entry) -> None:
+        """Append a note, and start storing it."""
+        self.history.add(entry)
+        if self.is_durable:
+            self._require([entry])
 
     def flush(self) -> bool:
         """Start storing the failures that were only counted. Return True if a replay has all that it needs."""
@@ -77,7 +83,12 @@ class HistoryStore:
         return self.stored >= self.required or bool(self.error)
 
     def _require_all(self) -> None:
-        self.required = self._added
+        entries, self._optional = self._optional, []
+        self._require(entries)
+
+    def _require(self, entries: list[Entry]) -> None:
+        self._unwritten += entries
+        self.required += sum(entry.times for entry in entries)
         self._write_next()
 
     # reading
@@ -109,7 +120,20 @@ class HistoryStore:
             return
         if owner not in (None, self._task_id):
             self.history.change_task()
-        if any(self.history.handlers.values()):
+        self._read_acceptances(list(self.history.stops))
+
+    def _read_acceptances(self, stopped: list[str]) -> None:
+        def on_answer(answer: Answer) -> None:
+            if "error" in answer:
+                self._fail(answer["error"])
+                return
+            if answer["found"]:
+                self.accepted |= self.history.stops[stopped[0]]
+            self._read_acceptances(stopped[1:])
+
+        if stopped:
+            self._requests.send("get_step", ACCEPTED + stopped[0], on_answer)
+        elif any(self.history.handlers.values()):
             self._requests.send("get_step", CANCELLED, self._finish_loading)
         else:
             self._finish_loading({"found": False})

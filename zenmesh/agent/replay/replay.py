@@ -1,7 +1,7 @@
 """Gives a task's function the outcomes that it has seen before, and records new ones.
 
-Steps, calls, questions and named sleeps all go through `Replay.run`. `history.py` defines what is recorded, and
-`turns.py` when the function receives it.
+Steps, calls, questions and named sleeps all go through `Replay.run`. `history.py` defines what is recorded,
+`delivery.py` when the function receives it, and `path_checks.py` when it has left its recorded path.
 """
 
 from __future__ import annotations
@@ -11,24 +11,28 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
 from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.step_requests import Answer, StepRequests
 from zenmesh.agent.common.variables import setting
 from zenmesh.agent.common.waiting import Runner, Signal, blocks_loop, count_cancellations, is_cancellation
-from zenmesh.agent.errors import Failed, Interrupted, is_storable, unwrap_group
+from zenmesh.agent.errors import Failed, Interrupted, is_group, is_storable, unwrap_group
 from zenmesh.agent.replay import history
 from zenmesh.agent.replay.causes import FailureCauses
 from zenmesh.agent.replay.delivery import Turn, Turns
 from zenmesh.agent.replay.history import Entry, History, Key
 from zenmesh.agent.replay.history_store import HistoryStore
+from zenmesh.agent.replay.idle import current_trio_task
+from zenmesh.agent.replay.path_checks import PathChecks
+from zenmesh.agent.replay.warnings import Warnings
+from zenmesh.codes import Code, Coded, code_in
 
 _STRICT_PATIENCE = 6
-_NAMED = 3  # steps in one message
+_POLL_S = 0.05
 _WAS_CANCELLED = (
     "an earlier task with this key was cancelled, and its `on_cancel` handlers undo its steps, so it cannot be"
     " resumed: submit the task with a new key"
@@ -50,6 +54,9 @@ class Work:
     perform: Callable[[], Awaitable[Answer]]
     check: Callable[[Answer], None] = lambda stored: None  # raises if the stored step is a failure
     is_once: bool = False
+    is_question: bool = False
+    answer: str = ""  # describes the answer or the message that it waits for
+    group: str = ""  # see `Entry`
     paths: str = ""  # see `Entry`
     # Describe and repeat what a failed step has left behind in its attempt, since a replay does not run it.
     describe_traces: Callable[[], dict[str, Any]] = dict
@@ -79,20 +86,18 @@ class Replay:
         self.parked: list[Key] = []  # the steps that would start something new; () for `Task.once`
         self.function_thread = 0  # the thread that runs a synchronous function
         self.outcomes = 0  # how many the function has received, outside of steps
-        self.warnings: list[str] = []
-        self.skipped: list[str] = []  # the once-only steps that this attempt has been found to skip
         self.causes = FailureCauses()
         self.store = HistoryStore(requests, attempt.task_id, self._on_store_changed)
-        self.turns = Turns(attempt, requests, self.store, patience_s)
+        self.warnings = Warnings(attempt, requests, self.store, self.when_loaded)
+        self.checks = PathChecks(self.store, self.warnings)
+        self.turns = Turns(attempt, requests, self.store, patience_s, self.checks.report_order)
         self._attempt = attempt
         self._has_state = has_state  # the attempt has started from saved state
         # `attempt.changes` guards the fields below.
         self._uses: Counter[tuple[Key, str]] = Counter()
         self._when_loaded: list[Callable[[], None]] | None = []
         self._has_new_error = False
-        self._asked: set[str] = set()
-        self._unasked: set[str] = set()  # the started once-only steps that this attempt has not asked for
-        self._unasked_earlier: set[str] = set()  # the same for those of failed tries
+        self._polls_left = patience_s / _POLL_S  # see `_await_replaced_call`
 
     @property
     def history(self) -> History:
@@ -114,6 +119,15 @@ class Replay:
         scope = _SCOPE.get()
         return scope.key if scope is not None and scope.replay is self else ()
 
+    def enter_function(self) -> None:
+        """Mark the caller's context as that of the async function, whose coroutines all inherit it."""
+        _SCOPE.set(_Scope(self, (), []))
+        self.turns.trio_task = current_trio_task()
+
+    def _is_around(self, key: Key, context: Context) -> bool:
+        scope = context.get(_SCOPE)
+        return scope is not None and scope.replay is self and scope.key != key and scope.key == key[: len(scope.key)]
+
     def when_loaded(self, callback: Callable[[], None]) -> None:
         """Start loading the history, and call `callback` with the task's lock once that is done."""
         with self._attempt.changes:
@@ -131,8 +145,10 @@ class Replay:
 
     async def prepare_action(self, key: str, runner: Runner) -> None:
         """Before `Task.once`, store the failures that have led to it, so that no later attempt forgets them."""
+        if self.warnings.are_fatal:  # the history may have a warning
+            await self.await_loaded(runner)
         with self._attempt.changes:
-            self._asked.add(key)
+            self.checks.asked.add(key)
             if self.history.has_unfollowed_failure and not self.is_cleanup:
                 self.store.add(Entry(history.ACTED, (*self.current_key, (key, 0)), self._list_handled()))
         await runner.wait(self._attempt.changes, lambda: self.store.flush() or self._attempt.is_stopping)
@@ -144,7 +160,8 @@ class Replay:
             raise Interrupted
         key, handling = self.current_key, self._list_handled()
         with self._attempt.changes:
-            turn = Turn((*key, (name, self._uses[key, name])), runner, blocks_loop(runner))
+            own = (*key, (name, self._uses[key, name]))
+            turn = Turn(own, runner, blocks_loop(runner), partial(self._is_around, own))
             self._uses[key, name] += 1
         with setting(_SCOPE, _Scope(self, turn.key, handling)):
             if self.is_closed:
@@ -172,17 +189,20 @@ class Replay:
             is_in_thread = (
                 turn.runner.blocks and not turn.cannot_wait and threading.get_ident() != self.function_thread
             )
-            may_be_nested = is_in_thread and len(turn.key) == 1 and self.turns.count_open() > 0
+            turn.may_be_nested = is_in_thread and len(turn.key) == 1 and self.turns.count_open() > 0
             self.turns.open(turn)
         try:
-            self.when_loaded(lambda: self._attach(turn))
+            self.when_loaded(lambda: self._attach(turn, work))
             await self.turns.await_store(turn, lambda: self._when_loaded is None)
-            start = Entry(history.STARTED, turn.key, handling, may_be_nested=may_be_nested) if work.is_once else None
+            start = None
+            if work.is_once:
+                start = Entry(history.STARTED, turn.key, handling, after=self.checks.last)
+                start.may_be_nested = turn.may_be_nested
             caught = turn.recorded.cancellations if turn.recorded else 0
             while True:
                 try:
                     await self._replay_failure(turn, work, start)
-                    return await self._obtain(turn, work, start)
+                    return await self._obtain(turn, work, start, handling)
                 except BaseException as error:  # the step's function would have caught this cancellation
                     if (caught := caught - 1) < 0 or self._attempt.is_stopping or not is_cancellation(error):
                         raise
@@ -193,12 +213,11 @@ class Replay:
         finally:
             with self._attempt.changes:
                 self.turns.close(turn)
+                self.checks.note_end(turn.key)
                 self.outcomes += len(turn.key) == 1
 
-    def _attach(self, turn: Turn) -> None:
-        self._asked.add(turn.name)
-        self._unasked.discard(turn.name)
-        self._unasked_earlier.discard(turn.name)
+    def _attach(self, turn: Turn, work: Work) -> None:
+        self.checks.note_asked(turn.key, work.group)
         self.turns.attach(turn)
 
     async def _replay_failure(self, turn: Turn, work: Work, start: Entry | None) -> None:
@@ -211,19 +230,22 @@ class Replay:
             work.restore_traces(failure.traces or {})
             await self.turns.await_cancellation(turn, failure.seconds)
             return
-        from zenmesh.agent.replay.stored_errors import find_missing_class, raise_again, rebuild_error
+        from zenmesh.agent.replay.stored_errors import find_missing_class, has_cut_text, raise_again, rebuild_error
 
         await self.turns.deliver(turn, replace(failure, key=turn.key))
         work.restore_traces(failure.traces or {})
         error = rebuild_error(failure.error or {}, turn.name, self._attempt.abort)
         if missing := find_missing_class(failure.error or {}):
-            self.warn(
-                f"step {turn.name!r} raised {missing}, which is not imported, so the replay raises its base class"
+            self._warn_of_outcome(
+                turn, f"raised {missing}, which is not imported, so the replay raises its base class"
             )
+        if has_cut_text(error, failure.error or {}) or (failure.traces or {}).get("is_cut"):
+            self._warn_of_outcome(turn, "failed with too much data to store. Catch the exception inside the step")
+        self._check_skipped(turn)
         self.causes.note(error, [*failure.raised, turn.name])
         raise_again(error)
 
-    async def _obtain(self, turn: Turn, work: Work, start: Entry | None) -> Answer:
+    async def _obtain(self, turn: Turn, work: Work, start: Entry | None, handling: list[str]) -> Answer:
         """Return the step's stored result, or perform the step."""
         index, outside, cancellations = None, sys.exc_info()[1], count_cancellations()
         try:
@@ -231,7 +253,7 @@ class Replay:
                 index = stored.get("index", 0)
                 self._note_found(turn, start)
             else:
-                await self._begin(turn, start)
+                await self._begin(turn, work, start, handling)
                 stored = await work.perform()
             work.check(stored)
         except Exception as error:
@@ -240,33 +262,76 @@ class Replay:
             if not attempt.is_stopping or (work.is_once and not (attempt.is_unwinding or attempt.has_ended)):
                 entry = self._describe_error(turn, work, error, outside)
                 entry.cancellations = count_cancellations() - cancellations
-                await self.turns.deliver(turn, entry, index)
+                await self._deliver(turn, entry, index)
             raise
         entry = Entry(history.OK, turn.key, paths=work.paths, cancellations=count_cancellations() - cancellations)
-        await self.turns.deliver(turn, entry, index)
+        entry.is_answer = work.is_question
+        await self._deliver(turn, entry, index)
+        if index is not None:
+            self._check_skipped(turn)
+        with self._attempt.changes:
+            if work.answer:
+                self.checks.check_answer(turn.key, work.answer)
+            elif not turn.may_be_nested:
+                self.checks.note_result(turn.key)
+            self._check_stopped()
         return stored
+
+    async def _deliver(self, turn: Turn, outcome: Entry, index: int | None) -> None:
+        if turn.recorded is not None and turn.recorded.kind == history.UNSTORED != outcome.kind:
+            problem = "first raised an error that is not stored, such as UnknownOutcome, and now has another outcome"
+            self._warn_of_outcome(turn, f"{problem}. Let such errors fail the task")
+        await self.turns.deliver(turn, outcome, index)
+
+    def _warn_of_outcome(self, turn: Turn, problem: str) -> None:
+        self.warn(Coded(Code.OUTCOME_CHANGED, f"step {turn.name!r} {problem}"))
+        self._check_stopped()
+
+    def _check_skipped(self, turn: Turn) -> None:
+        with self._attempt.changes:
+            self.checks.check_skipped_step(turn.name)
+            self._check_stopped()
+
+    def _check_stopped(self) -> None:
+        if self.warnings.has_stopped:
+            self._attempt.check()
 
     def _note_found(self, turn: Turn, start: Entry | None) -> None:
         with self._attempt.changes:
-            for inner in self.turns.drop_inside(turn):
-                self._unasked.discard(inner.name)
+            self.checks.note_skipped(self.turns.drop_inside(turn))
             self._add_start(start, is_derivable=True)
 
-    async def _begin(self, turn: Turn, start: Entry | None) -> None:
-        """Wait until a step may start. A once-only step is first recorded as started."""
+    async def _begin(self, turn: Turn, work: Work, start: Entry | None, handling: list[str]) -> None:
+        """Wait until a step may start. A call or a once-only step is first recorded as started."""
         await self.turns.hold(turn)
-        is_new = turn.name not in self.history.started
+        checks, is_new = self.checks, turn.name not in self.history.started
         if self.is_cleanup and (start is None or is_new):  # otherwise, it only finds out what has happened
             await self.park(turn.runner)
-        if start is not None:
-            with self._attempt.changes:
-                if is_new:
-                    self.check_path(f"before it starts {turn.name!r}")
-                self._attempt.check()
-                self._add_start(start, is_derivable=False)
-                self._warn_of_repeats()
-                required = self.store.required
+        if work.group:
+            await self._await_replaced_call(turn, work.group)
+        with self._attempt.changes:
+            checks.check_rerun(turn.key)
+            if start is not None and is_new:
+                checks.check_actions(is_strict=self.is_strict)
+                checks.check_new_action(turn.name)
+            if work.group and not turn.may_be_nested:
+                checks.record_call(turn.key, work.group, handling)
+            if work.answer:
+                checks.record_wait(turn.key)
+            self._attempt.check()
+            self._add_start(start, is_derivable=False)
+            required = self.store.required
+        if start is not None or work.group or work.answer:
             await self.turns.await_store(turn, lambda: self.store.stored >= required)
+
+    async def _await_replaced_call(self, turn: Turn, group: str) -> None:
+        """Before a call is reported as replaced, give another coroutine the time to ask for it."""
+        while self._polls_left > 0 and not turn.runner.blocks:
+            with self._attempt.changes:
+                if self.checks.find_replaced(turn.key, group) is None:
+                    return
+            await self._attempt.wait(Signal(), turn.runner, _POLL_S)
+            self._polls_left -= 1
 
     def _add_start(self, start: Entry | None, *, is_derivable: bool) -> None:
         with self._attempt.changes:
@@ -292,13 +357,15 @@ class Replay:
         likely, certain = self.causes.of(error, outside)
         entry = Entry(kind, key, likely, raised=certain)
         if self.history.has_entries_in(key):
-            entry.is_strict = self.is_strict
+            entry.is_strict, entry.is_batch, entry.keeps_answered = self.is_strict, is_group(error), True
             entry.is_cautious = self.is_strict or isinstance(error, TimeoutError)
-            entry.unreached = [] if self._has_state else sorted(set(self.history.followers.values()) - self._asked)
+            if not self._has_state:
+                entry.unreached = sorted(set(self.history.followers.values()) - self.checks.asked)
         return entry
 
     def _record_cancellation(self, turn: Turn, work: Work, error: BaseException) -> None:
         self.causes.note(error, [turn.name])
+        self.checks.note_cancelled(turn.key)
         if turn.recorded is None or turn.recorded.kind != history.CANCELLED:
             seconds = round(time.monotonic() - turn.began, 3)
             entry = Entry(history.CANCELLED, turn.key, traces=work.describe_traces(), seconds=seconds)
@@ -310,6 +377,7 @@ class Replay:
         if self.store.is_loaded and (callbacks := self._when_loaded) is not None:
             self._begin_replay()
             self._when_loaded = None
+            self.warnings.repeat_earlier()
             for callback in callbacks:
                 callback()
         self.turns.on_store_changed()
@@ -324,10 +392,9 @@ class Replay:
             self.store.add(Entry(history.RESUMED, is_cautious=self.is_strict), is_derivable=True)
         # A cleanup runs no step's function.
         self.turns.begin([one for one in self.history.ordered.values() if not (self.is_cleanup and one.key[1:])])
-        self._unasked = {name for name, key in self.history.started.items() if not (self.is_cleanup and key[1:])}
-        if self.is_strict and self._unasked:  # giving up on a slow branch would fail the task
+        self.checks.begin(has_state=self._has_state, is_cleanup=self.is_cleanup)
+        if self.is_strict and self.checks.expects_actions:  # giving up on a slow branch would fail the task
             self.turns.patience_s *= _STRICT_PATIENCE
-        self._unasked_earlier = set() if self._has_state else set(self.history.completed_earlier)
 
     def note_save(self) -> None:
         """Record a call of `Task.save`, whose state may make a later attempt skip the failures so far."""
@@ -335,37 +402,21 @@ class Replay:
             if self.history.has_unsaved_failure:
                 self.store.add(Entry(history.SAVED))
 
-    def check_path(self, when: str) -> None:
-        """Report the once-only steps that an earlier attempt has started, and that this attempt has skipped."""
-        if not self._unasked:
-            return
-        self.skipped += (skipped := sorted(self._unasked))
-        self._unasked.clear()
-        problem = (
-            f"the task has taken a different path: it skipped {_list(skipped)}, which an earlier attempt started"
-        )
-        if self.is_strict:
-            advice = "Restore the code that leads there and retry the task, or submit it with a new key"
-            self._attempt.abort(Failed(f"{problem}. It was stopped {when}. {advice}", retry=False))
-        else:
-            self.warn(problem)
+    def note_change(self, what: str) -> None:
+        """Record that the current step has changed something outside itself, which a replay will not repeat."""
+        with self._attempt.changes:
+            if self.store.is_loaded and self.current_key[-1][0] not in self.history.changes:
+                self.store.note(Entry(history.CHANGED, self.current_key, group=what))
 
     def check_result(self) -> None:
         """Check the path of a function that has returned."""
         with self._attempt.changes:
-            if self.is_cleanup:
-                return
-            self.check_path("before its result")
-            self._warn_of_repeats()
-            if skipped := sorted(self._unasked_earlier):
-                self.warn(f"this retry has skipped {_list(skipped)}, which an earlier attempt completed")
+            if not self.is_cleanup:
+                self.checks.check_result(is_strict=self.is_strict)
 
-    def _warn_of_repeats(self) -> None:
-        for step, action in self.history.repeated.items():
-            self.warn(
-                f"a retry has run the once-only step {step!r} again, although its failure had started {action!r}:"
-                " if one replaces the other, both may have taken effect"
-            )
+    def is_stored(self) -> bool:
+        """Return True if the borrower has all that a later attempt needs, and the warnings. Requires the lock."""
+        return self.store.flush() and not self.warnings.unconfirmed
 
     def record_end(self, error: BaseException) -> BaseException:
         """Record why the function has no result, and return the exception that fails the task.
@@ -378,7 +429,7 @@ class Replay:
                 return error
             # A framework may have replaced `Interrupted` with an exception of its own.
             was_interrupted = attempt.is_unwinding or any(isinstance(one, Interrupted) for one in leaves)
-            if self.is_strict and self.skipped:
+            if self.warnings.has_stopped:
                 self.store.add(Entry(history.DIVERGED))
             elif not attempt.is_dismissed or (attempt.is_failed_by_node and not was_interrupted):
                 entry = self._describe_end(history.FAILED, (), error, None)
@@ -392,13 +443,9 @@ class Replay:
                 self.store.add(Entry(history.STOPPED))
         return error
 
-    def warn(self, text: str) -> None:
-        """Add a warning to the task's output, and to the task itself when it succeeds."""
-        if text in self.warnings:
-            return
-        self.warnings.append(text)
-        with suppress(Exception):  # the function may have closed or replaced sys.stderr
-            sys.stderr.write(f"warning: {text}\n")
+    def warn(self, warning: str, *, is_lasting: bool = False) -> None:
+        """Add a warning to the task. See `Warnings.issue`."""
+        self.warnings.issue(Coded(code_in(warning) or Code.OUTCOME_CHANGED, warning), is_lasting=is_lasting)
 
 
 def _refuse_retry(fallback: history.Fallback, error: BaseException) -> Failed:
@@ -411,8 +458,3 @@ def _refuse_retry(fallback: history.Fallback, error: BaseException) -> Failed:
     )
     failure.__cause__ = error
     return failure
-
-
-def _list(names: list[str]) -> str:
-    more = f" and {len(names) - _NAMED} more" if names[_NAMED:] else ""
-    return f"the once-only step{'s' if names[1:] else ''} {', '.join(map(repr, names[:_NAMED]))}{more}"

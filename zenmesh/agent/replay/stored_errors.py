@@ -40,7 +40,17 @@ def describe_error(error: BaseException, outside: BaseException | None = None) -
     for limit in (_MAX_BYTES // 4, 2048, 64):
         if size_of(stored := _Describer(limit, outside).describe(error)) <= _MAX_BYTES:
             return stored
-    return {"classes": _name_classes(error), "text": text_of(error)[:_MAX_TEXT], "lost": ["args"]}
+    return {"classes": _name_classes(error), "lost": ["args"], **_describe_text(error, _MAX_TEXT)}
+
+
+def _describe_text(error: BaseException, limit: int) -> Stored:
+    text = text_of(error)
+    return {"text": text[:limit], "is_cut": True} if text[limit:] else {"text": text}
+
+
+def has_cut_text(error: Exception, stored: Stored) -> bool:
+    """Return True if a rebuilt exception has only the beginning of the original's message."""
+    return bool(stored.get("is_cut")) and text_of(error) == stored.get("text")
 
 
 def rebuild_error(stored: Stored, step: str, on_lost: OnLost) -> Exception:
@@ -93,7 +103,7 @@ class _Describer:
             self._enclosing.pop()
 
     def _describe(self, error: Exception) -> Stored:
-        stored: Stored = {"classes": _name_classes(error), "text": text_of(error)[: min(self._limit, _MAX_TEXT)]}
+        stored: Stored = {"classes": _name_classes(error), **_describe_text(error, min(self._limit, _MAX_TEXT))}
         state = {name: value for name, value in read_state(error).items() if name not in _IGNORED}
         if is_group(error):
             stored["group"] = [error.message, list(map(self.describe, error.exceptions))]  # type: ignore[attr-defined]

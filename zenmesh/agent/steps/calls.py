@@ -83,7 +83,8 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
     failure = None
     with context.names.claim(call.name or names) as name, context.suspension.working(name):
         subtask = _Subtask(context, name, call.type, arguments, runner)
-        work = Work(look_up=subtask.look_up, perform=partial(subtask.run, details), check=subtask.check)
+        perform, group = partial(subtask.run, details), f"call to {call.type!r}"
+        work = Work(look_up=subtask.look_up, perform=perform, check=subtask.check, group=group)
         try:
             stored = await context.replay.run(name, runner, work)
         except TaskFailed as error:  # the name stays reserved, so that the same call starts a new subtask

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.step_requests import MAX_RESULT, MAX_SMALL, StepRequests
 from zenmesh.agent.attempt.stream import Recording, Stream
 from zenmesh.agent.attempt.suspension import Suspension
+from zenmesh.agent.replay.history import Key
 from zenmesh.agent.replay.replay import Replay
 from zenmesh.agent.steps.name_claims import StepNames
 from zenmesh.agent.steps.once import OnceActions
@@ -39,6 +41,7 @@ class TaskContext:
         self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised
         self.has_unordered_result = False  # the function has received a result that its history lacks
         self.show_session_state: Callable[[], str] = str
+        self.state_uses: Counter[Key] = Counter()  # how often each step has used `session.state`; () is the function
 
     def _may_suspend(self) -> bool:
-        return not self.once.in_progress and self.replay.store.flush()
+        return not self.once.in_progress and self.replay.is_stored()

@@ -16,6 +16,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Literal
 
 from zenmesh.agent.attempt.step_requests import Answer
@@ -25,11 +26,13 @@ from zenmesh.agent.conversion.typed_json import InvalidValue, read_answer
 from zenmesh.agent.errors import Failed, MessageTimeout, unstored
 from zenmesh.agent.replay.history import OK
 from zenmesh.agent.replay.replay import Work, requires_history
+from zenmesh.agent.steps.abandoned import watch_receiver
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.questions import MAX_TIMEOUT_S, describe_type
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.watch import Watch
 from zenmesh.agent_contract import FROM_CALLER, INVALID_MESSAGE_NAME, MESSAGE_NAME, TIMER, message_step, receipt_step
+from zenmesh.codes import Code, Coded
 from zenmesh.tracing.spans import span
 
 _SHORTEST_S = 0.001
@@ -89,10 +92,19 @@ class Inbox:
         self._refuse_in_step(runner)
         with self._enqueued(name, message_type, limit, runner) as call, span("receive", {}):
             with context.suspension.working(call.step):
-                work = Work(look_up=call.look_up, perform=call.wait, check=call.check)
+                work = Work(look_up=call.look_up, perform=call.wait, check=call.check, answer=f"the message {name!r}")
                 await context.replay.run(call.step, runner, work)
             self._take(call)
+            if not runner.blocks:
+                watch_receiver(len(self._queues[name].waiting) > 1, partial(self._warn_of_ignored, name))
             return call.value
+
+    def _warn_of_ignored(self, name: str) -> None:
+        text = (
+            f"a message {name!r} was taken by a `receive` that nothing was waiting for. Cancel a `receive` that has"
+            " lost a race, or wait for the same one again"
+        )
+        self._context.replay.warn(Coded(Code.MESSAGE_IGNORED, text))
 
     def _stored_name(self, name: str, sender: Sender | None) -> str:
         if sender not in ("caller", "owner", None):
@@ -303,7 +315,9 @@ class _Receive:
             raise unstored(Failed(why, retry=False))
         fields = {"value": problem, "kind": "history", "failed": True}
         await self._context.requests.put(self.receipt, fields, self._runner)
-        self._context.replay.warn(f"{what} was skipped, because it is invalid: {problem}")
+        self._context.replay.warn(
+            Coded(Code.MESSAGE_SKIPPED, f"{what} was skipped, because it is invalid: {problem}")
+        )
         return False
 
 

@@ -41,7 +41,8 @@ async def ask(
         raise ValueError(f'`to` must be "caller" or None, not {to!r}')
     name = name or f"{' '.join(text.split())[:60]} ({_hash([*_identity(text, to), *ENCLOSING_STEPS.get()])})"
     question = _Question(context, name, text, answer_type, limit, to, runner)
-    work = Work(look_up=question.look_up, perform=question.ask, check=question.check)
+    work = Work(look_up=question.look_up, perform=question.ask, check=question.check, is_question=True)
+    work.answer = f"the answer to {name!r}"
     advice = "this task has already asked this question: to ask it again, pass a different `name`"
     with context.names.claim(name, advice), context.suspension.working(name), span("ask", {}):
         try:

@@ -104,6 +104,16 @@ def fingerprint_arguments(args: tuple[object, ...], directories: Mapping[str, Pa
     return Fingerprint(data, _hash(args, describe_relative, True)[:16] if len(others) > len(opaque) else "", opaque)
 
 
+def has_changed(args: tuple[object, ...], before: Fingerprint) -> bool:
+    """Return True if the data in a step's arguments no longer matches their fingerprint."""
+    if all(value is None or isinstance(value, (str, bytes, int, float)) for value in args):
+        return False
+    try:
+        return hash_arguments(args) != before.data
+    except RuntimeError:  # another thread is changing a dictionary
+        return True
+
+
 def _describe_path(value: object) -> str:
     return repr(os.fspath(value)) if isinstance(value, os.PathLike) else "?"
 
@@ -127,8 +137,10 @@ def _canonical(
         return value.hex()
     if isinstance(value, os.PathLike):
         return describe_other(value)
-    if id(value) in enclosing or len(enclosing) > _MAX_DEPTH:
+    if id(value) in enclosing:
         return "?"
+    if len(enclosing) > _MAX_DEPTH:
+        return describe_other(value)
     enclosing = (*enclosing, id(value))
     describe = partial(_canonical, enclosing=enclosing, describe_other=describe_other, with_defaults=with_defaults)
     if isinstance(value, (list, tuple)):

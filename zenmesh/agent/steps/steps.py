@@ -19,7 +19,13 @@ from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, is_storabl
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.once import refuse_generator
-from zenmesh.agent.steps.step_inspection import Fingerprint, fingerprint_arguments, hash_arguments, result_type_of
+from zenmesh.agent.steps.step_inspection import (
+    Fingerprint,
+    fingerprint_arguments,
+    has_changed,
+    hash_arguments,
+    result_type_of,
+)
 from zenmesh.agent.steps.step_results import (
     INEXACT,
     WITH_WRITES,
@@ -31,6 +37,7 @@ from zenmesh.agent.steps.step_results import (
     split_value,
 )
 from zenmesh.agent.steps.timers import wait_durably
+from zenmesh.codes import Code, Coded
 
 _FIRST_BACKOFF_S = 1.0
 _LONGEST_BACKOFF_S = 60.0
@@ -51,6 +58,7 @@ class Step(NamedTuple):
     result_type: Any = Any
     retries: int = 0
     keeps_result: bool = True  # otherwise, only its completion is stored
+    group: str = ""  # describes the steps that can take each other's place, such as the requests to one model
 
 
 async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
@@ -114,6 +122,7 @@ class _Use:
             look_up=self._look_up_action if step.once else self._look_up,
             perform=self._act if step.once else self._compute,
             is_once=step.once,
+            group=step.group,
             describe_traces=self._describe_traces,
             restore_traces=self._restore_traces,
         )
@@ -152,10 +161,12 @@ class _Use:
         step, kind = self._step, stored.get("kind", "step")
         check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", self._fingerprint.data)
         if (paths := split_arguments(stored)[1]) and paths != self._fingerprint.paths:
-            self._context.replay.warn(
+            text = (
                 f"step {step.name!r} has returned the result that an earlier attempt stored for a different path."
                 " Choose the path in a step of its own, so that it is the same in every attempt"
             )
+            self._context.replay.warn(Coded(Code.OUTCOME_CHANGED, text))
+            self._context.attempt.check()
         result, writes = split_value(stored)
         if not self._recording.writes:  # each attempt's stream starts empty
             for value in writes:
@@ -189,7 +200,8 @@ class _Use:
 
     def _describe_traces(self) -> dict[str, Any]:
         traces = {"names": self._context.names.generated_in(self._step.name), "writes": self._recording.values}
-        return {name: items for name, items in traces.items() if items and size_of(items) <= _MAX_TRACES // 2}
+        kept = {name: items for name, items in traces.items() if items and size_of(items) <= _MAX_TRACES // 2}
+        return {**kept, "is_cut": True} if traces["names"] and "names" not in kept else kept
 
     def _restore_traces(self, traces: dict[str, Any]) -> None:
         self._context.names.reserve_generated(traces.get("names", ()))
@@ -207,15 +219,24 @@ class _Use:
 
     async def _call(self, function: Callable[..., object]) -> object:
         context, step = self._context, self._step
-        state = context.show_session_state()
+        state, uses = context.show_session_state(), context.state_uses[()]
         try:
             async with context.hooks.running_step(step.name, self._runner, once=step.once):
                 result = await _within(step, self._runner.resolve(function(*step.args)))
         finally:
-            # A concurrent branch may change the state after one of its own steps.
-            is_alone = context.replay.outcomes == self._outcomes
-            self._has_changed_state = is_alone and context.show_session_state() != state
+            self._note_changes(state, uses)
         return context.suspension.accept_result(result if step.keeps_result else None)
+
+    def _note_changes(self, state: str, uses: int) -> None:
+        """Look for what the step's function has changed. The arguments are from before it was called."""
+        context, replay = self._context, self._context.replay
+        if has_changed(self._step.args, self._fingerprint):
+            replay.note_change("its arguments")
+        if context.show_session_state() != state:
+            # Otherwise, a concurrent branch may have made the change.
+            self._has_changed_state = replay.outcomes == self._outcomes and context.state_uses[()] == uses
+            if not self._has_changed_state and context.state_uses[replay.current_key]:
+                replay.note_change("the session's state, or read it while other code changed it")
 
     def _describe(self, describe: Callable[..., Answer], result: object) -> Answer:
         data, paths, _ = self._fingerprint
@@ -253,6 +274,10 @@ class _Use:
             raise Interrupted
         if self._has_changed_state:  # if the result were stored, a retry would succeed without the change
             raise Interrupted
+        if self._step.name in context.replay.history.changes:  # a replay that finds the result must know that too
+            await runner.wait(
+                context.attempt.changes, lambda: context.replay.is_stored() or context.attempt.is_stopping
+            )
         return await context.requests.put(self._stored_as, self._describe(describe_result, result), runner)
 
     # a once-only step

@@ -1,4 +1,4 @@
-"""Random programs, interrupted at every point, never act on a decision in two ways."""
+"""Random programs, interrupted at every point, never act on a decision in two ways without a warning."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from tests.support.generated_workers import (
     find_contradiction,
     generate,
 )
+from tests.support.rule_breaking_workers import MISTAKES, RuleBreaker, answer_or_pay, find_harm, generate_with
 from zenmesh.agent import agent
 from zenmesh.testing import attempts
 
@@ -26,7 +27,7 @@ from zenmesh.testing import attempts
 def check_program(seed: int, loop: str, kinds: list[str]) -> None:
     program, ledger = generate(seed, kinds), Ledger()
 
-    @agent(loop=loop, strict=True)
+    @agent(loop=loop, on_warning="fail")
     async def worker(task):
         return await Interpreter(task, ledger, seed).run(program)
 
@@ -48,6 +49,7 @@ def check_program(seed: int, loop: str, kinds: list[str]) -> None:
         ledger = Ledger()
         run = (execution := attempts.Execution(submission, crash, crashes)).execute()
         assert not (problem := find_contradiction(ledger, run.result)), f"seed {seed}, {crash}: {problem}"
+        assert run.warnings == [], f"seed {seed}, {crash}"
         return execution
 
     crashes = list(dict.fromkeys(execute().possible_crashes))
@@ -90,3 +92,37 @@ def test_a_program_takes_one_path_under_asyncio(seed: int, monkeypatch) -> None:
 @pytest.mark.parametrize("seed", seeds(0, 4, 100))
 def test_a_program_takes_one_path_under_trio(seed: int) -> None:
     check_program(1000 + seed, "trio", LEAVES + SINCE_0_10 + 3 * ANY_LOOP)
+
+
+@pytest.mark.parametrize("options", [{}, {"strict": True}, {"on_warning": "fail"}], ids=["plain", "strict", "fail"])
+@pytest.mark.parametrize("seed", seeds(0, len(MISTAKES), 100))
+def test_a_program_that_breaks_the_rules_is_stopped_or_gets_a_warning(seed: int, options: dict, monkeypatch) -> None:
+    monkeypatch.setattr(attempts._TestHooks, "patience_s", 0.03)
+    mistakes = [MISTAKES[seed % len(MISTAKES)], *random.Random(seed).sample(MISTAKES, seed >= len(MISTAKES))]
+    program, ledger, shown = generate_with(seed, mistakes, ["step", "once", "call", "retry loop"]), Ledger(), {}
+
+    @agent(**options)
+    async def worker(task):
+        return await RuleBreaker(task, ledger, seed, shown).run(program)
+
+    def answer(text: str) -> str:
+        if text in shown:
+            ledger.add("decided", *shown[text])
+        return "yes"
+
+    given = {"input": {}, "saved": None, "files": {}, "after": (), "key": "test", "max_steps": 1000, "retries": 3}
+    agents = {"other": lambda given: answer_or_pay(ledger, seed, given)}
+    submission = attempts.Submission(agent=worker, allow=Exception, agents=agents, answers=answer, **given)
+
+    def execute(crash=None, crashes=()):
+        nonlocal ledger
+        ledger = Ledger()
+        run = (execution := attempts.Execution(submission, crash, crashes)).execute()
+        harm = find_harm(ledger, has_succeeded=run.error is None)
+        assert not harm or (run.warnings and "on_warning" not in options), f"seed {seed}, {crash}: {harm}"
+        assert run.warnings or crash, "the program has broken no rule"
+        return execution
+
+    crashes = list(dict.fromkeys(execute().possible_crashes))
+    for crash in random.Random(seed).sample(crashes, min(len(crashes), 12)):
+        execute(crash, crashes)

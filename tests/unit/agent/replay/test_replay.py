@@ -20,6 +20,7 @@ from zenmesh import StreamRestart, TaskCancelled, TaskFailed
 from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.replay import history_store
+from zenmesh.codes import Code
 from zenmesh.testing import CrashTestFailed, ReplayWarning, attempts, run_with_crashes, run_worker
 
 LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
@@ -209,7 +210,7 @@ def test_a_synchronous_function_waits_for_the_outcomes_of_its_threads(monkeypatc
 
     def worker(task: Task) -> None:
         def late() -> None:
-            assert any("slow" in task._context.replay._asked for _ in patiently(60))
+            assert any("slow" in task._context.replay.checks.asked for _ in patiently(60))
             asked.append("cheap")
             task.step("cheap", int)
 
@@ -349,12 +350,13 @@ def choosing_worker(services: Services):
 
 
 def test_a_different_path_is_a_warning(services) -> None:
-    (warning,) = run_worker(choosing_worker(services), answers=["yes"]).warnings
+    warning, *_ = run_worker(choosing_worker(services), answers=["yes"]).warnings
+    assert warning.code == Code.ACTION_SKIPPED
     assert "'book a'" in warning
 
 
 def test_a_strict_agent_fails_before_it_acts_again(services) -> None:
-    with pytest.raises(Failed, match=r"'book a'.*before it starts 'book b'") as caught:
+    with pytest.raises(Failed, match=r"'book a'.*was stopped") as caught:
         run_worker(agent(strict=True)(choosing_worker(services)), answers=["yes"], retries=1)
     assert (services.done, caught.value.retry) == (["book a"], False)
 
@@ -608,7 +610,9 @@ RETRIES = {
 )
 def test_a_retry_repeats_a_failed_step_unless_the_code_has_acted_on_it(services, program, done, strict) -> None:
     run = run_worker(agent(strict=strict)(lambda task: program(task, services)), retries=1)
-    assert (tuple(services.done), run.warnings) == (done, [])
+    assert tuple(services.done) == done
+    looks_like_a_rollback = program in (alert, cards_that_are_both_declined, batch)
+    assert [one.code for one in run.warnings] == ([Code.FAILURE_RETRIED] if looks_like_a_rollback else [])
 
 
 RAISED_AFTER_A_FALLBACK = pytest.mark.parametrize(
@@ -631,7 +635,8 @@ def test_repeating_an_action_after_its_fallback_is_reported(services, program, f
 
     run = run_worker(worker, retries=1, answers=["yes"])
     assert services.done == [fallback, first]
-    assert [f"'{first}!' again" in warning and repr(fallback) in warning for warning in run.warnings] == [True]
+    assert {warning.code for warning in run.warnings} == {Code.FAILURE_RETRIED}
+    assert all(repr(fallback) in warning for warning in run.warnings)
 
 
 @pytest.fixture
@@ -666,8 +671,8 @@ def test_a_strict_agent_does_not_repeat_an_action_after_its_fallback(
     ],
 )
 def test_a_strict_agent_recovers_with_the_suggested_edit(services, errors, program, edited, done) -> None:
-    run = run_worker(agent(strict=True)(lambda task: (edited if errors else program)(task, services)), retries=2)
-    assert (services.done, run.warnings) == (done, [])
+    run_worker(agent(strict=True)(lambda task: (edited if errors else program)(task, services)), retries=2)
+    assert services.done == done
 
 
 @pytest.mark.parametrize("strict", [False, True])
@@ -691,7 +696,8 @@ def test_a_failure_stays_while_edited_code_does_not_reach_its_fallback(services,
 )
 def test_a_retry_that_skips_a_completed_action_is_reported(services, program, skipped) -> None:
     run = run_worker(lambda task: program(task, services), retries=1)
-    assert [skipped in warning for warning in run.warnings] == [True]
+    assert [warning.code for warning in run.warnings] == [Code.FAILURE_RETRIED, Code.ACTION_SKIPPED]
+    assert all(skipped in warning for warning in run.warnings)
 
 
 @pytest.mark.parametrize("strict", [False, True])

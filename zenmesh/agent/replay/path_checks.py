@@ -1,0 +1,197 @@
+"""Compares the steps that an attempt asks for with those in its history, and warns where they differ.
+
+Code may skip a step or add one: for example, it logs in only once per process. It has taken a different path if it
+skips a once-only step, or if something new takes the place of something recorded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from zenmesh.agent.replay import history
+from zenmesh.agent.replay.history import Entry, History, Key, Scope, scope_of
+from zenmesh.agent.replay.history_store import HistoryStore
+from zenmesh.agent.replay.warnings import Warnings
+from zenmesh.codes import Code, Coded
+
+_NAMED = 3  # steps in one message
+_DECIDE_IN_STEPS = "Compute whatever varies, such as the time, in a step"
+
+
+class PathChecks:
+    """The checks of one attempt. `attempt.changes` guards them, and they require a loaded history."""
+
+    def __init__(self, store: HistoryStore, warnings: Warnings) -> None:
+        self.skipped: list[str] = []  # the once-only steps that this attempt has been found to skip
+        self.asked: set[str] = set()
+        self.last = ""  # the step whose outcome the function has received last
+        self._store = store
+        self._warnings = warnings
+        self._unasked: set[str] = set()  # the started once-only steps that this attempt has not asked for
+        self._unasked_earlier: set[str] = set()  # the same for those of failed tries
+        self._calls: dict[Scope, dict[str, dict[str, None]]] = {}  # the same for calls, by scope and group
+        self._extended: set[str] = set()  # the groups in which the function has made a new call
+        self._received: set[str] = set()
+        self._cancelled: set[str] = set()
+        self._fresh: dict[Scope, dict[str, None]] = {}  # the results received that no question has followed yet
+        self._expected: set[str] = set()  # the results that preceded a used answer, and have not been received
+
+    @property
+    def _history(self) -> History:
+        return self._store.history
+
+    @property
+    def expects_actions(self) -> bool:
+        return bool(self._unasked)
+
+    def begin(self, *, has_state: bool, is_cleanup: bool) -> None:
+        """An attempt that starts from saved state skips an unknown number of steps. A cleanup runs no step."""
+        self._unasked = {name for name, key in self._history.started.items() if not (is_cleanup and key[1:])}
+        if not has_state:
+            self._unasked_earlier = set(self._history.completed_earlier)
+            for name, call in self._history.calls.items():
+                self._calls.setdefault(scope_of(call.key), {}).setdefault(call.group, {})[name] = None
+
+    # what the function does
+
+    def note_asked(self, key: Key, group: str) -> None:
+        self.asked.add(name := key[-1][0])
+        self._unasked.discard(name)
+        self._unasked_earlier.discard(name)
+        self._calls.get(scope_of(key), {}).get(group, {}).pop(name, None)
+
+    def note_skipped(self, inner: Iterable[Entry]) -> None:
+        """These entries belong to a step whose stored result was found."""
+        self._unasked.difference_update(entry.name for entry in inner)
+
+    def note_result(self, key: Key) -> None:
+        self._received.add(name := key[-1][0])
+        self._expected.discard(name)
+        if name not in self._history.answered_after:
+            self._fresh.setdefault(scope_of(key), {})[name] = None
+
+    def note_cancelled(self, key: Key) -> None:
+        self._cancelled.add(key[-1][0])
+
+    def note_end(self, key: Key) -> None:
+        self.last = key[-1][0]
+        self._calls.pop(inside := (*scope_of(key), self.last), None)
+        self._fresh.pop(inside, None)
+
+    # once-only steps
+
+    def check_actions(self, *, is_strict: bool) -> None:
+        """Report the once-only steps that an earlier attempt has started, and that this attempt has skipped."""
+        if not self._unasked:
+            return
+        self.skipped += (skipped := sorted(self._unasked))
+        self._unasked.clear()
+        text = f"the task has taken a different path: it skipped {_list(skipped)}, which an earlier attempt started"
+        self._warn(Code.ACTION_SKIPPED, f"{text}. {_DECIDE_IN_STEPS}", is_fatal=is_strict)
+
+    def check_new_action(self, name: str) -> None:
+        """Before a once-only step starts in a retry, report those that it may replace."""
+        if name not in self._history.once_only and any(map(self._is_due, self._unasked_earlier)):
+            self._report_earlier_actions()
+
+    def _report_earlier_actions(self) -> None:
+        if skipped := sorted(self._unasked_earlier):
+            text = f"this retry has skipped {_list(skipped)}, which an earlier attempt completed"
+            self._warn(Code.ACTION_SKIPPED, f"{text}. {_DECIDE_IN_STEPS}")
+
+    def _is_due(self, name: str) -> bool:
+        """Return False for a step that a retry may ask for later, after the work that has failed before it."""
+        return name not in self._history.deferred or self._history.after.get(name) == self.last
+
+    # calls and model requests
+
+    def find_replaced(self, key: Key, group: str) -> str | None:
+        """Return a recorded call that the function should have asked for before this new one."""
+        if key[-1][0] in self._history.calls:
+            return None
+        return next(filter(self._is_due, self._calls.get(scope_of(key), {}).get(group, ())), None)
+
+    def record_call(self, key: Key, group: str, handling: list[str]) -> None:
+        """Check and record a call that is about to start."""
+        if key[-1][0] in self._history.calls:
+            return
+        if (replaced := self.find_replaced(key, group)) is not None:
+            del self._calls[scope_of(key)][group][replaced]
+            self._report_call(group, replaced)
+        if not self._warnings.has_stopped:
+            self._extended.add(group)
+            self._store.note(Entry(history.CALLED, key, handling, group=group, after=self.last))
+
+    def _report_call(self, group: str, replaced: str, *, is_lasting: bool = False) -> None:
+        text = (
+            f"a new {group} has taken the place of the recorded step {replaced!r}, so its input has changed between"
+            f" attempts. {_DECIDE_IN_STEPS}"
+        )
+        self._warn(Code.CALL_REPLACED, text, is_lasting=is_lasting)
+
+    # retries
+
+    def check_rerun(self, key: Key) -> None:
+        """Before a step runs, report that the function has acted on its failure, which a retry has forgotten."""
+        if (follower := self._history.acted_on(key)) is not None:
+            text = (
+                f"a retry runs the failed step {key[-1][0]!r} again, although {follower!r} has followed its failure."
+                " End a rollback or a fallback with Failed(retry=False), send an alert in an ordinary step, and"
+                " raise an ExceptionGroup to retry a batch"
+            )
+            self._warn(Code.FAILURE_RETRIED, text)
+
+    # questions and messages
+
+    def record_wait(self, key: Key) -> None:
+        """Record the results that the function has received before it waits for an answer or a message."""
+        if key[-1][0] not in self._history.preceding and (names := self._list_fresh(key)):
+            self._store.note(Entry(history.ASKED, key, names))
+            for length in range(len(key)):
+                self._fresh.pop(scope_of(key)[:length], None)
+
+    def check_answer(self, key: Key, what: str) -> None:
+        """Report an answer that follows other results than it did originally."""
+        self._expected.update(set(self._history.preceding.get(key[-1][0], ())) - self._received)
+        if cancelled := self._expected & self._cancelled:
+            self.report_order(f"it has cancelled step {min(cancelled)!r}, whose result it received before")
+        elif self._expected and self._list_fresh(key):
+            text = (
+                f"{what} is being used without step {min(self._expected)!r}, which preceded it, and after a new step"
+                f" instead, so it may refer to other data. {_DECIDE_IN_STEPS}, and do not put it in a step's name"
+            )
+            self._warn(Code.STALE_ANSWER, text)
+
+    def _list_fresh(self, key: Key) -> list[str]:
+        return [name for length in range(len(key)) for name in self._fresh.get(scope_of(key)[:length], ())]
+
+    # the rest
+
+    def report_order(self, problem: str) -> None:
+        text = (
+            f"the function may have taken a different path: {problem}. Only steps, their timeouts and named sleeps"
+            " may decide a race, so put slow work in a step"
+        )
+        self._warn(Code.ORDER_CHANGED, text, is_lasting=True)
+
+    def check_skipped_step(self, name: str) -> None:
+        """Report a change that a step has made in an earlier attempt, but not in this one."""
+        if (what := self._history.changes.get(name)) is not None:
+            text = f"step {name!r} changed {what}, and this replay has skipped it. Return the new value instead"
+            self._warn(Code.CHANGE_LOST, text)
+
+    def check_result(self, *, is_strict: bool) -> None:
+        """Check the path of a function that has returned."""
+        self.check_actions(is_strict=is_strict)
+        self._report_earlier_actions()
+        for group, names in self._calls.get((), {}).items():
+            if names and group in self._extended:
+                self._report_call(group, next(iter(names)), is_lasting=True)
+
+    def _warn(self, code: Code, text: str, *, is_lasting: bool = False, is_fatal: bool = False) -> None:
+        self._warnings.issue(Coded(code, text), is_lasting=is_lasting, is_fatal=is_fatal)
+
+
+def _list(names: list[str]) -> str:
+    more = f" and {len(names) - _NAMED} more" if names[_NAMED:] else ""
+    return f"the once-only step{'s' if names[1:] else ''} {', '.join(map(repr, names[:_NAMED]))}{more}"
