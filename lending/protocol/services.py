@@ -271,7 +271,7 @@ def build_borrower(
         *hosted,
         Cleanups(context, store, tasks, steps),
         Sessions(context, store, tasks.sessions, answers, steps),
-        Reruns(context, store, tasks, answers, submission),
+        Reruns(context, store, tasks, answers, submission, steps),
         asking,
         requesting,
         sent,

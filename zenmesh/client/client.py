@@ -316,6 +316,7 @@ class Client:
         until: datetime | timedelta | None = None,
         dry_run: bool = False,
         shared: bool | None = None,
+        accept_warnings: bool = False,
     ) -> results.Retried:
         """Run failed tasks again, as `Task.retry` does, and report what happened to each of them.
 
@@ -326,7 +327,7 @@ class Client:
         if ids is not None and fields:
             raise UsageError("specify either task IDs or filters, not both")
         chosen = finding.unresolved_ids(self._session, {**fields, "shared": shared}) if ids is None else as_list(ids)
-        return finding.retry(self._session, chosen, dry_run=dry_run)
+        return finding.retry(self._session, chosen, dry_run=dry_run, accept_warnings=accept_warnings)
 
     def questions(self, *, shared: bool | None = None, for_callers: bool = False) -> Generator[results.OpenQuestion]:
         """Yield the open questions that workers have asked with `task.ask`, oldest first.

@@ -58,18 +58,20 @@ def unresolved_ids(session: Session, fields: Mapping[str, object]) -> list[str]:
     return [row["id"] for row in matching(session, {**fields, "unresolved": True})][::-1]
 
 
-def retry(session: Session, ids: Sequence[str], *, dry_run: bool = False) -> Retried:
+def retry(session: Session, ids: Sequence[str], *, dry_run: bool = False, accept_warnings: bool = False) -> Retried:
     """Retry any number of tasks."""
     result: Retried = {"started": 0, "tasks": []}
     for start in range(0, len(ids), _MAX_RETRIED):
-        result["tasks"] += _retry_page(session, ids[start : start + _MAX_RETRIED], dry_run)
+        result["tasks"] += _retry_page(session, ids[start : start + _MAX_RETRIED], dry_run, accept_warnings)
     result["started"] = sum(row["started"] for row in result["tasks"])
     return result
 
 
-def _retry_page(session: Session, ids: Sequence[str], dry_run: bool) -> list[RetriedTask]:
+def _retry_page(session: Session, ids: Sequence[str], dry_run: bool, accept_warnings: bool) -> list[RetriedTask]:
+    options = {"accept_warnings": True} if accept_warnings else {}  # an older node refuses this field
+
     def send(tasks: Sequence[str], dry_run: bool) -> list[RetriedTask]:
-        return list(session.retry("task/retry", {"tasks": tasks, "dry_run": dry_run})["tasks"])
+        return list(session.retry("task/retry", {"tasks": tasks, "dry_run": dry_run, **options})["tasks"])
 
     try:
         return send(ids, dry_run)

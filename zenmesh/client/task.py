@@ -19,7 +19,7 @@ from zenmesh.client.target import StrPath
 from zenmesh.client.task_messages import list_messages
 from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.client.typed_values import check_result_type, load_result
-from zenmesh.codes import OF_FILES, Code, Coded, Serious, code_in, prefixed
+from zenmesh.codes import OF_FILES, OF_REPLAY, Code, Coded, Serious, code_in, prefixed
 from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.consent import CONSENT, DURABLE
 from zenmesh.common.old_sentences import note_in
@@ -102,7 +102,7 @@ class Task:
             if on_change:
                 call_back(on_change, self.info)
         for warning in warnings_in(self.info, self.id):
-            if warning.code == Code.LENDER_WARNING:  # it concerns the result, even if it is older than this handle
+            if warning.code in (Code.LENDER_WARNING, *OF_REPLAY):  # these concern the result, however old they are
                 self._warn_once(warning)
         self._warn_of_check()
         return self.info
@@ -464,14 +464,16 @@ class Task:
         is_json, chunks = read_input(self._session, self.id)
         return json.loads(b"".join(chunks)) if is_json else b"".join(chunks)
 
-    def retry(self) -> Task:
+    def retry(self, *, accept_warnings: bool = False) -> Task:
         """Run this failed or cancelled task again, and return the new task.
 
         The new task has the same key, input and options, and does not repeat finished steps or once-only actions. If
         the task has already been run again, nothing is started, and the newest task with its key is returned. Raises
         `Rejected` if the task cannot be retried.
+
+        With `accept_warnings`, the new task continues after the replay warning that has stopped this one.
         """
-        (row,) = retry(self._session, [self.id])["tasks"]
+        (row,) = retry(self._session, [self.id], accept_warnings=accept_warnings)["tasks"]
         if row["reason"]:
             raise Rejected(f"cannot retry task {self.id[:8]}: {row['reason']}")
         return Task(self._session, self._session.retry("task/show", {"task": row["retried_as"]}))

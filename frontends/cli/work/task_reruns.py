@@ -68,6 +68,9 @@ def retry(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     is_shared: shared.SharedOption = False,
+    accept_warnings: Annotated[
+        bool, typer.Option("--accept-warnings", help="Continue after the replay warnings that stopped the tasks.")
+    ] = False,
 ) -> int:
     """Run failed tasks again, without repeating their finished steps.
 
@@ -86,7 +89,7 @@ def retry(
             say(f"retrying {counted(count, 'task')}")
         elif not confirm(f"Retry {counted(count, 'task')}?"):
             raise UsageError("nothing was retried")
-    result = finding.retry(session, ids, dry_run=dry_run)
+    result = finding.retry(session, ids, dry_run=dry_run, accept_warnings=accept_warnings)
     refused = [row for row in result["tasks"] if row["reason"]]
     if as_json:
         print_json(result)

@@ -65,6 +65,16 @@ def trip(task):
     except Full:
         task.step("undo", note, task, "undo", once=True)
         raise Failed("the hotel is full", retry=False)
+
+@agent(on_warning="fail", concurrency=2)
+async def pay(task):
+    order = {"usd": 100}
+    await task.step_async("discount", lambda order: order.update(usd=90), order)
+    await task.step_async("connect", lambda: 1 / ("tried" in noted(task) or not note(task, "tried")))
+    return await task.step_async("charge", lambda: note(task, f"paid {order['usd']}"), once=True)
+
+async def checkout(task):
+    return await task.call("pay", task.input, retries=1)
 """
 
 
@@ -82,6 +92,8 @@ def federation(tmp_path_factory) -> Iterator[Federation]:
             federation["c"].lend("other", "generated:other")
             federation["b"].lend("seats", "bookings:seats", concurrency=4)
             federation["c"].lend("trip", "bookings:trip")
+            federation["b"].lend("pay", "bookings:pay")
+            federation["b"].lend("checkout", "bookings:checkout")
             yield federation
 
 
@@ -124,3 +136,19 @@ def test_a_rollback_is_permanent_even_if_the_task_is_retried(federation, tmp_pat
     assert (task.wait(PATIENCE_S)["error_code"], len(task.info["attempts"])) == ("failed_permanently", 1)
     assert task.retry().wait(PATIENCE_S)["error"] == "the hotel is full"
     assert (tmp_path / "ledger").read_text().split() == ["flight", "full", "undo"]
+
+
+@pytest.mark.parametrize(("type_", "shared"), [("pay", False), ("pay", True), ("checkout", False)])
+def test_a_person_accepts_the_warning_that_has_stopped_a_task(federation, tmp_path: Path, type_, shared) -> None:
+    ledger, node = tmp_path / "ledger", federation["a"]
+    stopped = node.submit(type_, str(ledger), retries=3, subtask_depth=1, shared=shared)
+    assert stopped.wait(PATIENCE_S)["state"] == "FAILED"
+    assert stopped.info["warning_codes"] == ["change_lost"]
+    again = stopped.retry()
+    assert again.wait(PATIENCE_S)["state"] == "FAILED"
+    assert ledger.read_text().splitlines() == ["tried"]
+
+    continued = again.retry(accept_warnings=True)
+    assert continued.result(PATIENCE_S) == "paid 100"
+    assert continued.info["warning_codes"] == ["change_lost"]
+    assert "step 'discount' changed its arguments" in continued.info["warnings"][0]

@@ -22,7 +22,11 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.obstacles import LEASE_ENDED
 from lending.protocol.borrower.scheduling.tasks import Tasks
-from lending.protocol.commands.task_commands import Id, Key
+from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
+from lending.protocol.borrower.steps.replay_warnings import list_replay_warnings
+from lending.protocol.commands.task_commands import Id, Key, TaskState
+from lending.protocol.effects.agent_io import StepResult
+from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
@@ -30,6 +34,7 @@ from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import Instant
 from zenmesh import results
+from zenmesh.agent_contract import ACCEPTED, MAX_STEPS
 from zenmesh.codes import Code, Coded
 
 MAX_RETRIED = 100  # tasks per request; each may have 1 MiB of input to read
@@ -66,19 +71,22 @@ class TaskRetry(ServiceOperation):
     """The IDs of the tasks, or prefixes of them."""
     dry_run: bool = False
     """Only report which tasks would be started."""
+    accept_warnings: bool = False
+    """Continue after the replay warnings that have stopped these tasks or their subtasks."""
 
 
 class Reruns(Service):
     """Handles `task/find`, `task/input` and `task/retry`."""
 
     def __init__(
-        self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers, submission: Submission
+        self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers, submission: Submission, steps: Steps
     ) -> None:
         self._context = context
         self._store = store
         self._tasks = tasks
         self._answers = answers
         self._submission = submission
+        self._steps = steps
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {
@@ -108,24 +116,35 @@ class Reruns(Service):
 
     def _retry(self, request_id: int, operation: TaskRetry, now: Instant, out: Outbox) -> None:
         found = {task.id: task for task in map(self._answers.find, operation.tasks)}
-        rows = [self._retry_one(task, operation.dry_run, now, out) for task in found.values()]
+        rows = [self._retry_one(task, operation, now, out) for task in found.values()]
         self._tasks.may_begin(now, out)
         result = results.Retried(started=sum(row["started"] for row in rows), tasks=rows)
         self._answers.reply(request_id, result, now, out)
 
-    def _retry_one(self, failed: Task, dry_run: bool, now: Instant, out: Outbox) -> results.RetriedTask:
+    def _retry_one(self, failed: Task, operation: TaskRetry, now: Instant, out: Outbox) -> results.RetriedTask:
         row = results.RetriedTask(id=failed.id, key=failed.key, started=False, retried_as=None, reason=None)
         try:
             if (rerun := rerun_of(self._store, failed)) is not None:
                 return {**row, "retried_as": rerun.id}
             task = self._rerun(failed, now)
-        except (Refused, StoreError) as error:
+            if operation.accept_warnings and not operation.dry_run:
+                self._accept_warnings(failed, now, out)
+        except (Refused, StoreError, StepLimit) as error:
             return {**row, "reason": str(error)}
-        if dry_run:
+        if operation.dry_run:
             return {**row, "started": True}
         self._tasks.add(task, now, out)
         self._store.mark_fetched(failed, now)  # a full archive then evicts the failure before its rerun
         return {**row, "started": True, "retried_as": task.id}
+
+    def _accept_warnings(self, failed: Task, now: Instant, out: Outbox) -> None:
+        """Store a step that lets the workers continue. Only they know which of a task's warnings has stopped it."""
+        tasks = [failed]
+        for task in tasks:
+            if list_replay_warnings(task):
+                self._steps.put(task, ACCEPTED + task.id, StepResult(b"null", kind="history"), now, out)
+            if task.subtasks:
+                tasks += self._store.search(Search(parent=task.id, state=TaskState.FAILED), MAX_STEPS)
 
     def _rerun(self, failed: Task, now: Instant) -> Task:
         """Build the task that reruns `failed`, without queueing it. Raises Refused and StoreError."""

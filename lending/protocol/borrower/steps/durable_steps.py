@@ -23,6 +23,7 @@ from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Answerer, Effect, Task
 from lending.protocol.borrower.steps.missed_grants import MissedGrants
+from lending.protocol.borrower.steps.replay_warnings import add_reported_warning
 from lending.protocol.borrower.steps.step_parts import StepParts
 from lending.protocol.effects.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.effects.archive_io import STEP_PREFIX
@@ -38,7 +39,7 @@ from wire.errors import CorruptLog, StoreError, ZenmeshError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
-from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, MESSAGE, SESSION_STATE, TIMER, Tally
+from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, MESSAGE, SESSION_STATE, TIMER, WARNING, Tally
 
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
 
@@ -195,6 +196,11 @@ class Steps(Service):
             self._store.save_stream(task)
         if request.name == SESSION_STATE:
             return self.on_session_state(task, request, self._tally(task).repeatable, now, out)
+        if request.name.startswith(WARNING) and request.result and add_reported_warning(task, request.result.value):
+            self._store.save(task, now)
+            self._store.commit(now, out)
+            shown = StoredStep(StepResult(b"null", kind="history"), 0, self._context.wall_ms(now))
+            return StepAnswer(request.run, request.number, shown, self._tally(task).repeatable)
         call = request.subtask  # a subtask's `wait` has arguments, and may reuse the name of an abandoned question
         if (
             call is not None

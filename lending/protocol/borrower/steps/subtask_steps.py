@@ -27,6 +27,7 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import Steps
+from lending.protocol.borrower.steps.replay_warnings import add_replay_warning, list_replay_warnings
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.commands.task_commands import TaskState, TaskSubmit
 from lending.protocol.effects.agent_io import StepResult, SubtaskRequest
@@ -186,13 +187,16 @@ class SubtaskSteps:
             }
             value = msgspec.json.encode(failure, enc_hook=str)
         result = StepResult(value, call.arguments, "call", failed, max(0, subtask.ended_ms - subtask.submitted_ms))
-        self._warn_of_ignored_fields(task, subtask, now)
+        self._repeat_warnings(task, subtask, now)
         stored = self._steps.settle(task, request.name, result, now, out)
         self._store.mark_fetched(subtask, now)
         return stored
 
-    def _warn_of_ignored_fields(self, task: Task, subtask: Task, now: Instant) -> None:
-        """Repeat the warning on the calling task, because few users look at a subtask that has succeeded."""
+    def _repeat_warnings(self, task: Task, subtask: Task, now: Instant) -> None:
+        """Repeat warnings on the calling task, because few users look at a subtask that has succeeded."""
+        for warning in list_replay_warnings(subtask):
+            add_replay_warning(task, warning.code, f"in the call to {subtask.type!r}, {warning}")
+            self._store.save(task, now)
         for ignored in (one for one in subtask.own_warnings if one.code == Code.FIELDS_IGNORED):
             code = Code.LENDER_WARNING if task.terms.request else Code.FIELDS_IGNORED  # a caller sees the latter
             task.warn(code, f"in the call to {subtask.type!r} (task {subtask.id[:8]}), {ignored}")
