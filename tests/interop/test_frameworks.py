@@ -10,10 +10,14 @@ import subprocess
 import sys
 import sysconfig
 import threading
+import tomllib
 from collections import Counter
+from importlib import metadata
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.version import Version
 
 import zenmesh
 from tests.support import pypi
@@ -21,6 +25,7 @@ from tests.support.coding import KEY, TURN_S, lend, typed, wait_idle
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
 from tests.support.support_desk import CALLS, FRAMEWORKS, REPLY, ROOT, SupportDesk, write_examples
+from zenmesh.contrib._versions import SUPPORTED
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
@@ -42,11 +47,11 @@ policy.run()
 '''
 
 
-def run_cases(pattern: str, home: Path, **variables: str) -> str:
+def run_cases(pattern: str, home: Path, python: Path | None = None, **variables: str) -> str:
     """The cases share one process, because importing the frameworks takes longer than most of them do."""
     options = ["-c", "/dev/null", "--rootdir", CASES, "--noconftest", "--import-mode=importlib", "--tb=native"]
     plugins = ["-p", "anyio.pytest_plugin", "-p", "no:cacheprovider"]
-    command = [pypi.frameworks(), "-m", "pytest", *options, *plugins, *sorted(CASES.glob(pattern))]
+    command = [python or pypi.frameworks(), "-m", "pytest", *options, *plugins, *sorted(CASES.glob(pattern))]
     environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
     isolated = loopback_only(command, home=home, environment=environment)
     ran = subprocess.run(isolated, capture_output=True, text=True, timeout=1800)
@@ -56,6 +61,27 @@ def run_cases(pattern: str, home: Path, **variables: str) -> str:
 
 def test_cases_that_need_no_nodes(tmp_path: Path) -> None:
     assert ", 1 skipped" in run_cases("*_cases.py", tmp_path), "only the conformance suite's MCP case may be skipped"
+
+
+def test_the_oldest_supported_versions_work(tmp_path: Path) -> None:
+    run_cases("pattern_cases.py", tmp_path, pypi.oldest_frameworks())
+
+
+@pytest.mark.parametrize("extra", SUPPORTED)
+def test_the_declared_versions_are_those_that_are_tested(extra: str) -> None:
+    declared = "".join(SUPPORTED[extra])
+    assert tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"][extra] == [
+        declared
+    ]
+    assert f"`{declared}`" in (ROOT / "docs/reference/framework-adapters.md").read_text()
+    requirement = Requirement(declared)
+    oldest, newest = (
+        Version(one.version)
+        for python in (pypi.oldest_frameworks(), pypi.frameworks())
+        for one in metadata.distributions(name=requirement.name, path=[str(pypi.libraries(python))])
+    )
+    assert [Version(one.version) for one in requirement.specifier if one.operator == ">="] == [oldest]
+    assert newest in requirement.specifier
 
 
 @pytest.mark.soak

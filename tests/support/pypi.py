@@ -78,6 +78,13 @@ def frameworks() -> Path:
     return installed("frameworks", *agents, *graphs, "fastapi==0.170.9", "uvicorn==0.58.0")
 
 
+def oldest_frameworks() -> Path:
+    """Like `frameworks`, but with the oldest versions that the adapters support."""
+    agents = "pydantic-ai-slim[openai]==2.71.0", "openai-agents==0.27.0", "openai==3.77.0"
+    graphs = "langgraph==1.2.25", "langgraph-prebuilt==1.1.3", "langchain-core==1.9.8", "langchain-openai==1.8.11"
+    return installed("oldest-frameworks", *agents, *graphs)
+
+
 def agent_framework() -> Path:
     """Return a Python with Microsoft Agent Framework's A2A client. Run it with `loopback_only`."""
     return installed("agent-framework", "agent-framework-a2a==1.0.0b261215", "agent-framework-core==1.29.0")
