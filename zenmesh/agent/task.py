@@ -12,6 +12,7 @@ from typing import Any, Literal, TypeVar, cast, overload
 
 from zenmesh.agent.attempt.hooks import Hooks
 from zenmesh.agent.attempt.lifetime import Attempt, TaskConnection
+from zenmesh.agent.attempt.step_reports import Try
 from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.common.waiting import Runner, resolve_awaitable, run_blocking
 from zenmesh.agent.conversion.typed_json import to_json
@@ -284,7 +285,9 @@ class Task:
         refuse_generator(key, action)
         context = self._context
         await context.replay.prepare_action(key, runner)
-        has_run = await context.once.run(key, action if context.replay.may_start else None, happened, limit, runner)
+        allowed = action if context.replay.may_start else None
+        with context.hooks.reporting(context.attempt, Try.after(key)):
+            has_run = await context.once.run(key, allowed, happened, limit, runner)
         return await context.replay.park(runner) if has_run is None else has_run
 
     def step(

@@ -288,6 +288,8 @@ class Client:
         unresolved: bool = False,
         shared: bool | None = None,
         caller: str | None = None,
+        waiting_for: results.WaitKind | None = None,
+        min_wait: timedelta | None = None,
     ) -> Generator[results.TaskInfo]:
         """Yield information about the matching tasks, newest first, without their results.
 
@@ -295,10 +297,11 @@ class Client:
         `key`, or a `key_prefix`. `since` and `until` select tasks by when they ended, and accept a `datetime`, or a
         `timedelta` before now. With `unresolved`, yield only the failed tasks that have not been run again.
         With `shared`, search the fleet's shared tasks instead of this node's own. With `caller`, yield only that
-        swarm's requests to your hosted agents; `key` and `key_prefix` then refer to its keys.
+        swarm's requests to your hosted agents; `key` and `key_prefix` then refer to its keys. `waiting_for` and
+        `min_wait` select open tasks by what they are waiting for, and for how long.
         """
         fields = without_none(state=state, type=type, swarm=swarm, parent=parent, unresolved=unresolved or None)
-        fields |= without_none(caller=caller)
+        fields |= without_none(caller=caller) | finding.wait_filters(waiting_for, min_wait)
         yield from finding.matching(
             self._session, fields | finding.filters(key, key_prefix, since, until) | {"shared": shared}
         )

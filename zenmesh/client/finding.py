@@ -28,6 +28,16 @@ def filters(
     return without_none(key=key, key_prefix=key_prefix) | times
 
 
+def wait_filters(waiting_for: str | None, min_wait: timedelta | None) -> dict[str, object]:
+    """Return the `task/list` fields that select open tasks by their wait. Raises UsageError."""
+    from datetime import timedelta
+
+    if not isinstance(min_wait, timedelta | None):
+        raise UsageError(f"min_wait must be a timedelta, not {type(min_wait).__name__}")
+    min_wait_s = None if min_wait is None else round(min_wait.total_seconds())
+    return without_none(waiting_for=waiting_for, min_wait_s=min_wait_s)
+
+
 def _unix_ms(name: str, moment: object) -> int:
     from datetime import datetime, timedelta
 

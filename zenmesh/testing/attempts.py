@@ -22,6 +22,7 @@ from typing import Any, Literal, NamedTuple, NoReturn, cast
 from zenmesh.agent import Agent, Failed, Interrupted, Task
 from zenmesh.agent.attempt.hooks import Hooks
 from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.attempt.step_reports import Try
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, size_of
 from zenmesh.agent.common.variables import setting
 from zenmesh.agent.common.waiting import Changes, Runner, running_trio
@@ -600,6 +601,10 @@ class _TestHooks(Hooks):
             await self._order.await_turn(name, runner)
         finally:
             self._order.end(name)
+
+    @contextmanager
+    def reporting(self, attempt: Attempt, one: Try) -> Iterator[None]:
+        yield  # no thread is started in the test process
 
     def call_action(self, key: str, action: Callable[[], object]) -> object:
         self._run.actions.append(key)

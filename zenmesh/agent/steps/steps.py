@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from zenmesh.agent.attempt.step_reports import Try
 from zenmesh.agent.attempt.step_requests import Answer, Reply, size_of
 from zenmesh.agent.attempt.stream import Recording, recording_writes
 from zenmesh.agent.common.introspection import read_signature
@@ -120,7 +121,7 @@ class _Use:
         self._recording = Recording()
         self._work = Work(
             look_up=self._look_up_action if step.once else self._look_up,
-            perform=self._act if step.once else self._compute,
+            perform=self._perform,
             is_once=step.once,
             group=step.group,
             describe_traces=self._describe_traces,
@@ -208,6 +209,14 @@ class _Use:
         for value in traces.get("writes", ()):
             self._context.stream.write(value)
 
+    async def _perform(self) -> Answer:
+        context, current = self._context, Try.after(self._step.name, self._delay_s)
+        with context.hooks.reporting(context.attempt, current):
+            await self._back_off()
+            current.end_backoff()
+            self._began = time.monotonic()
+            return await (self._act() if self._step.once else self._compute())
+
     async def _back_off(self) -> None:
         context = self._context
         if self._delay_s > _DURABLE_BACKOFF_S and context.replay.store.is_durable:
@@ -267,8 +276,6 @@ class _Use:
 
     async def _compute(self) -> Answer:
         context, runner = self._context, self._runner
-        await self._back_off()
-        self._began = time.monotonic()
         result = await self._call(runner.adapt(self._step.function))
         if context.attempt.is_unwinding:  # the function may have caught its interruption, and returned a fallback
             raise Interrupted
@@ -299,8 +306,6 @@ class _Use:
 
     async def _act(self) -> Answer:
         context, step, runner = self._context, self._step, self._runner
-        await self._back_off()
-        self._began = time.monotonic()
         action = self._run_action if context.replay.may_start else None
         happened = step.happened and self._has_happened
         if (
