@@ -99,7 +99,9 @@ class Extras:
         if (known := store.get(extra.id)) is None:
             is_final, fits = not is_interrupted, store.with_key(extra.key) is None
         else:
-            is_final = fits = _is_better(extra, known) and set(stored_messages(store, extra)) <= set(messages)
+            was_taken = known.copied and known.state is extra.state is TaskState.DONE
+            is_final = was_taken or _is_better(extra, known)
+            fits = set(stored_messages(store, extra)) <= set(messages)
         withheld = () if is_final and fits else messages
         skipped = {key for one in withheld for key in mailbox_keys(extra, one.name, one.position)}
         for effect in effects:

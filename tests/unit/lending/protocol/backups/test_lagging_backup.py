@@ -262,6 +262,21 @@ def test_the_messages_that_a_takeover_has_lost_are_listed_and_never_delivered(ha
     assert messages(sim, task, "alpha") == kept + lost
 
 
+def test_a_message_is_not_lost_if_the_result_that_it_led_to_is_kept():
+    sim, agents = backed()
+    agents.takes = 10 * SECOND
+    task = submit(sim)
+    lose_copies(sim)
+    send(sim, task, "a")
+    ended(sim, task)
+    agents.takes = 3600 * SECOND
+    take_over(sim)
+    send(sim, task, "b", SPARE)
+    lose(sim)
+    sim.world.start(sim["alpha"])
+    assert "messages_lost" not in ended(sim, task, SPARE)["warning_codes"]
+
+
 def test_the_tasks_that_a_takeover_has_lost_are_listed_and_never_run():
     sim, agents = backed()
     cut_off(sim, "alpha")
