@@ -427,7 +427,9 @@ class Client:
 
     def remove_tasks(self, ids: Sequence[str]) -> int:
         """Delete up to 1,000 finished tasks, with their subtasks, results and keys. Return the number deleted."""
-        removed = self.call("task/rm", {"tasks": ids}) if ids else {"removed": 0}
+        if not ids:
+            return 0
+        removed = self.call("task/rm", {"tasks": ids})
         for warning in removed.get("warnings", ()):
             self._session.warn(warning)
         return int(removed["removed"])
