@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.records.attempt import Attempt, task_of
 from lending.protocol.borrower.records.comparison import Comparison
+from lending.protocol.borrower.records.task_settings import Terms
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import MAX_TOKENS, Allowance, Limits, Usage, dollars
 from mesh.protocol.messages import Natural
@@ -54,6 +55,7 @@ class Record(Protocol):
     subtask_micro_usd: int
     reserved: tuple[Reservation, ...]
     comparison: Comparison | None
+    terms: Terms
 
     def attempt_of(self, run: str) -> Attempt | None: ...
 
@@ -222,7 +224,8 @@ class Budget:
     def _held(self) -> list[Reservation]:
         """The reservations of all runs except the run that is in progress."""
         task = self._task
-        working = task.run if task.state is TaskState.RUNNING else None
+        is_at_owner = bool(task.terms.owner) and task.state is TaskState.QUEUED  # a hosted request is waiting there
+        working = task.run if task.state is TaskState.RUNNING or is_at_owner else None
         return [one for one in task.reserved if one.run != working]
 
     def _reservation(self, run: str) -> Reservation:
