@@ -66,6 +66,8 @@ from lending.protocol.effects.archive_io import TaskArchive
 from lending.protocol.hosted.admission import Admission
 from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.caller import HostedCalls
+from lending.protocol.hosted.deadlocks import HostedDeadlocks
+from lending.protocol.hosted.late_costs import LateCosts
 from lending.protocol.hosted.mirror import Mirror
 from lending.protocol.hosted.owner import Hosting
 from lending.protocol.lender.coding.reporting import RequestReporting
@@ -214,11 +216,13 @@ def build_borrower(
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)
     attempts = HostedAttempts(context, store, tasks)
     mirror = Mirror(store, tasks, attempts, steps, reports)
-    hosted: list[Service] = [HostedCalls(context, direct, store, tasks, offers, attempts, mirror, mailboxes)]
+    costs, deadlocks = LateCosts(context, direct, store, mirror), Deadlocks(context, offers, tasks)
+    hosted_calls = HostedCalls(context, direct, store, tasks, offers, attempts, mirror, mailboxes, costs, deadlocks)
+    hosted: list[Service] = [hosted_calls, costs]
     if not is_fleet:  # anyone with the fleet's secret could answer a shared task's questions
         admission = Admission(context, store, submission, lending)
-        hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending, mailboxes))
-    deadlocks = Deadlocks(context, offers, tasks)
+        cycles = HostedDeadlocks(tasks, deadlocks, hosted_calls, lending)
+        hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending, mailboxes, costs, cycles))
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
     requesting = Requesting(store, offers, tasks, answers, submission, projects, consents)

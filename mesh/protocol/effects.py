@@ -75,6 +75,7 @@ class RecordKind(IntEnum):
     RECEIVED_REQUEST = 81
     # 82 is reserved: a journal may contain obsolete records of that kind, which are skipped.
     QUESTION = 95
+    HOSTED_COST = 98
     HOSTED_CANCEL = 99
     SHARED_LOG = 100
     FLEET_NAMESPACE = 110

@@ -20,15 +20,18 @@ from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import YEAR_S, Task
 from lending.protocol.borrower.scheduling.tasks import RESTORED, Tasks
 from lending.protocol.borrower.sessions.records import Head, is_applied
+from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import Allowance
 from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.channel import Call, Channel
 from lending.protocol.hosted.choices import Choice, has_once_records, load_choice, save_choice
 from lending.protocol.hosted.forwarding import OutgoingMessages
+from lending.protocol.hosted.late_costs import LateCosts
 from lending.protocol.hosted.messages import (
     ENDS,
     REFUSALS,
+    Blockage,
     HostedAnswer,
     HostedReport,
     HostedRequest,
@@ -95,6 +98,8 @@ class HostedCalls(Service):
         attempts: HostedAttempts,
         mirror: Mirror,
         mailboxes: Mailboxes,
+        costs: LateCosts,
+        deadlocks: Deadlocks,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -104,6 +109,8 @@ class HostedCalls(Service):
         self._attempts = attempts
         self._mirror = mirror
         self._mailboxes = mailboxes
+        self._costs = costs
+        self._deadlocks = deadlocks
         self._channels: dict[SwarmId, Channel] = {}
         self._calls: dict[str, Call] = {}  # by key
         self._cancels: dict[str, PendingCancel] = {}  # by key
@@ -229,6 +236,11 @@ class HostedCalls(Service):
         doing = "waiting" if task.is_suspended else "queued"
         return Coded(Code.WAITS_FOR_OWNER, f"{task.at}: {postponed}" if postponed else f"it is {doing} at {task.at}")
 
+    def blockage(self, task: Task) -> Blockage | None:
+        """Return what the request of a task is waiting for, as far as its owner can still report that."""
+        call = self._calls.get(task.key)
+        return call.blockage if call is not None and self._channel(call.owner).is_reachable else None
+
     def _choose(self, want: Requirements, now: Instant) -> SwarmId | None:
         if want.hosted is False or not self._offers.has_hosted(want.type):
             return None
@@ -295,7 +307,7 @@ class HostedCalls(Service):
         call.is_accepted = choice is not None and choice.is_accepted and choice.run == call.run
         answers = [] if task is None else self._answers(call, task)
         call.answering = tuple(one.question for one in answers)
-        cancel = self._cancels.get(call.key)
+        cancel, known = self._cancels.get(call.key), task or self._store.get(call.task)
         return HostedRequest(
             id=call.id,
             key=call.key,
@@ -307,9 +319,10 @@ class HostedCalls(Service):
             cancel=call.is_cancelled,
             answers=tuple(answers),
             stream=None if task is None else self._mirror.position(task),
-            messages=() if task is None else call.messages.build(task),
+            messages=() if known is None else call.messages.build(known),
             deadline_passed=cancel is not None and cancel.deadline_passed,
             lost=call.lost,
+            is_awaited=task is not None and bool(task.parent or task.terms.session),
         )
 
     def _work_of(self, task: Task, now: Instant) -> HostedWork:
@@ -365,6 +378,8 @@ class HostedCalls(Service):
             return
         why = f"{task.at} has not confirmed the cancellation, and may still complete the request"
         task.warn(Code.CANCEL_UNCONFIRMED, why)
+        with suppress(StoreError):
+            OutgoingMessages(self._mailboxes).correct_warning(task, is_confirmed=False)
         self._store.save(task, now)
         self._store.commit(now, out)
         is_overdue = task.code == Code.DEADLINE_PASSED
@@ -393,6 +408,7 @@ class HostedCalls(Service):
             task.attempts[-1].answered = True
             if report.status is not Status.UNKNOWN:
                 task.withdraw_warning(Code.CANCEL_UNCONFIRMED)
+                call.messages.correct_warning(task, is_confirmed=True)
             if report.status is Status.DONE:
                 why = f"{task.at} had already completed the request: retry the task to receive its result"
                 task.warn(Code.CANCEL_TOO_LATE, why)
@@ -407,6 +423,8 @@ class HostedCalls(Service):
     def _on_report(self, peer: PeerId, report: HostedReport, now: Instant, out: Outbox) -> None:
         owner = self._context.swarm_of(peer)
         if owner is None or (channel := self._channel(owner)).peer != peer:
+            return
+        if self._costs.take(owner, report, now, out):
             return
         if (call := channel.calls.get(report.id)) is None:
             if report.status not in REFUSALS:
@@ -486,21 +504,30 @@ class HostedCalls(Service):
             task.attempts[-1].answered = True
             self._tasks.release(task, call.run, now, out)
             self._tasks.terminate(task, TaskState.FAILED, error, now, out)
+            if task.code == Code.UNKNOWN_OUTCOME:
+                with suppress(StoreError):
+                    call.messages.correct_warning(task, is_confirmed=False)
+                self._store.save(task, now)
 
     def _on_state(
         self, call: Call, peer: PeerId, report: HostedReport, now: Instant, out: Outbox, *, is_answer: bool
     ) -> None:
-        choice = load_choice(self._store, call.key) if not call.is_accepted or report.usage.total else None
+        has_cost = report.usage.total or report.may_spend
+        choice = load_choice(self._store, call.key) if not call.is_accepted or has_cost else None
         if (found := self._store.get(call.task)) is not None and not (choice and choice.paid_task == report.task):
             self._mirror.record_cost(found, call.run, report, now, out)
+            if report.status in ENDS and report.may_spend:
+                self._costs.follow(found, call.run, call.owner, report.task, now, out)
         if found is not None:
             self._confirm_removal(found, call, report, now, out, is_new=choice is not None and not choice.is_accepted)
         if choice is not None:
-            paid_task = report.task if report.status in ENDS and report.usage.total else choice.paid_task
+            paid_task = report.task if report.status in ENDS and has_cost else choice.paid_task
             if (accepted := Choice(call.owner, call.run, True, paid_task)) != choice:
                 save_choice(self._store, call.key, accepted, now, out)
             call.is_accepted = True
-        call.seen, call.reason = report.version, ""
+        if report.blockage != call.blockage:
+            self._deadlocks.check_soon(now)
+        call.seen, call.reason, call.blockage = report.version, "", report.blockage
         if (task := self._store.active(call.task)) is not None:
             self._note_answers(call, task, report, is_answer=is_answer)
             if report.status in ENDS:
@@ -528,9 +555,11 @@ class HostedCalls(Service):
 
     def _note_messages(self, call: Call, report: HostedReport, now: Instant, out: Outbox, *, is_answer: bool) -> None:
         """Store the owner's receipts, and send the messages that it still lacks."""
-        if (task := self._store.active(call.task)) is None:
+        if (task := self._store.get(call.task)) is None:
             return
         call.messages.keep_receipts(task, report.receipts, now, out)
+        if task.ended:
+            return
         if is_answer and not call.messages.confirm(report.stored):
             self._channel(call.owner).postpone(call, now)
         elif is_answer and call.messages.is_due(task):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import count
 
 from lending.protocol.hosted.forwarding import OutgoingMessages
-from lending.protocol.hosted.messages import HostedRequest
+from lending.protocol.hosted.messages import Blockage, HostedRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.features import Feature
@@ -40,6 +40,7 @@ class Call:
     answering: tuple[str, ...] = ()  # those whose answers the unanswered request carries
     reason: str = ""  # why the owner has postponed it
     lost: bytes | None = None  # the ID of a request that blocks its session, and that this node does not know
+    blockage: Blockage | None = None  # as last reported
 
 
 @dataclass(slots=True)

@@ -3,13 +3,14 @@
 Each request lists the caller's messages that have no receipt yet, oldest first. It omits the contents of those that
 the owner has confirmed. The owner stores each under its ID as a key, so a repetition is harmless, and under a name
 of its own, so a caller cannot pose as the owner. Neither side needs any record apart from the messages and their
-receipts. The methods raise StoreError.
+receipts. The last report has all receipts, whatever the request listed. The methods raise StoreError.
 """
 
 from __future__ import annotations
 
+import re
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from lending.protocol.borrower.api.replies import Refused
@@ -24,9 +25,11 @@ from wire.ids import sha256
 from wire.time import Instant
 from wire.types import KIB
 from zenmesh.agent_contract import FROM_CALLER, MAX_MESSAGE
+from zenmesh.codes import Code
 
 _REQUEST_BYTES = MAX_MESSAGE + KIB  # of names and values
 _INVALID = "it does not have the type that the hosted agent expects"
+_CALLERS_KEY = re.compile(r"caller:([0-9a-f]{32})")
 
 
 class OutgoingMessages:
@@ -45,11 +48,11 @@ class OutgoingMessages:
         return not self._sending and any(id_ not in self._stored for id_ in self._places)
 
     def build(self, task: Task) -> tuple[HostedMessage, ...]:
-        """Return the messages for a new request."""
+        """Return the messages for a new request. Once the task has ended, it only asks for their receipts."""
         self._read_new(task)
         listed, room = [], _REQUEST_BYTES
         for id_, (name, position) in self._places.items():
-            if id_ in self._stored:
+            if id_ in self._stored or task.ended:
                 listed.append(HostedMessage(id_))
                 continue
             message = self._mailboxes.find(task, name, position)
@@ -70,6 +73,19 @@ class OutgoingMessages:
             if (place := self._places.get(one.id)) is not None:
                 self._mailboxes.put_receipt(task, *place, _INVALID if one.is_invalid else "", now, out)
                 del self._places[one.id]
+
+    def correct_warning(self, task: Task, *, is_confirmed: bool) -> None:
+        """Update the warning of a task that has ended without the owner's last report, or that has it now."""
+        if all(one.code != Code.MESSAGES_UNRECEIVED for one in task.own_warnings):
+            return
+        receipts = (self._mailboxes.receipt(task, one.name, one.position) for one in self._mailboxes.read(task))
+        count = sum(receipt.state != "received" for receipt in receipts)
+        task.withdraw_warning(Code.MESSAGES_UNRECEIVED)
+        if count:
+            what = f"{count:,} message{'s' * (count != 1)}: see `zenmesh task messages {task.id[:8]}`"
+            maybe = f"{task.at} may or may not have received"
+            why = "the task has ended without receiving" if is_confirmed else maybe
+            task.warn(Code.MESSAGES_UNRECEIVED, f"{why} {what}")
 
     def _read_new(self, task: Task) -> None:
         if not (task.terms.has_messages or task.reuses_key):
@@ -108,11 +124,20 @@ class IncomingMessages:
 
     def report(self, task: Task) -> tuple[HostedReceipt, ...]:
         """Return the receipts for the next report. Those of one name appear in order, so few must be read."""
+        if task.ended or task.cleans_up:
+            return tuple(self._all_receipts(task))
         for name, awaited in self._awaited.items():
             while awaited and (state := self._mailboxes.receipt(task, name, awaited[0][1]).state) != "unreceived":
                 self._receipts.append(HostedReceipt(awaited.popleft()[0], state == "invalid"))
         self._reported = len(self._receipts)
         return tuple(self._receipts)
+
+    def _all_receipts(self, task: Task) -> Iterator[HostedReceipt]:
+        places = self._mailboxes.places_by_key(task) if task.terms.has_messages or task.reuses_key else {}
+        for key, place in places.items():
+            found, state = _CALLERS_KEY.fullmatch(key), self._mailboxes.receipt(task, *place).state
+            if found and state != "unreceived":
+                yield HostedReceipt(bytes.fromhex(found[1]), state == "invalid")
 
     def acknowledge(self) -> None:
         """Note that the caller has processed the latest report."""

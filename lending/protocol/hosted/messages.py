@@ -24,6 +24,7 @@ from zenmesh.agent_contract import MAX_MESSAGE, MAX_MESSAGES, MAX_WAITS
 
 MAX_ERROR = 8192  # characters
 MAX_HOPS = 8  # owners in one chain of calls
+DEADLOCKED = 4 * MAX_HOPS  # requests that wait for each other's results or slots. No real chain is that long
 
 Token = Annotated[bytes, Meta(max_length=16)]
 QuestionId = Annotated[str, Meta(min_length=1, max_length=64)]
@@ -99,6 +100,8 @@ class HostedRequest(Struct, frozen=True, array_like=True, kw_only=True):
     messages: Annotated[tuple[HostedMessage, ...], Meta(max_length=MAX_MESSAGES)] = ()  # those without a receipt
     deadline_passed: bool = False  # with `cancel`: the task fails instead, so that its steps are not undone
     lost: Bytes16 | None = None  # the ID of a reported `blocker` that the caller does not know: cancel it
+    is_awaited: bool = False  # another task of the caller may be waiting for it, so it needs the `blockage`
+    cost_of: TaskId = ""  # this only asks for the `usage` and `may_spend` of the owner's task with this ID
 
     @property
     def size(self) -> int:
@@ -139,6 +142,14 @@ class HostedTurn(Struct, frozen=True, array_like=True):
     key: Annotated[str, Meta(max_length=128)]
 
 
+class Blockage(Struct, frozen=True, array_like=True):
+    """How a request depends on the requests that its owner has sent (see `deadlocks.py`)."""
+
+    depth: Annotated[int, Meta(ge=0, le=DEADLOCKED)]  # the fewest requests between it and a task that can run
+    victim: Annotated[bytes, Meta(max_length=8)]  # the smallest hash of the IDs of the queued tasks that it waits for
+    distance: Annotated[int, Meta(ge=0, le=DEADLOCKED)]  # the fewest requests between it and that task
+
+
 class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     """The body of HOSTED_REPORT: all that the caller may know about a request.
 
@@ -154,7 +165,7 @@ class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     task: TaskId = ""  # the ID of the owner's task. In a refusal, that of an earlier request with the key
     permille: Annotated[int, Meta(ge=0, le=1000)] = 0
     note: Sentence = ""
-    usage: Usage = NO_USAGE  # of the owner's task and its subtasks
+    usage: Usage = NO_USAGE  # of the owner's task, its cleanup, and the tasks that they have called or started
     questions: Annotated[tuple[HostedQuestion, ...], Meta(max_length=MAX_WAITS)] = ()
     late: Annotated[tuple[QuestionId, ...], Meta(max_length=MAX_WAITS)] = ()  # the request's answers that went unused
     stream: StreamPosition | None = None  # where `written` starts
@@ -169,3 +180,7 @@ class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     receipts: Annotated[tuple[HostedReceipt, ...], Meta(max_length=MAX_MESSAGES)] = ()  # until they are acknowledged
     removals: Removals | None = None  # the IDs of those that the owner has applied to the session; None from 0.10
     blocker: HostedTurn | None = None  # the caller's other request that this one waits for in its session
+    may_spend: bool = False  # the request has ended, but `usage` can still grow
+    ignored_fields: Sentence = ""  # a warning about the input
+    has_replay_warning: bool = False  # its text names the owner's steps
+    blockage: Blockage | None = None

@@ -15,6 +15,7 @@ from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.error_types import with_type
+from lending.protocol.common.task_events import escaped
 from lending.protocol.effects.agent_io import StepQuestion
 from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.messages import HostedReport, Status, StreamPosition
@@ -32,6 +33,7 @@ _OWNER_WAITS = f"{TIMER}owner"
 _CODES = (  # that an owner may set
     *(Code.INVALID_INPUT, Code.FAILED_PERMANENTLY, Code.INVALID_RESULT, Code.UNKNOWN_OUTCOME, Code.KEY_REUSED),
     *(Code.DEADLINE_PASSED, Code.OUT_OF_DOLLARS, Code.OUT_OF_TOKENS, Code.CANCELLED, Code.CLEANED_UP, Code.REJECTED),
+    Code.DEADLOCK,
 )
 
 
@@ -118,6 +120,10 @@ class Mirror:
             self._store.live(task).stream.complete(None, len(task.attempts) - 1, b"")
         self._attempts.follow_owner(task, TaskState.RUNNING, now, out, is_waiting=False)
         self._ask_only(task, {}, now, out)
+        task.warn(Code.FIELDS_IGNORED, escaped(report.ignored_fields))
+        if report.has_replay_warning:
+            why = f"the agent had a replay warning, which may affect the result: ask {task.at} about its task"
+            task.warn(Code.LENDER_WARNING, f"{why} {report.task[:8]}")
         task.attempts[-1].answered, task.attempts[-1].failed = True, report.status is Status.FAILED
         self._tasks.release(task, task.run, now, out)
         if report.status is Status.DONE and (report.value is None or is_json(report.value)):

@@ -23,14 +23,18 @@ from lending.protocol.borrower.records.task import Task, work_digest
 from lending.protocol.borrower.scheduling.hosted_tasks import owner_key
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.streams.log import StreamLog
+from lending.protocol.borrower.task_socket.deadlocks import Waits
 from lending.protocol.commands.task_commands import TaskAnswer, TaskState
 from lending.protocol.costs.spending import NO_USAGE, Usage
 from lending.protocol.effects.archive_io import Search, session_key
 from lending.protocol.hosted import views
 from lending.protocol.hosted.admission import Admission, Refusal
+from lending.protocol.hosted.deadlocks import HostedDeadlocks
 from lending.protocol.hosted.forwarding import IncomingMessages
+from lending.protocol.hosted.late_costs import LateCosts
 from lending.protocol.hosted.messages import (
     ENDS,
+    Blockage,
     HostedAnswer,
     HostedReport,
     HostedRequest,
@@ -59,6 +63,7 @@ REPEAT_AFTER = seconds(3)
 MAX_REFUSED = 50_000
 REPORTS_PER_STEP = 64
 MAX_EARLIER = 16  # how many earlier requests with one key are recognized
+LAST_USAGE_MS = 120_000  # how long the lender of a task that was stopped may take to report its usage
 
 BY_CALLER = Coded(Code.CALL_CANCELLED, "the caller has cancelled the request")
 OVERDUE = Coded(Code.DEADLINE_PASSED, "the task's deadline has passed at the caller")
@@ -86,6 +91,8 @@ class _Watch:
     shown: object = None  # the part of the latest report that can change
     usage: Usage = NO_USAGE
     counted_tokens: int = 0  # the task's own total when `usage` was computed
+    is_awaited: bool = False
+    blockage: Blockage | None = None
 
 
 class Hosting(Service):
@@ -101,6 +108,8 @@ class Hosting(Service):
         admission: Admission,
         lending: Lending,
         mailboxes: Mailboxes,
+        costs: LateCosts,
+        deadlocks: HostedDeadlocks,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -110,6 +119,8 @@ class Hosting(Service):
         self._admission = admission
         self._lending = lending
         self._mailboxes = mailboxes
+        self._costs = costs
+        self._deadlocks = deadlocks
         self._sessions = CallerSessions(store, tasks)
         self._token = b""
         self._refused: set[tuple[bytes, bytes]] = set()  # by caller and request ID
@@ -120,6 +131,7 @@ class Hosting(Service):
         self._unacknowledged: dict[_Watch, None] = {}
         self._reminded: dict[bytes, Instant] = {}  # by caller
         tasks.waiters.observers.append(self._on_change)
+        deadlocks.observe(self._on_waits)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {MessageType.HOSTED_REQUEST: Heard(HostedRequest, self._on_request)}
@@ -147,6 +159,9 @@ class Hosting(Service):
         with suppress(StoreError):  # the caller repeats the request
             if not request.number:
                 self._on_acknowledgement(peer, request, now, out)
+                return
+            if request.cost_of:
+                self._report_cost(peer, caller, request, now, out)
                 return
             known = self._known_task(key := owner_key(namespace, request.key), request)
             if request.lost is not None:
@@ -265,6 +280,7 @@ class Hosting(Service):
         watch.messages.take(task, request.messages, now, out)
         watch.late = tuple(one.question for one in request.answers if not self._take(task, one, now, out))
         watch.number, watch.stream, watch.is_acknowledged = request.number, request.stream, True
+        watch.is_awaited = request.is_awaited
         self._report_soon(watch, now, REPORT_WITHIN if request.work is not None and not task.ended else 1)
 
     def _take(self, task: Task, answer: HostedAnswer, now: Instant, out: Outbox) -> bool:
@@ -328,6 +344,33 @@ class Hosting(Service):
                 if other.id in self._watches:
                     self._report_soon(self._watches[other.id], now, REPORT_WITHIN)
 
+    def _on_waits(self, waits: Waits, now: Instant, out: Outbox) -> None:
+        watches = [one for one in self._watches.values() if one.is_awaited]
+        found = self._deadlocks.resolve([one.task for one in watches], waits, now, out)
+        for watch in watches:
+            if watch.blockage != (blockage := found.get(watch.task.id)):
+                watch.blockage = blockage
+                self._report_soon(watch, now, 1)
+
+    def _report_cost(self, peer: PeerId, caller: SwarmId, request: HostedRequest, now: Instant, out: Outbox) -> None:
+        report = HostedReport(
+            id=request.id, number=request.number, token=self._token, version=0, status=Status.UNKNOWN
+        )
+        if (task := self._store.get(request.cost_of)) and task.terms.request and task.terms.caller == caller:
+            usage, may_spend = self._total_usage(task, now)
+            report = replace(report, status=views.status_of(task), task=task.id, usage=usage, may_spend=may_spend)
+        self._direct.send(peer, MessageType.HOSTED_REPORT, report, now, out)
+
+    def _total_usage(self, task: Task, now: Instant) -> tuple[Usage, bool]:
+        """Return the usage of a request, and whether it can still grow. Raises StoreError."""
+
+        def may_spend(one: Task) -> bool:
+            is_unanswered = bool(one.attempts) and not one.attempts[-1].answered
+            is_stopping = is_unanswered and self._context.wall_ms(now) < one.ended_ms + LAST_USAGE_MS
+            return not one.ended or is_stopping or self._costs.is_following(one)
+
+        return views.total_usage(self._store, task, may_spend)
+
     def _report_soon(self, watch: _Watch, now: Instant, within: int) -> None:
         self._changed[watch] = None
         if (planned := self._context.timers.when("hosted reports")) is None or planned > now + within:
@@ -359,7 +402,7 @@ class Hosting(Service):
             return
         report = self._build(watch, task, now)
         asked = [one.id for one in report.questions]
-        shown = report.status, report.permille, report.note, report.usage, asked, report.blocker
+        shown = report.status, report.permille, report.note, report.usage, asked, report.blocker, report.blockage
         if shown == watch.shown and not (report.stream or report.receipts or watch.number):
             return
         if report.status in ENDS or watch.shown is None:
@@ -377,10 +420,12 @@ class Hosting(Service):
             self._context.timers.set("repeat hosted reports", now + REPEAT_AFTER, self._repeat)
 
     def _build(self, watch: _Watch, task: Task, now: Instant) -> HostedReport:
-        if task.cleans_up and (cancelled := self._store.get(task.cleans_up)) is not None:
-            watch.usage = views.total_usage(self._store, cancelled)
+        may_spend = False
+        if task.ended or task.cleans_up:
+            cancelled = self._store.get(task.cleans_up) if task.cleans_up else None
+            watch.usage, may_spend = self._total_usage(cancelled or task, now)
         elif (tokens := task.usage.total + task.subtask_tokens) != watch.counted_tokens:
-            watch.usage, watch.counted_tokens = views.total_usage(self._store, task), tokens
+            watch.usage, watch.counted_tokens = self._total_usage(task, now)[0], tokens
         report = HostedReport(
             id=watch.request,
             number=watch.number,
@@ -394,6 +439,8 @@ class Hosting(Service):
             removals=self._tasks.sessions.head_of(task).applied_removals,
             blocker=self._blocker(task.session_key) if task.awaits_session and not task.ended else None,
             receipts=watch.messages.report(task),
+            may_spend=may_spend,
+            blockage=None if task.ended else watch.blockage,
         )
         if not task.cleans_up:
             live = self._store.live(task)

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
+from lending.protocol.borrower.api.tree import unlisted_usage
 from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.task_settings import MAX_SUBTASKS
 from lending.protocol.borrower.streams.log import StreamLog
 from lending.protocol.commands.task_commands import TaskState
-from lending.protocol.costs.spending import Usage
+from lending.protocol.costs.spending import NO_USAGE, Usage
 from lending.protocol.effects.agent_io import StepQuestion
-from lending.protocol.effects.archive_io import Search
+from lending.protocol.effects.archive_io import Search, subtask_prefix
 from lending.protocol.hosted.messages import ENDS, MAX_ERROR, HostedQuestion, HostedReport, Status, StreamPosition
 from wire.types import MIB
-from zenmesh.codes import Code
+from zenmesh.codes import OF_REPLAY, Code
 
 QUESTIONS_BYTES = MIB  # per report; the other questions follow as these are answered
+MAX_CLEANUPS = 16  # of one task, counting their reruns
 
 # The caller has set these limits, so it may know that they were reached.
 _LIMITS = {
@@ -47,6 +49,9 @@ def may_rerun(task: Task) -> bool:
 
 def with_outcome(report: HostedReport, task: Task, owner: str) -> HostedReport:
     """Add the result or the error of a fully loaded task that has ended, or is being cleaned up."""
+    warnings = {one.code: str(one) for one in task.own_warnings}
+    ignored, has_replay_warning = warnings.get(Code.FIELDS_IGNORED, ""), any(map(warnings.get, OF_REPLAY))
+    report = replace(report, ignored_fields=ignored[:512], has_replay_warning=has_replay_warning)
     if task.state is TaskState.DONE and not task.cleans_up and task.output_files is None:
         return replace(report, value=task.value, output=task.output)
     code, text = _error_of(task, owner)
@@ -75,6 +80,9 @@ def _error_of(task: Task, owner: str) -> tuple[str, str]:
         return task.code, task.error
     if task.code == Code.RESTORED:
         return Code.UNKNOWN_OUTCOME, f"{owner} was restored from a backup, and may have run the request ({where})"
+    if task.code == Code.DEADLOCK:
+        why = f"the slot or session that the request needs at {owner} is held by a task that is waiting for it"
+        return task.code, f"deadlock: {why}"
     if task.code in _LIMITS:
         return task.code, _LIMITS[Code(task.code)]
     code = Code.FAILED_PERMANENTLY if task.code == Code.FAILED_PERMANENTLY else Code.RUN_FAILED
@@ -111,7 +119,17 @@ def questions_for_caller(task: Task, questions: OpenQuestions, wall_ms: int) -> 
             yield HostedQuestion(one.id, StepQuestion(one.text, one.schema, left_ms, to_caller=True))
 
 
-def total_usage(store: TaskStore, task: Task) -> Usage:
-    """Return the usage of a task and all its descendants. Raises StoreError."""
-    children = store.search(Search(parent=task.id), MAX_SUBTASKS) if task.subtask_tokens else ()
-    return sum((total_usage(store, child) for child in children), task.usage)
+def total_usage(store: TaskStore, task: Task, may_spend: Callable[[Task], bool]) -> tuple[Usage, bool]:
+    """Return the usage of a task and of all work that it has caused, and whether any of that `may_spend`.
+
+    Raises StoreError.
+    """
+    later: list[Task] = []
+    if task.subtasks:  # the prefix is shared with the task's reruns and cleanups
+        found = store.search(Search(key_prefix=subtask_prefix(task.key)), 4 * MAX_SUBTASKS)
+        later += (one for one in found if task.id in (one.parent, one.started_by) and not one.cleans_up)
+    if task.state is TaskState.CANCELLED:
+        later += (one for one in store.search(Search(key=task.key), MAX_CLEANUPS) if one.cleans_up == task.id)
+    totals = [total_usage(store, one, may_spend) for one in later]
+    below = sum((usage for usage, _ in totals), NO_USAGE)
+    return task.usage + below + unlisted_usage(task, below), may_spend(task) or any(more for _, more in totals)

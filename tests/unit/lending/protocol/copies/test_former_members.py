@@ -60,6 +60,7 @@ KEEP_THEIR_ROWS = {
     "fleet-lending": "it has no row for a member",
     "fleet-meetings": "it stores only what the federation has imported",
     "schemas": "they are this node's own",
+    "hosted-costs": "its next look drops the row",
     "incarnation": "it has no row for a member",
     "keys": "its hashes keep a newcomer from what an agent saved under the former member's keys",
     "plans": "they are this node's, and follow its tasks",

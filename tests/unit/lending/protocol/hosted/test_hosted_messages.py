@@ -2,8 +2,11 @@
 
 from itertools import count
 
+import pytest
+
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
+from lending.protocol.commands.task_commands import TaskStop
 from lending.protocol.effects.agent_io import StepAsked, StepResult
 from lending.protocol.hosted.messages import HostedMessage, HostedRequest
 from tests.support.borrower import submit, wait
@@ -101,3 +104,36 @@ def test_messages_count_towards_the_callers_daily_requests():
         send(world, task, value)
     world.run(10)
     assert (at_owner(world), listed(world, task)) == ([large, 1], [large, 1, 2])
+
+
+@pytest.mark.parametrize("received", [1, 2])
+def test_the_caller_learns_which_messages_a_cancelled_request_had_received(received):
+    world = World()
+    task, run = world.start()
+    for value in (b"1", b"2"):
+        send(world, task, value)
+    world.run(0.5)
+    world.cut()
+    for position in range(received):
+        report(world, run, position)
+    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    assert "may or may not have received 2 messages" in str(world.show(task)["warnings"])
+    world.sim.world.heal()
+    world.run(15)
+    assert listed(world, task, field="state") == ["received", "received" if received == 2 else "unreceived"]
+    assert ["without receiving 1 message" in one for one in world.show(task)["warnings"]] == [True] * (2 - received)
+
+
+def test_a_restarted_caller_gets_the_receipts_of_more_messages_than_fit_into_a_request():
+    world = World()
+    task, run = world.start(takes_s=3)
+    for _ in range(3):
+        send(world, task, b'"%s"' % (b"x" * 200_000))
+    world.run(1)
+    world.cut()
+    for position in range(3):
+        report(world, run, position)
+    world.run(3)
+    world.sim.restart("alpha")
+    world.sim.world.heal()
+    assert (wait(world.sim, task)["warnings"], listed(world, task, field="state")) == ([], ["received"] * 3)

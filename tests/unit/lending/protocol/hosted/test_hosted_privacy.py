@@ -2,8 +2,10 @@
 
 import pytest
 
+from chaos.workloads.workers import Workers
 from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.leases.offers import Requirements
+from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import (
     Drain,
@@ -27,6 +29,7 @@ from tests.support.outcomes import mentions
 from wire.ids import sha256
 from wire.time import SECOND
 from wire.types import MessageType
+from zenmesh.codes import Code
 
 
 def overheard(world):
@@ -224,3 +227,23 @@ def test_a_request_is_accepted_until_the_returning_owner_has_sent_its_offers(has
     assert not offers.current(beta)
     assert offers.refusal(Requirements("", "indexer"), world.sim.world.now) is None
     assert offers.refusal(Requirements("", "indexxer"), world.sim.world.now) is not None
+
+
+def test_the_caller_is_warned_of_an_ignored_field_but_does_not_see_the_agents_warning(monkeypatch):
+    schema = b'{"input": {"type": "object", "properties": {"amount": {"type": "integer"}}}}'
+    monkeypatch.setattr(Workers, "_ready", lambda *_: None)  # it would withdraw the schema
+    world = World()
+    tell(world.sim, "beta", AgentReady(agent="indexer-1", type="indexer", schema=schema))
+    heard, world.agents.ends = overheard(world), lambda run: {"warning": "SECRET"}
+    world.run(1)
+    done = wait(world.sim, submit(world.sim, input=b'{"usd": 5}', schema=sha256(schema)[:16].hex()))
+    assert (done["warning_codes"], done["warnings"][0].endswith(": usd")) == (["fields_ignored"], True)
+    assert (world.tasks()[0]["warning_codes"], b"SECRET" in heard) == (["fields_ignored", "lender_warning"], False)
+
+
+def test_the_caller_learns_of_a_replay_warning_but_not_its_text():
+    world = World()
+    heard, (task, _) = overheard(world), world.start(takes_s=1)
+    (own,) = world.sim.node("beta").services.find(TaskStore).all_active()
+    own.warn(Code.ACTION_SKIPPED, "SECRET")
+    assert (wait(world.sim, task)["warning_codes"], b"SECRET" in heard) == (["lender_warning"], False)
