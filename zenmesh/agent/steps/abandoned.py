@@ -34,7 +34,11 @@ def watch_receiver(has_successor: bool, report: Callable[[], None]) -> None:
         if has_successor:
             report()
         else:
-            loop.call_soon(loop.call_soon, lambda: reference() is None and report())
+            loop.call_soon(loop.call_soon, report_if_unused)
+
+    def report_if_unused() -> None:
+        if reference() is None:
+            report()
 
     loop.call_soon(on_next_turn)
     loop.call_soon(task.done)  # keeps it alive until then
