@@ -9,6 +9,7 @@ and the input of a task with a schema for all fields that the pool ignores.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from itertools import islice
 
 from msgspec import Struct
@@ -76,8 +77,9 @@ class PublishedSchemas:
         self._honored[type_] = honored = honored_by(text, self.history(type_))
         self._removed.pop(type_, None)
         self._undeclared.pop(type_, None)
-        if self.ignores_undeclared(type_) and (declared := parse_schema(text).input):
-            self._undeclared[type_] = RemovedFields(declared, [declared])
+        with suppress(ValueError):  # the borrowers reject an invalid schema
+            if self.ignores_undeclared(type_) and (declared := parse_schema(text).input):
+                self._undeclared[type_] = RemovedFields(declared, [declared])
         if text and (replaced := [one for one in self.history(type_) if hash_schema(one) not in honored]):
             current, *earlier = (parse_schema(one).input or {} for one in (text, *replaced))
             self._removed[type_] = RemovedFields(current, earlier)
