@@ -42,6 +42,7 @@ class SharedDirectories(Service):
         self._files = files
         self._recent: dict[bytes, None] = {}
         self._older: dict[bytes, None] = {}
+        self._erasing = 0  # the number of snapshots that must still delete the directories that they drop
         self._fetching: set[bytes] = set()
         self._offered: set[tuple[bytes, PeerId]] = set()
         self._awaited: dict[Call, tuple[bytes, set[PeerId]]] = {}  # the voters that have not confirmed a root
@@ -53,7 +54,10 @@ class SharedDirectories(Service):
     def apply(self, change: Change, now: Instant, out: Outbox) -> None:
         """Take the next committed change."""
         if change.kind == ChangeKind.SNAPSHOT:
-            self._older, self._recent = self._recent, {}
+            dropped, self._older, self._recent = self._older, self._recent, {}
+            if self._erasing:
+                self._erasing -= 1
+                self._files.delete(dropped, None, now, out)  # except those that are still needed
         elif change.kind == ChangeKind.DIRECTORIES:
             roots = _roots_in(change)
             self._recent |= dict.fromkeys(roots)
@@ -62,6 +66,11 @@ class SharedDirectories(Service):
                     self._fetching.add(root)
                     self._files.fetch(root, leader.peer, partial(self._confirm, root, leader.peer), now, out)
             self._offer(now, out)
+
+    def erase_outdated(self) -> bool:
+        """Delete the directories that no task needs, by the second snapshot from now. Return True if any are kept."""
+        self._erasing = 2
+        return bool(self._older or self._recent)
 
     def _needed(self, now: Instant) -> Iterator[bytes]:
         """Yield the directories to keep. After a restart, no entry counts as committed until there is a leader."""

@@ -24,7 +24,7 @@ from lending.protocol.shared.archive_io import SharedTaskArchive
 from lending.protocol.shared.archive_repair import ArchiveRepair
 from lending.protocol.shared.borrower import FleetBorrower
 from lending.protocol.shared.clock import FleetClock
-from lending.protocol.shared.directories import FleetFiles, SharedDirectories
+from lending.protocol.shared.directories import WAIT_FOR_VOTERS, FleetFiles, SharedDirectories
 from lending.protocol.shared.entries import Change, ChangeReader, Record, journal_in, records_in, restored_entry
 from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.shared.mesh_access import MeshAccess
@@ -87,6 +87,7 @@ class FleetHost(Service):
         self.copies = ArchiveCopies(context, log, archive, self.replica)
         self.repair = ArchiveRepair(context, log, archive, self.replica, self.copies)
         self.directories = SharedDirectories(context, log, files)
+        self.replica.on_erasure = self._erase_progress
         self.metrics = TaskMetrics()  # of all terms that this node has led
         self._reader = ChangeReader()
         self._read = 0  # the index of the last committed entry that was applied
@@ -140,6 +141,12 @@ class FleetHost(Service):
                 self.directories.apply(change, now, out)
                 if self._is_restored and self._is_from_another_leader(index):
                     self._forget_restore(out)
+
+    def _erase_progress(self, now: Instant, out: Outbox) -> None:
+        """Erase the saved progress of removed tasks. That takes one more snapshot than the removal itself causes."""
+        if self.directories.erase_outdated() and (term := self._term) is not None:
+            snapshot = partial(term.run, term.borrower.request_snapshot)
+            self._context.timers.set("erase progress", now + 2 * WAIT_FOR_VOTERS, snapshot)
 
     def _is_from_another_leader(self, index: int) -> bool:
         """Whether another node appended this entry in the current term.

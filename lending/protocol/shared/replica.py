@@ -28,6 +28,7 @@ from lending.protocol.shared.entries import Change, ChangeKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.service import SharedLog
@@ -63,6 +64,7 @@ class ArchiveReplica(Service):
             self.position = archive.position(context.federation)
         # Called after each write of the log is applied, with the index of its last entry.
         self.on_applied: Callable[[int, ArchiveWritten, Instant, Outbox], None] = lambda *_: None
+        self.on_erasure: Call = lambda now, out: None  # called when an erasing write is committed
         self._writes: deque[_Update] = deque()
         self._pages: deque[_Update] = deque()
         self._current: _Update | None = None
@@ -132,7 +134,9 @@ class ArchiveReplica(Service):
                 late.notify(CompactionDue())
 
         if change.kind == ChangeKind.ARCHIVE and change.last > self.position:
-            self._enqueue(change.last, _WRITE.decode(change.data), applied, now, out)
+            if (write := _WRITE.decode(change.data)).erase:
+                self.on_erasure(now, out)
+            self._enqueue(change.last, write, applied, now, out)
         elif change.kind == ChangeKind.ARCHIVE:  # a borrower waits for this only if its log was damaged, and retries
             applied(ArchiveWritten(error="it is ahead of the shared log, which has lost entries"), now, out)
         elif change.kind == ChangeKind.SNAPSHOT:

@@ -11,6 +11,7 @@ from lending.protocol.commands.task_commands import (
     MoveAgent,
     TaskAnswer,
     TaskList,
+    TaskRemove,
     TaskStop,
     TaskStream,
     TaskSubmit,
@@ -27,6 +28,7 @@ from lending.protocol.effects.agent_io import (
     StepAsked,
     SubtaskRequest,
 )
+from lending.protocol.effects.chunk_io import DeleteChunks
 from lending.protocol.lender.lending import Lending
 from lending.protocol.messages.permits import open_permit, with_permit
 from lending.protocol.messages.task_messages import TaskCancel, TaskOrder
@@ -347,6 +349,23 @@ def test_restored_tasks_never_run_although_the_first_leader_fails_before_it_serv
     sim.world.start(sim[first])
     ended = fleet.ask(TaskWait(task=task["id"], wait_s=60), at=successor)
     assert (ended["error_code"], len(agents.runs)) == ("restored", 1)
+
+
+@pytest.mark.long
+def test_a_removal_deletes_saved_progress_on_every_voter(fleet: SharedFleet) -> None:
+    sim, agents, deleted = fleet.sim, fleet.agents, set()
+
+    def instruct(host, order) -> None:
+        if isinstance(order, DeleteChunks) and PROGRESS in set(order.roots) - set(order.keep):
+            deleted.add(host.name)
+        agents.take(host, order)
+
+    agents.takes, sim.world.instruct = 3 * SECOND, instruct
+    task = fleet.start(swarm=fleet.one)
+    tell(sim, fleet.one, RunSaved(run=agents.runs[0].order.run, files=None, state=PROGRESS))
+    fleet.ask(TaskRemove(tasks=(fleet.wait(task)["id"],)))
+    sim.world.run(15 * SECOND)
+    assert deleted == set(NAMES)
 
 
 def test_a_restarted_voter_keeps_saved_progress_while_there_is_no_leader(fleet: SharedFleet) -> None:
