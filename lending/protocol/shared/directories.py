@@ -57,6 +57,7 @@ class SharedDirectories(Service):
             dropped, self._older, self._recent = self._older, self._recent, {}
             if self._erasing:
                 self._erasing -= 1
+                self._offer(now, out)  # an offered directory cannot be deleted
                 self._files.delete(dropped, None, now, out)  # except those that are still needed
         elif change.kind == ChangeKind.DIRECTORIES:
             roots = _roots_in(change)
