@@ -290,6 +290,8 @@ class Client:
         caller: str | None = None,
         waiting_for: results.WaitKind | None = None,
         min_wait: timedelta | None = None,
+        user: str | None = None,
+        session: str | None = None,
     ) -> Generator[results.TaskInfo]:
         """Yield information about the matching tasks, newest first, without their results.
 
@@ -298,10 +300,13 @@ class Client:
         `timedelta` before now. With `unresolved`, yield only the failed tasks that have not been run again.
         With `shared`, search the fleet's shared tasks instead of this node's own. With `caller`, yield only that
         swarm's requests to your hosted agents; `key` and `key_prefix` then refer to its keys. `waiting_for` and
-        `min_wait` select open tasks by what they are waiting for, and for how long.
+        `min_wait` select open tasks by what they are waiting for, and for how long. `user` and `session` also
+        select the tasks that theirs have started. For requests to hosted agents, they need `caller`.
         """
         fields = without_none(state=state, type=type, swarm=swarm, parent=parent, unresolved=unresolved or None)
-        fields |= without_none(caller=caller) | finding.wait_filters(waiting_for, min_wait)
+        fields |= without_none(caller=caller, user=user, session=session) | finding.wait_filters(
+            waiting_for, min_wait
+        )
         yield from finding.matching(
             self._session, fields | finding.filters(key, key_prefix, since, until) | {"shared": shared}
         )
@@ -358,13 +363,15 @@ class Client:
         yield from list_sessions(self._session, type=type, prefix=prefix, shared=shared)
 
     def remove_session(self, type: str, name: str, *, caller: str | None = None, shared: bool | None = None) -> bool:
-        """Delete a session's state, but not its tasks. Return False if the session did not exist.
+        """Erase a session's state, but not its tasks. Return False if the session did not exist.
 
         Raises `Rejected` if the session has unfinished tasks.
         """
-        return bool(
-            self.call("session/rm", without_none(type=type, name=name, caller=caller, shared=shared))["removed"]
-        )
+        result = self.call("session/rm", without_none(type=type, name=name, caller=caller, shared=shared))
+        for warning in warnings_in(result):
+            if warning.code != Code.BACKUP_BEHIND:  # `call` has reported it
+                self._session.warn(warning)
+        return bool(result["removed"])
 
     def conversations(self, *, directory: StrPath | None = None) -> Generator[results.ConversationInfo]:
         """Yield all conversations, or only those about `directory`, starting with the most recently active."""
@@ -425,11 +432,23 @@ class Client:
         notes.forget(first)
         return removed
 
-    def remove_tasks(self, ids: Sequence[str]) -> int:
-        """Delete up to 1,000 finished tasks, with their subtasks, results and keys. Return the number deleted."""
-        if not ids:
+    def remove_tasks(
+        self,
+        ids: Sequence[str] | None = None,
+        *,
+        user: str | None = None,
+        session: str | None = None,
+        caller: str | None = None,
+        shared: bool | None = None,
+    ) -> int:
+        """Delete finished tasks, with their subtasks, results and keys. Return the number deleted.
+
+        Select them by up to 1,000 `ids`, or by the filters of `tasks`. Warnings say what remains.
+        """
+        if ids is not None and not ids:
             return 0
-        removed = self.call("task/rm", {"tasks": ids})
+        fields = without_none(tasks=ids, user=user, session=session, caller=caller, shared=shared)
+        removed = self.call("task/rm", fields)
         for warning in removed.get("warnings", ()):
             self._session.warn(warning)
         return int(removed["removed"])

@@ -41,3 +41,7 @@ def test_the_turns_of_a_chat_run_in_order_and_share_a_state(federation) -> None:
     assert shop.remove_session("chat", "user/42")
     assert shop.session("chat", "user/42").state is None
     assert [row["name"] for row in shop.sessions()] == ["user/7"]
+    assert len(list(shop.tasks(session="user/42"))) == shop.remove_tasks(session="user/42") == 7
+    assert [row["session"] for row in shop.tasks()] == ["user/7"]
+    with pytest.raises(zenmesh.UsageError):
+        shop.remove_tasks(user=None)
