@@ -31,12 +31,13 @@ from zenmesh.agent.errors import unstored
 from zenmesh.agent.replay.history import STARTED, Entry
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.step_results import split_value
+from zenmesh.agent.steps.steps import Step
 from zenmesh.agent.task import ASYNC_RUNNER
 from zenmesh.agent_contract import page_name
 from zenmesh.codes import Code, Coded
-from zenmesh.contrib._objects import VALUES, is_framework, is_open
+from zenmesh.contrib._objects import VALUES, is_open
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._unrestored import digest_without_counters, read_data
+from zenmesh.contrib._unrestored import digest_without_counters, may_hide_data, read_data
 
 Body = Callable[[], Awaitable[Any]]  # performs a call, and returns its result as JSON data
 Record = dict[str, Any]  # a step's stored value: the `result`, and what else a replay needs
@@ -205,6 +206,7 @@ def warn(code: Code, message: str) -> None:
     """Report that a replay may be inexact. With `on_warning="fail"`, this fails the task."""
     if (task := CURRENT_TASK.get()) is not None:
         task._context.replay.warn(Coded(code, message))
+        task._context.replay._check_stopped()
 
 
 def hash_variables(variables: Mapping[str, object], context: Sequence[object] = ()) -> list[str]:
@@ -237,8 +239,7 @@ def _mark(task: Task, value: object) -> Sequence[tuple[str, object]]:
     salt = attempt_local(task, _mark, lambda: uuid.uuid4().hex)
     if isinstance(value, VALUES):
         return [("@", (salt, ascii(value)))] if _TIME_OF_DAY.search(ascii(value)) else []
-    opaque = Snapshot(value, read=read_data).opaque
-    clients = [id(one) for one in opaque if not callable(one) and not is_framework(str(type(one).__module__))]
+    clients = [id(one) for one in Snapshot(value, read=read_data).opaque if may_hide_data(one)]
     digest = digest_without_counters(value, read_data)
     return [("@", (salt, clients))] * bool(clients) + [("+", digest)] * (digest != Snapshot(value).digest())
 
@@ -304,20 +305,28 @@ def reuse_responses(earlier: Sequence[Any]) -> Iterator[list[Any]]:
             _RESPONSES.reset(token)
 
 
-async def run_request(label: str, identity: object, body: Body, fingerprint: Fingerprint | None) -> Any:
+def describe_request(agent: object, call_id: object = None) -> str:
+    """Describe the requests that can take each other's place. `call_id` is that of the tool result at their end."""
+    return f"model request of {str(agent)[:100]!r}" + (f" after the tool call {str(call_id)[:100]!r}" * bool(call_id))
+
+
+async def run_request(label: str, identity: object, body: Body, fingerprint: Fingerprint | None, group: str) -> Any:
     """Run a model request as a step, unless `reuse_responses` has its response."""
     if fingerprint is None or (lists := _RESPONSES.get()) is None:
-        return await run_step(label, identity, body, fingerprint)
+        return await run_step(label, identity, body, fingerprint, group)
     (earlier, responses), name = lists, name_step(label, identity)
     if equal := [one for one in earlier if one["name"] == name]:
         earlier.remove(response := max(equal, key=lambda one: _compare(fingerprint, one["run"])))
     else:
-        response = {"name": name, "run": fingerprint, "result": await run_step(label, identity, body, fingerprint)}
+        result = await run_step(label, identity, body, fingerprint, group)
+        response = {"name": name, "run": fingerprint, "result": result}
     responses.append(response)
     return copy.deepcopy(response["result"])
 
 
-async def run_step(label: str, identity: object, body: Body, fingerprint: Fingerprint | None = None) -> Any:
+async def run_step(
+    label: str, identity: object, body: Body, fingerprint: Fingerprint | None = None, group: str = ""
+) -> Any:
     """Run `body` as a step, or return its stored result. Outside a task, just run it."""
     if (task := CURRENT_TASK.get()) is None:
         return await body()
@@ -326,7 +335,7 @@ async def run_step(label: str, identity: object, body: Body, fingerprint: Finger
         async def perform() -> Record:
             return {"result": await body(), **fields()}
 
-        record: Record = await task.step_async(name, perform, result_type=Any)
+        record: Record = await task._step(Step(name, perform, (), group=group), ASYNC_RUNNER)
     note_format(task, record)
     return record["result"]
 

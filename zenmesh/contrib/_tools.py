@@ -18,7 +18,9 @@ from zenmesh.agent.common.wrapped_errors import unwrap_cause
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.replay.stored_errors import raise_again
 from zenmesh.agent.steps.step_inspection import fingerprint_arguments
-from zenmesh.codes import Code
+from zenmesh.agent.steps.steps import Step
+from zenmesh.agent.task import ASYNC_RUNNER
+from zenmesh.codes import Code, Coded
 from zenmesh.contrib._closures import collect_variables, read_closure
 from zenmesh.contrib._objects import Unstorable, read_contents, register_package
 from zenmesh.contrib._shared_state import SharedState, restore_changes
@@ -128,14 +130,16 @@ class _Action:
     record: Record | None = None
 
 
-async def run_tool(label: str, identity: object, call: Invocation, fingerprint: Fingerprint | None = None) -> Record:
+async def run_tool(
+    label: str, identity: object, call: Invocation, fingerprint: Fingerprint | None = None, group: str = ""
+) -> Record:
     """Run a tool as a step, or restore its changes. Return its record."""
     if (task := CURRENT_TASK.get()) is None:
         return {"result": await call.body()}
     register_package(call.function)
     fingerprint = fingerprint or fingerprint_run(Snapshot(call.subject).digest(), None)
     async with number_step(task, label, identity, fingerprint) as (name, fields):
-        record = await _run(task, name, call, fields)
+        record = await _run(task, name, call, fields, group=group)
     note_format(task, record)
     return record
 
@@ -280,9 +284,8 @@ async def _run(
             return {"result": result, **fields(), **({"state": changes} if changes else {})}
 
         try:
-            record: Record = await task.step_async(
-                name, perform, result_type=Any, happened=recover if happened else None, **options
-            )
+            step = Step(name, perform, (), happened=recover if happened else None, **options)
+            record: Record = await task._step(step, ASYNC_RUNNER)
         except Exception as error:
             if hasattr(
                 type(error), _STATE
@@ -379,8 +382,9 @@ def find_own_error(error: BaseException) -> BaseException | None:
 
 def warn_of_hidden_error(tool: str, error: BaseException) -> None:
     """Report an error of zenmesh's that the program's error handler has turned into a message for the model."""
-    if (own := find_own_error(error)) and (task := CURRENT_TASK.get()) and not task._attempt.is_stopping:
-        warn(Code.TOOL_ERROR_HIDDEN, f"the tool {tool!r} failed, and only the model was told: {own}")
+    if (own := find_own_error(error)) and (task := CURRENT_TASK.get()):
+        text = f"the tool {tool!r} failed, and only the model was told: {own}"
+        task._context.replay.warn(Coded(Code.TOOL_ERROR_HIDDEN, text), is_lasting=True)  # a retry skips the tool
 
 
 def _bind(function: Callable[..., object], call: Invocation) -> Callable[[], object]:

@@ -37,8 +37,18 @@ def read_data(value: Any) -> Contents | None:
     if (contents := read_contents(value)) is not None or callable(value):
         return contents
     is_standard = module.partition(".")[0] in sys.stdlib_module_names and module not in _STANDARD_DATA
-    is_client = any(hasattr(kind, name) for name in ("close", "aclose", "dispose")) and not is_dataclass(kind)
-    return None if is_standard or is_client else read_attributes(value) or None
+    return None if is_standard or (_is_client(kind) and not is_dataclass(kind)) else read_attributes(value) or None
+
+
+def _is_client(kind: type) -> bool:
+    return any(hasattr(kind, name) for name in ("close", "aclose", "dispose"))
+
+
+def may_hide_data(value: object) -> bool:
+    """Return whether an object that `read_data` cannot read may be specific to a run, as a client or an array is."""
+    package = str(type(value).__module__).partition(".")[0]
+    is_helper = callable(value) or package in sys.stdlib_module_names  # such as a lock
+    return not is_framework(package) and (_is_client(type(value)) or not is_helper)
 
 
 def _find_globals() -> dict[int, tuple[str, object]]:

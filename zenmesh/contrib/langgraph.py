@@ -32,6 +32,7 @@ from zenmesh.contrib._results import decode_result, encode_result
 from zenmesh.contrib._snapshots import Snapshot
 from zenmesh.contrib._steps import (
     Paused,
+    describe_request,
     fingerprint_run,
     hash_variables,
     identify_turn,
@@ -138,7 +139,8 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
     variables = ensure_config()["configurable"].get(VARIABLES, "").split()
     variables += hash_variables({}, [run[0], *run[1].values()] if run else ())
     fingerprint = fingerprint_run(Snapshot(run).digest(), instructions, variables)
-    stored = await run_request(label, identify(history), request, fingerprint)
+    group = describe_request("/".join(graphs) or label, history and getattr(history[-1], "tool_call_id", None))
+    stored = await run_request(label, identify(history), request, fingerprint, group)
     if result_type is not None:
         return from_json(stored, result_type)
     if node_name:

@@ -37,6 +37,7 @@ from zenmesh.contrib._steps import (
     Fingerprint,
     Paused,
     attempt_local,
+    describe_request,
     fingerprint_run,
     hash_variables,
     identify_turn,
@@ -188,9 +189,9 @@ class DurableModel(Model):
         items = [{"role": "user", "content": input}] if isinstance(input, str) else input
         prompts = [item.get("content") if item.get("role") == "user" else None for item in items]
         await refuse_own_history(label, prompts, lambda end: self._identify(instructions, items[:end]))
-        return await run_request(
-            label, self._identify(instructions, items), request, _fingerprint(instructions, tools)
-        )
+        group = describe_request(self._name or _current_agent_name() or label, items and items[-1].get("call_id"))
+        identity = self._identify(instructions, items)
+        return await run_request(label, identity, request, _fingerprint(instructions, tools), group)
 
     def _identify(self, instructions: str | None, items: list[Any]) -> object:
         prompts = [item.get("content") for item in items if item.get("role") == "user"]

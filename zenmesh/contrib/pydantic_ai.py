@@ -25,6 +25,7 @@ from zenmesh.contrib._snapshots import Snapshot
 from zenmesh.contrib._steps import (
     Body,
     Fingerprint,
+    describe_request,
     fingerprint_run,
     hash_variables,
     identify_turn,
@@ -156,10 +157,12 @@ class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
             system = [part for one in params.messages for part in one.parts if isinstance(part, SystemPromptPart)]
             instructions = [part.content for part in (*parts, *system)]
             fingerprint = _fingerprint(params.run_context, instructions)
+            ids = [getattr(part, "tool_call_id", None) for part in params.messages[-1].parts[-1:]]
+            group = describe_request(self._agent_name, *ids)
             if self._handler is None or not operation_id.streaming:
-                return await run_request(name, _identify(params), body, fingerprint)
+                return await run_request(name, _identify(params), body, fingerprint, group)
             call = _describe_callback("event_stream_handler", self._handler, params.run_context, body)
-            return (await run_tool(name, _identify(params), call, fingerprint))["result"]
+            return (await run_tool(name, _identify(params), call, fingerprint, group))["result"]
         if isinstance(operation_id, ToolsetCallToolId):
             return await _call_tool(name, params, body)
         return await run_step(name, _identify(params), body)

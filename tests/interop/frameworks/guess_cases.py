@@ -18,7 +18,7 @@ from langchain_core.tools import tool
 from langgraph import func
 
 from tests.interop.frameworks.drivers import FRAMEWORKS, LangGraph, Model, OpenAIAgents, Tool, script
-from zenmesh.agent import Failed, UnknownOutcome
+from zenmesh.agent import Failed, UnknownOutcome, agent
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.contrib import _unrestored, not_stored
 from zenmesh.contrib.openai_agents import durable_tool
@@ -302,6 +302,34 @@ async def test_runs_that_are_equal_or_clearly_different_are_not_reported_after_a
 
     runs = await run_with_crashes_async(worker, answers=lambda text: "yes")
     assert [run.warnings for run in runs] == [[]] * len(runs)
+
+
+@pytest.mark.parametrize("on_warning", ["warn", "fail"])
+async def test_a_time_in_a_prompt_does_not_silently_replace_an_approved_draft(framework, on_warning):
+    clock = itertools.count()
+
+    @agent(on_warning=on_warning)
+    async def worker(task):
+        draft = await framework.run(script(note=str(next(clock))))
+        await task.ask_async("Send?")
+        return draft
+
+    run = await run_worker_async(worker, answers=["yes"], allow=Failed)
+    assert list_codes(run)[0] == "call_replaced"
+    assert (run.error is None, len(framework.model.requests)) == ((True, 2) if on_warning == "warn" else (False, 1))
+
+
+async def test_a_second_tip_stops_the_task_before_the_model_is_told_that_it_was_paid(framework):
+    async def pay() -> str:
+        return "paid"
+
+    @agent(on_warning="fail")
+    async def worker(task):
+        for _ in range(2):
+            await framework.run(PAY, [Tool(pay, {"once": True})])
+
+    assert "`key`" in str((await run_worker_async(worker, allow=Failed)).error)
+    assert [turn for _, _, turn in framework.model.requests] == [0, 1, 0]
 
 
 # once-only tools

@@ -66,7 +66,7 @@ def framework(request, monkeypatch):
 
 
 async def interrupt_everywhere(
-    framework, worker, check, *, requests, concurrent=1, spared=0, in_ci=False, answers=lambda text: True
+    framework, worker, check, *, requests, concurrent=1, spared=0, in_ci=False, warnings=(), answers=lambda text: True
 ):
     """Check every run. A crash may repeat only the `concurrent` model requests that were in progress.
 
@@ -79,6 +79,7 @@ async def interrupt_everywhere(
 
     async def check_run(run):
         assert len(run.questions) == len(set(run.questions))
+        assert {text.code for text in run.warnings} <= {*warnings}
         repeated = len(framework.model.requests) - requests
         assert -spared <= repeated <= (0 if run.crash is None else concurrent), framework.model.requests
         if (checked := check(run)) is not None:
@@ -409,7 +410,14 @@ async def test_a_run_that_is_repeated_after_a_429_keeps_its_reply_and_pays_once(
         assert run.result["waits"] in ([[429, "3", "rate_limit"]], [] if run.crash else None)
 
     framework.model.before = limit_once
-    await interrupt_everywhere(framework, worker, check, requests=3 + failing_turn, spared=failing_turn)
+    await interrupt_everywhere(
+        framework,
+        worker,
+        check,
+        requests=3 + failing_turn,
+        spared=failing_turn,
+        warnings=["tool_result_reused"] * failing_turn,
+    )
 
 
 async def test_a_run_inside_a_step_that_is_retried_keeps_its_reply(framework):
