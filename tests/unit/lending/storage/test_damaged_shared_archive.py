@@ -355,6 +355,7 @@ def test_verified_searches_find_the_same_tasks_as_those_of_an_unshared_archive()
         "ended_since_ms": 3,
         "top_level": True,
         "last_of_key": True,
+        "mentions": b"1",
     }
     assert set(values) == set(Search.__struct_fields__)
     for names in combinations_with_replacement(values, 2):
