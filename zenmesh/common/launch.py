@@ -9,6 +9,7 @@ from zenmesh.common import own_files
 LAUNCHER = str(Path(__file__).parents[2] / "zenmesh_launcher.py")
 # Set while a worker imports its function, so that a script without a `__main__` guard cannot start nodes recursively.
 IMPORTING = "ZENMESH_IMPORTING"
+DRY_RUN = "ZENMESH_DRY_RUN"  # if it is set, a function agent serves `zenmesh task replay`
 
 
 def command(module: str, *arguments: str) -> list[str]:

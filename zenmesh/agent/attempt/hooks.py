@@ -33,6 +33,9 @@ class Hooks:
         """Return a context manager around a try of a step, which tells the node if it is slow or a retry."""
         return STEP_REPORTER.track(attempt, one)
 
+    async def before_happened(self, key: str, runner: Runner) -> None:
+        """Called before the `happened` callback of a once-only action."""
+
     def call_action(self, key: str, action: Callable[[], object]) -> object:
         return action()
 

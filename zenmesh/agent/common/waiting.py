@@ -97,6 +97,11 @@ def thread_safe(callback: Callable[[], object]) -> Callable[[], None]:
     return call
 
 
+def end_wait(event: Any) -> None:
+    """The callback of this module's timers, by which a dry run tells them from the function's own."""
+    event.set()
+
+
 async def _wait_for_event(event: Any, seconds: float | None) -> None:
     if trio := running_trio():
         with trio.move_on_after(float("inf") if seconds is None else seconds):
@@ -104,7 +109,7 @@ async def _wait_for_event(event: Any, seconds: float | None) -> None:
         return
     import asyncio
 
-    timer = None if seconds is None else asyncio.get_running_loop().call_later(seconds, event.set)
+    timer = None if seconds is None else asyncio.get_running_loop().call_later(seconds, end_wait, event)
     try:
         await event.wait()
     finally:

@@ -16,6 +16,7 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any
@@ -23,7 +24,7 @@ from typing import Any
 from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.step_requests import StepRequests
 from zenmesh.agent.common.waiting import Runner, Signal, settle
-from zenmesh.agent.errors import Failed, unstored
+from zenmesh.agent.errors import Failed, Interrupted, unstored
 from zenmesh.agent.replay.history import CANCELLED, OK, SKIPPED, STARTED, Entry, Key
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.idle import await_idle
@@ -319,6 +320,15 @@ class Turns:
         held, self._held = self._held, []
         for turn in held:
             turn.signal.set()
+
+    def give_up(self) -> bool:
+        """Stop waiting for the function to ask for the next recorded step. Return False if nothing waits for that."""
+        is_awaited = self._held or any(turn.is_delivering or turn.recorded for turn in self._open.values())
+        if not (is_awaited and self._recorded and next(iter(self._recorded)).key not in self._open):
+            return False
+        with suppress(Interrupted):  # a warning has stopped the attempt
+            self._skip_recorded()
+        return True
 
     def _lose_patience(self, turn: Turn) -> None:
         """Handle a step that has waited for a while, during which the replay has made no progress."""

@@ -44,6 +44,10 @@ class PathChecks:
     def expects_actions(self) -> bool:
         return bool(self._unasked)
 
+    @property
+    def unasked_actions(self) -> list[str]:
+        return sorted(self._unasked | self._unasked_earlier)
+
     def begin(self, *, has_state: bool, is_cleanup: bool) -> None:
         """An attempt that starts from saved state skips an unknown number of steps. A cleanup runs no step."""
         self._unasked = {name for name, key in self._history.started.items() if not (is_cleanup and key[1:])}

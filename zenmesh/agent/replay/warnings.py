@@ -39,6 +39,7 @@ class Warnings:
         self.are_fatal = False  # `on_warning="fail"`
         self.has_stopped = False  # a warning has failed this attempt
         self.issued: dict[str, Coded] = {}  # by text
+        self.earlier: set[str] = set()  # those that earlier attempts have continued after
         self.unconfirmed = 0  # how many the borrower has yet to store
         self._attempt = attempt
         self._requests = requests
@@ -76,6 +77,7 @@ class Warnings:
     def repeat_earlier(self) -> None:
         """Issue the warnings that earlier attempts have continued after, since the result depends on them too."""
         for text, code in list(self._store.history.lasting_warnings.items()):
+            self.earlier.add(text)
             self.issue(Coded(code, text))
 
     def _record(self, warning: Coded, is_lasting: bool, is_fatal: bool) -> None:

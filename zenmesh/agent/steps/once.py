@@ -57,9 +57,11 @@ class OnceActions:
                 if before == "done":
                     return False
                 with self._hooks.enforce(limit if key in attempt.granted else None):
-                    if before and happened is not None and await runner.resolve(happened()):
-                        report_done()
-                        return False
+                    if before and happened is not None:
+                        await self._hooks.before_happened(key, runner)
+                        if await runner.resolve(happened()):
+                            report_done()
+                            return False
                     if not before or (before == "unknown" and happened is not None):
                         if action is None:
                             return None

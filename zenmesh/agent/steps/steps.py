@@ -173,6 +173,8 @@ class _Use:
             for value in writes:
                 self._context.stream.write(value)
         if kind == INEXACT:
+            if step.happened is not None and not self._results:
+                await self._context.hooks.before_happened(step.name, self._runner)
             return self._results[0] if self._results else await _recover(step, self._runner, step.result_type, result)
         return load_result(step.name, result, step.result_type)
 
@@ -316,6 +318,8 @@ class _Use:
         if self._sent is None:  # an earlier attempt has completed the action
             if (stored := await self._look_up_action()) is not None:
                 return stored
+            if happened is not None:
+                await context.hooks.before_happened(step.name, runner)
             if not await self._has_happened():
                 raise UnknownOutcome(
                     f"an earlier attempt completed {step.name!r} without storing a result: pass a `happened` callback"
