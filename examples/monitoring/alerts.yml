@@ -71,14 +71,15 @@ groups:
 
       - alert: ZenmeshTasksAreFailing
         expr: |
-          sum by (type) (rate(zenmesh_task_outcomes_total{outcome="failed"}[10m]))
-            / sum by (type) (rate(zenmesh_task_outcomes_total{outcome=~"done|failed"}[10m])) > 0.1
+          sum by (type, shared) (rate(zenmesh_task_outcomes_total{outcome="failed"}[10m]))
+            / sum by (type, shared) (rate(zenmesh_task_outcomes_total{outcome=~"done|failed"}[10m])) > 0.1
         for: 5m
         labels:
           severity: critical
         annotations:
           summary: "{{ $value | humanizePercentage }} of {{ $labels.type }} tasks are failing."
-          description: Run `zenmesh task list --state FAILED` to see the errors.
+          description: >-
+            Run `zenmesh task list --state FAILED{{ if eq $labels.shared "true" }} --shared{{ end }}` to see the errors.
 
       - alert: ZenmeshTasksAreSlow
         expr: histogram_quantile(0.95, sum by (type, le) (rate(zenmesh_task_run_seconds_bucket[10m]))) > 300

@@ -130,11 +130,11 @@ tests:
   - name: a bad release fails a fifth of the tasks, and cancellations do not count
     interval: 1m
     input_series:
-      - series: zenmesh_task_outcomes_total{instance="a", type="billing", outcome="done"}
+      - series: zenmesh_task_outcomes_total{instance="a", type="billing", shared="true", outcome="done"}
         values: 0+80x30
-      - series: zenmesh_task_outcomes_total{instance="a", type="billing", outcome="failed"}
+      - series: zenmesh_task_outcomes_total{instance="a", type="billing", shared="true", outcome="failed"}
         values: 0+20x30
-      - series: zenmesh_task_outcomes_total{instance="a", type="billing", outcome="cancelled"}
+      - series: zenmesh_task_outcomes_total{instance="a", type="billing", shared="true", outcome="cancelled"}
         values: 0+500x30
       - series: zenmesh_task_outcomes_total{instance="a", type="triage", outcome="done"}
         values: 0+99x30
@@ -144,10 +144,10 @@ tests:
       - alertname: ZenmeshTasksAreFailing
         eval_time: 20m
         exp_alerts:
-          - exp_labels: {type: billing, severity: critical}
+          - exp_labels: {type: billing, shared: "true", severity: critical}
             exp_annotations:
               summary: 20% of billing tasks are failing.
-              description: Run `zenmesh task list --state FAILED` to see the errors.
+              description: Run `zenmesh task list --state FAILED --shared` to see the errors.
 
   - name: half of the attempts are slow
     interval: 1m

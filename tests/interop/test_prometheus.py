@@ -20,17 +20,24 @@ pytestmark = pytest.mark.processes
 RULES = ROOT / "examples/monitoring"
 PATIENCE_S = 60
 WORKER = """
-import os, sys
-from zenmesh.agent import agent
+import asyncio, os, sys
+from zenmesh.agent import Failed, agent
 
 if os.path.exists(sys.argv[1]):
     sys.exit("a bad release")
+
+def fail():
+    raise Failed("500", retry_after_s=3600)
 
 @agent()
 async def work(task):
     if task.input == "crash":
         open(sys.argv[1], "w").close()
         os._exit(1)
+    if task.input == "hang":
+        await task.step_async("fetch", asyncio.Event().wait)
+    if task.input == "fail":
+        await task.step_async("crm", fail, retries=9)
     return 1 / task.input
 
 work.run()
@@ -81,6 +88,19 @@ def test_a_node_reports_its_tasks_and_failing_workers(tmp_path: Path) -> None:
                 and value(node, "zenmesh_task_oldest_wait_seconds", type=type_) > 0
                 for _ in patiently(PATIENCE_S)
             )
+        node.lend("stuck", [sys.executable, "-c", WORKER, str(tmp_path / "stuck")], mode="lines", concurrency=2)
+        hanging, failing = (node.submit("stuck", one, shared=True) for one in ("hang", "fail"))
+        assert any(
+            failing.refresh()
+            and failing.info["reason_code"] == "sleeping"
+            and value(node, "zenmesh_task_open_oldest_seconds", waiting_for="step", shared="true") >= 2
+            for _ in patiently(PATIENCE_S)
+        )
+        for kind, task, step in (("step", hanging, "fetch"), ("retry", failing, "crm")):
+            found = node.tasks(waiting_for=kind, shared=True)
+            assert [(row["id"], row["current_step"]) for row in found] == [(task.id, step)]
+        assert failing.tree()["entries"][-1]["next_try_ms"] == failing.info["wakes_ms"]
+        assert value(node, "zenmesh_status_warnings") == len(node.status()["warnings"])
         promtool("check", "metrics", input=(text := scrape(node)))
     used = set(re.findall(r"zenmesh_\w+", (RULES / "alerts.yml").read_text()))
     assert used <= set(re.findall(r"^\w+", text, re.MULTILINE))

@@ -1,7 +1,7 @@
 """Determines what each open task is waiting for, and since when. It never reads the archive.
 
-A task that waits for several things has the wait that most likely needs attention: a retry, then a slow step, then an
-answer.
+A task that waits for several things has the wait that most likely needs attention: an agent, then a retry, then a
+slow step, then an answer.
 """
 
 from __future__ import annotations
@@ -71,6 +71,8 @@ class Waits:
 
     def of(self, task: Task) -> Wait:
         """Return the wait of a task that has not ended."""
+        if (queued_ms := self._queue.since_ms.get(task.id)) is not None:
+            return Wait("agent", queued_ms)
         steps, questions = self.open_steps(task), self._questions.of(task.id)
         retried = [(one.name, one.started_ms) for one in steps if one.is_retry]
         retried += [(one.retried_step, one.asked_ms) for one in questions if one.retried_step]
@@ -97,8 +99,6 @@ class Waits:
             return Wait("session", ready_ms)
         if task.state is TaskState.RUNNING:
             return Wait("result", task.attempts[-1].started_ms if task.attempts else ready_ms)
-        if (queued_ms := self._queue.since_ms.get(task.id)) is not None:
-            return Wait("agent", queued_ms)
         if failed := list(takewhile(lambda one: not one.was_suspended, reversed(task.attempts))):
             return Wait("retry", failed[-1].ended_ms)
         return Wait("agent", task.attempts[-1].ended_ms if task.attempts else ready_ms)

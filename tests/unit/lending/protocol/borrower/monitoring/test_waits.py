@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import json
+import random
 
 import pytest
 
 from frontends.cli.work.task_text import show_tasks
 from frontends.cli.work.task_tree import show_tree
 from lending.protocol.borrower.api.tree import ShowTree
+from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import TaskList
 from lending.protocol.effects.agent_io import Awaited, EffectAsked, StepQuestion, StepResult
 from lending.protocol.effects.step_reports import RunningStep, RunSteps, pack_steps, unpack_steps
 from lending.protocol.messages.step_messages import StepRequest
 from lending.protocol.messages.task_messages import Checkpoint, TaskProgress
 from mesh.protocol.core.sendable import sendable
-from tests.support.borrower import ask, name_of, restart, says, show, submit
+from tests.support.borrower import ask, name_of, pool, restart, says, show, sim_of, submit, wait
 from tests.support.lenders import tell
 from tests.support.shared_fleet import NAMES, shared_fleet
 from tests.unit.lending.protocol.borrower.monitoring.test_task_metrics import value
@@ -157,6 +159,28 @@ def test_a_suspended_task_waits_since_it_asked(name: str, kind: str) -> None:
     assert (gauges(worker, kind), value(worker.sim, "open")) == ((1, about(21)), 1)
 
 
+def test_a_resumed_task_waits_for_an_agent_although_it_has_another_open_question() -> None:
+    worker = start()
+    worker.get("ok", question=StepQuestion("Refund?"))
+    worker.get(TIMER + "nap", question=StepQuestion("sleep: nap", timeout_ms=20_000))
+    end(worker, error="waiting", lost=True, suspended=Awaited(questions=("ok", TIMER + "nap")))
+    assert listed(worker, waiting_for="answer") == [worker.task["id"]]
+    submit(worker.sim), submit(worker.sim)
+    worker.sim.world.run(25 * SECOND)
+    assert worker.task["id"] in (queued := listed(worker, waiting_for="agent"))
+    assert value(worker.sim, "backlog") == len(queued)
+
+
+def test_only_unfetched_results_fill_a_nodes_own_archive() -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    agents.work = lambda run: json.dumps(random.Random(7).randbytes(50_000).hex()).encode()
+    task, store = submit(sim), sim.node("alpha").services.find(TaskStore)
+    sim.world.run_until(lambda: store.archive_fill)
+    assert 50_000 < store.archive_fill * (4096 << 20) < 110_000
+    wait(sim, task)
+    sim.world.run_until(lambda: store.archive_fill == 0)
+
+
 def test_a_failed_attempt_waits_for_a_retry_and_a_delay_is_no_wait_for_a_session() -> None:
     worker = start(retries=1, session="u1")
     submit(worker.sim, session="u1", delay_s=20)
@@ -166,6 +190,7 @@ def test_a_failed_attempt_waits_for_a_retry_and_a_delay_is_no_wait_for_a_session
     assert (gauges(worker, "retry"), gauges(worker, "session")) == ((1, about(30)), (1, about(10)))
 
 
+@pytest.mark.long
 def test_only_the_leader_counts_a_shared_task_and_its_successor_learns_the_steps() -> None:
     fleet = shared_fleet()
     sim, fleet.agents.takes = fleet.sim, 400 * SECOND
