@@ -4,12 +4,14 @@ import pytest
 
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.commands.task_commands import TaskStop
+from lending.protocol.effects.agent_io import AgentReady, RunUsage, StepAsked, SubtaskRequest
 from lending.protocol.hosted.late_costs import LateCosts
 from lending.protocol.hosted.messages import HostedReport, HostedRequest
 from mesh.protocol.core.direct import Direct
 from tests.support.borrower import pool, submit, wait
 from tests.support.hosting import World, hosted
-from tests.support.lenders import ask, forge
+from tests.support.lenders import ask, forge, tell
+from tests.support.shared_fleet import shared_fleet
 from wire.time import SECOND
 from wire.types import MessageType
 
@@ -87,3 +89,21 @@ def test_the_limit_of_a_request_that_is_queued_at_its_owner_causes_no_warning():
     task = submit(world.sim, max_usd=0.05)
     world.run(1)
     assert (task["warnings"], world.show(task)["warnings"], len(world.tasks())) == ([], [], 2)
+
+
+@pytest.mark.long
+def test_a_new_leader_follows_the_cost_of_a_shared_task():
+    fleet = shared_fleet()
+    for name in fleet.sim.hosts:
+        fleet.sim.pools[name] = (hosted(), pool("summary", lend_to=(), model_api="openai")) * (name == fleet.one)
+        fleet.configure(name, *fleet.sim.pools[name])
+    tell(fleet.sim, fleet.one, AgentReady(agent="summary-1", type="summary"))
+    fleet.agents.takes = 3 * SECOND
+    task, fleet.agents.takes = fleet.start(), 300 * SECOND
+    start = SubtaskRequest("start", "", b'{"type":"summary","detach":true}', b"1")
+    tell(fleet.sim, fleet.one, StepAsked(run=fleet.agents.runs[0].order.run, call=1, name="start", subtask=start))
+    assert fleet.wait(task)["cost"] is None
+    fleet.kill_leader()
+    tell(fleet.sim, fleet.one, RunUsage(run=fleet.agents.runs[1].order.run, input_tokens=5, output_tokens=0))
+    fleet.sim.world.run(40 * SECOND)
+    assert fleet.wait(task)["usage"]["input_tokens"] == 5
