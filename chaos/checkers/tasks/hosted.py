@@ -12,6 +12,7 @@ import msgspec
 
 from chaos.checkers.base import Checker
 from chaos.checkers.tasks.hosted_records import ForgottenKeys, has_kept_records, is_honest
+from chaos.checkers.tasks.hosted_reports import TruthfulReports
 from chaos.checkers.tasks.hosted_sessions import ErasedOnRemoval
 from chaos.faults.forged_work import FORGED
 from chaos.simulator.host import Host, Running
@@ -168,4 +169,4 @@ def open_requests(world: World, core: Sequence[Host]) -> Iterator[str]:
             yield f"{sender.name} keeps sending messages about requests to {peers[peer].name}"
 
 
-HOSTED_CHECKERS: tuple[type[Checker], ...] = (RunsOnce, KeptPrivate, Concluded, ErasedOnRemoval)
+HOSTED_CHECKERS: tuple[type[Checker], ...] = (RunsOnce, KeptPrivate, Concluded, TruthfulReports, ErasedOnRemoval)

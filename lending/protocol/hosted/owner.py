@@ -201,13 +201,14 @@ class Hosting(Service):
         if known is not None and work is not None and not _is_same(known, work):
             why = "this key was used for a request with a different type, input, user or session: use a new key"
             raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, why))
-        if known is not None and (work is None or not _reruns(request, known)):
+        is_refused = (caller, request.id) in self._refused  # a new queen may repeat what the old one has cancelled
+        if known is not None and (work is None or is_refused or not _reruns(request, known)):
             return known
         if known is None and request.was_accepted:
             raise Refusal(Status.UNKNOWN, "")
         if request.token != self._token:
             raise Refusal(Status.STALE, "")
-        if work is None or request.cancel or (caller, request.id) in self._refused:
+        if work is None or request.cancel or is_refused:
             raise Refusal(Status.BUSY, "it has already refused this request")
         apply_removal = partial(self._sessions.apply_removal, _session_of(caller, request, None), work, now, out)
         apply_removal(is_admitted=False)  # the caller may be over its storage limit

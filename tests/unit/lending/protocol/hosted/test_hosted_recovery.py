@@ -1,13 +1,15 @@
 """A request to a hosted agent ends, also where its owner has a backup or a message is delayed."""
 
 import pytest
+from msgspec.structs import replace
 
-from lending.protocol.commands.task_commands import TaskStop, TaskWait
+from lending.protocol.commands.task_commands import Drain, TaskStop, TaskWait
 from lending.protocol.hosted.messages import HostedRequest
 from tests.support.backed import SPARE, backed, swap_roles
 from tests.support.borrower import overhear, submit, wait
 from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, forge
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import drop
 from wire import cbor
 from wire.frame import code_of
 from wire.time import SECOND
@@ -55,3 +57,34 @@ def test_a_delayed_copy_of_a_request_does_not_end_the_reports_on_its_retry(is_ca
     deliver_late(world, sent[0])
     assert wait(world.sim, again)["state"] == "DONE"
     assert len(world.tasks()) == (1 if is_cancel_lost else 2)
+
+
+def test_a_retry_that_replaces_a_lost_cancellation_does_not_count_the_cost_again():
+    world = World()
+    task, run = world.start(key="k", takes_s=20)
+    world.spend(run, 100)
+    drop(world.sim, MessageType.HOSTED_REQUEST)
+    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    again = submit(world.sim, key="k")
+    world.run(1)
+    drop(world.sim, None)
+    world.spend(run, 150)
+    assert wait(world.sim, again)["state"] == "DONE"
+    assert sum(one["usage"]["input_tokens"] for one in world.tasks("alpha") if one["usage"]) == 150
+
+
+def test_a_retry_ends_although_its_caller_has_lost_the_record_of_cancelling_it():
+    world = World()
+    world.agents.fails = lambda run: "down"
+    wait(world.sim, submit(world.sim, key="k"))
+    sent = overhear(world.sim, MessageType.HOSTED_REQUEST)
+    ask(world.sim, "beta", Drain())
+    again = submit(world.sim, key="k")
+    world.run(1)
+    cancel = replace(cbor.decode_as(sent[0], HostedRequest), work=None, cancel=True)
+    drop(world.sim, MessageType.HOSTED_REPORT)
+    for request in cancel, replace(cancel, number=0, seen=1 << 40):  # what its previous queen has sent
+        forge(world.sim, "alpha", "beta", MessageType.HOSTED_REQUEST, request)
+    drop(world.sim, None)
+    ask(world.sim, "beta", Drain(undo=True))
+    assert (wait(world.sim, again)["state"], len(world.agents.runs)) == ("FAILED", 1)
