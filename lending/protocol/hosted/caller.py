@@ -314,7 +314,7 @@ class HostedCalls(Service):
             number=number,
             token=self._channel(call.owner).token,
             work=None if task is None or call.is_accepted else self._work_of(task, now),
-            was_accepted=(choice is not None and choice.is_accepted) or (task is not None and task.is_uncertain),
+            was_accepted=(choice is not None and choice.is_accepted) or _may_have_run(task),
             may_leave=choice is None or choice.is_undone_by_refusal(call.run),
             cancel=call.is_cancelled,
             answers=tuple(answers),
@@ -330,6 +330,7 @@ class HostedCalls(Service):
         free, (traceparent, tracestate) = task.budget.allowance or Allowance(), task.trace_context or ("", "")
         left_s = None if task.deadline_ms is None else min(YEAR_S, max(1, -(-task.left_ms(wall_ms) // 1000)))
         head = self._tasks.sessions.head_of(task)
+        is_removed = head.is_removed_for(task.terms.owner)
         return HostedWork(
             type=task.type,
             input=task.input,
@@ -344,8 +345,8 @@ class HostedCalls(Service):
             tracestate=tracestate,
             hops=task.terms.hops,
             session=task.terms.session,
-            resets_session=head.was_removed,
-            removals=head.removals if head.was_removed else (),
+            resets_session=is_removed,
+            removals=head.removals if is_removed else (),
         )
 
     def _answers(self, call: Call, task: Task) -> list[HostedAnswer]:
@@ -544,7 +545,7 @@ class HostedCalls(Service):
         self, task: Task, call: Call, report: HostedReport, now: Instant, out: Outbox, *, is_new: bool
     ) -> None:
         """Stop sending a session's removal once the owner has applied it. `is_new`: it has just accepted the key."""
-        if not (head := self._tasks.sessions.head_of(task)).was_removed:
+        if not (head := self._tasks.sessions.head_of(task)).is_removed_for(call.owner):
             return
         if head.removals and report.removals is not None:
             is_confirmed = is_applied(head.removals[-1], report.removals)
@@ -592,6 +593,11 @@ def _identify_work(task: Task) -> bytes:
 def _may_have_acted(task: Task) -> bool:
     """Return False if the task's key is certainly new. Records can outlive the task that stored them."""
     return task.may_have_steps or not is_default_key(task.key)
+
+
+def _may_have_run(task: Task | None) -> bool:
+    """Return True if this node has lost a task's latest records, which may name another owner."""
+    return task is not None and (task.is_uncertain or task.restored)
 
 
 def _unknown(owner: str, what: str) -> str:

@@ -35,10 +35,14 @@ class Head(Struct, frozen=True, array_like=True, kw_only=True):
     size: int = 0  # of the state; 0 if no task has stored one
     may_be_running: bool = False  # that task ended before its lender reported the end of its run
     owner: bytes = b""  # the swarm whose hosted agent has the session's state
-    was_removed: bool = False  # the next request to an owner must carry the removal
+    was_removed: bool = False  # no owner has confirmed the latest removal
     removals: tuple[int, ...] = ()  # the IDs of the latest removals, which are increasing timestamps
     removed_from: tuple[bytes, ...] = ()  # the owners that had the state, and have not confirmed its removal
     applied_removals: tuple[int, ...] = ()  # at an owner: the highest IDs of the caller's removals, sorted
+
+    def is_removed_for(self, owner: bytes) -> bool:
+        """Return True if a request to `owner` must carry the latest removal."""
+        return self.was_removed or owner in self.removed_from
 
     def removed(self, wall_ms: int, applies: tuple[int, ...]) -> Head:
         """Return the head after a removal. At an owner, `applies` has the IDs that the caller has sent."""

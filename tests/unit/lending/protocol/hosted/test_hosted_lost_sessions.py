@@ -8,14 +8,15 @@ from msgspec.structs import replace
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.sessions.records import Head, is_applied
 from lending.protocol.borrower.sessions.service import RemoveSession, ShowSession
-from lending.protocol.commands.task_commands import TaskList, TaskRemove
-from lending.protocol.effects.agent_io import Awaited, StepQuestion
+from lending.protocol.commands.task_commands import TaskList, TaskRemove, TaskStop
+from lending.protocol.effects.agent_io import Awaited, RunEnded, StepQuestion
 from lending.protocol.hosted.messages import HostedReport, HostedRequest
 from mesh.protocol.effects import RecordKind
 from tests.support.borrower import show, sim_of, submit, wait
 from tests.support.hosting import hosted
 from tests.support.lenders import ask
 from tests.support.outcomes import warns
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import drop
 from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
 from wire import cbor
 from wire.frame import pack_message, unpack_message
@@ -199,3 +200,28 @@ def test_two_callers_of_a_hosted_agent_cannot_share_the_session_that_it_has_else
     chat.answer(chat.call("start", swarms=["gamma"], session="chat"))
     assert b"include the caller" in chat.answer(chat.call("wait")).result.value
     assert ask(chat.sim, "gamma", ShowSession(**{**CHAT, "type": "other"}, caller="beta"))["state"] == "of alpha"
+
+
+def test_a_restored_request_does_not_start_at_an_owner_that_has_no_record_of_it():
+    """After the export, that owner may have refused it, and another one may have run it."""
+    shop = Shop()
+    drop(shop.sim, MessageType.HOSTED_REQUEST)
+    task = shop.queue("second")
+    shop.export()
+    shop.restore()
+    drop(shop.sim, None)
+    assert (wait(shop.sim, task)["error_code"], shop.keys()) == ("unknown_outcome", ["order"])
+
+
+def test_a_removal_is_kept_for_its_owner_after_another_one_has_confirmed_it():
+    chat = Chat(*sim_of({"beta": (hosted(),), "gamma": (hosted(cost_milli=1),)}))
+    chat.end(b'"removed"')
+    ask(chat.sim, "alpha", RemoveSession(**CHAT))
+    task = chat.queue("second", swarms=("gamma",), retries=1)
+    chat.follow()
+    chat.sim.world.run(SECOND // 2)
+    chat.agents.of(chat.sim["gamma"])._end(chat.run, RunEnded(run=chat.run.order.run, error="it failed"))
+    chat.sim.world.run(SECOND // 2)
+    ask(chat.sim, "alpha", TaskStop(task=task["id"]))  # before its retry, so that the session has no owner
+    chat.queue("third", swarms=("beta",))
+    assert (chat.follow(), chat.get(SESSION_STATE)) == ("third", b"null")
