@@ -60,13 +60,11 @@ class TruthfulReports(Checker):
         reported = sum(one.usage.total for one in tasks)
         # A lost task and its resubmission both report the cost of the owner's task.
         charged = reported if has_kept_records(world, ticket.caller) else task.usage.total
-        if charged > story.tokens and has_kept_records(world, task.at):  # or it may report on an earlier task again
+        if charged > story.tokens:
             yield f"reports {charged} tokens, but its agents have used {story.tokens}"
         if story.action and story.outcome and task.state is TaskState.DONE and not story.has_owners_retry:
             owner, id_, *_ = msgspec.convert(story.outcome["result"], tuple[str, str, int, str])
-            runs = (
-                1 + self._had_finished.get(id_, False) + (story.action.calls and len(tasks) == task.attempt == 1)
-            )
+            runs = 1 + self._had_finished.get(id_, False) + (story.action.calls and len(tasks) == task.attempt == 1)
             if reported < (least := runs * story.action.tokens) and has_kept_records(world, owner):
                 yield f"reports {reported} tokens, but the runs that completed it have used {least}"
 

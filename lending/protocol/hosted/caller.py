@@ -516,9 +516,10 @@ class HostedCalls(Service):
         has_cost = report.usage.total or report.may_spend
         choice = load_choice(self._store, call.key) if not call.is_accepted or has_cost else None
         if (found := self._store.get(call.task)) is not None and not (choice and choice.paid_task == report.task):
-            self._mirror.record_cost(found, call.run, report, now, out)
+            payer, run = self._mirror.find_payer(found, call.run, report.task) if has_cost else (found, call.run)
+            self._mirror.record_cost(payer, run, report, now, out)
             if report.status in ENDS and report.may_spend:
-                self._costs.follow(found, call.run, call.owner, report.task, now, out)
+                self._costs.follow(payer, run, call.owner, report.task, now, out)
         if found is not None:
             self._confirm_removal(found, call, report, now, out, is_new=choice is not None and not choice.is_accepted)
         if choice is not None:

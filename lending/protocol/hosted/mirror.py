@@ -17,6 +17,7 @@ from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.error_types import with_type
 from lending.protocol.common.task_events import escaped
 from lending.protocol.effects.agent_io import StepQuestion
+from lending.protocol.effects.archive_io import Search
 from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.messages import HostedReport, Status, StreamPosition
 from lending.protocol.hosted.views import end_of
@@ -28,6 +29,7 @@ from zenmesh.codes import Code, Coded
 
 RETRY_AFTER = seconds(1)
 
+_EARLIER_TASKS = 16  # with the same key
 _QUESTION = "hosted:"  # starts the name of the step that stores an answer
 _OWNER_WAITS = f"{TIMER}owner"
 _CODES = (  # that an owner may set
@@ -105,6 +107,20 @@ class Mirror:
         self._store.save_stream(task)
         if has_restarted:
             self._store.commit(now, out)
+
+    def find_payer(self, task: Task, run: str, owners_task: str) -> tuple[Task, str]:
+        """Return the task and the run that record the cost of one of the owner's tasks. Raises StoreError.
+
+        A retry can continue the owner's task of an earlier run. That run keeps the cost, or it would count twice.
+        """
+        if (own := task.attempt_of(run)) is None or not owners_task or own.owners_task == owners_task:
+            return task, run
+        for one in self._store.search(Search(key=task.key), _EARLIER_TASKS) if task.reuses_key else (task,):
+            for attempt in one.attempts:
+                if attempt.owners_task == owners_task:
+                    return one, attempt.run
+        own.owners_task = owners_task  # it is saved with the cost
+        return task, run
 
     def record_cost(self, task: Task, run: str, report: HostedReport, now: Instant, out: Outbox) -> None:
         if report.usage.total and (attempt := task.attempt_of(run)) is not None:

@@ -36,6 +36,7 @@ class Attempt(Struct, array_like=True, kw_only=True):
     cause_code: str = ""
     release: str = ""  # the ID of the worker's release, if the lender has reported one
     schema: bytes = b""  # the hash in the lender's offer when the run was sent
+    owners_task: str = ""  # for a hosted agent: the ID of the owner's task whose cost is `usage`
 
     @property
     def was_suspended(self) -> bool:
