@@ -23,7 +23,13 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from lending.protocol.backups.lost_work import keep_lost_messages, keep_lost_task, mailbox_keys, stored_messages
+from lending.protocol.backups.lost_work import (
+    keep_lost_messages,
+    keep_lost_task,
+    mailbox_keys,
+    stored_messages,
+    warn_of_lost_steering,
+)
 from lending.protocol.backups.messages import Parcel
 from lending.protocol.borrower.mailbox.records import Message, message_in
 from lending.protocol.borrower.notices import TasksHandedOver
@@ -141,6 +147,8 @@ class Extras:
             if known is None:
                 self._place(extra)
                 keep_lost_task(self._store, extra, now)
+            elif warned := warn_of_lost_steering(self._store, extra, known, now):
+                self._tasks.changed(warned, now, out)
         elif known is None:
             self._place(extra)
             if extra.terms.session and extra.state is TaskState.DONE:

@@ -135,5 +135,5 @@ class TaskTransfer(Service):
         for task in tasks:
             is_interrupted = task.code == Code.QUEEN_REPLACED
             if task.ended and not task.copied and (self._reports_losses or not is_interrupted):
-                has_news = task.terms.has_messages or not is_interrupted
+                has_news = task.terms.has_messages or task.remarks or not is_interrupted
                 self._listed[task.id] = checksum(task) if has_news else IF_UNKNOWN

@@ -83,5 +83,14 @@ def keep_lost_messages(
     return warned
 
 
+def warn_of_lost_steering(store: TaskStore, extra: Task, known: Task, now: Instant) -> Task | None:
+    """If only the old queen has a steering message, warn and return the turn. Raises StoreError."""
+    if all(known.turn.remark(one.id) for one in extra.remarks) or (task := store.whole(known)) is None:
+        return None
+    task.warn(Code.WORDS_LOST, "a backup took over without your latest messages to the agent: send them again")
+    store.save(task, now)
+    return task
+
+
 def _identity(message: Message) -> object:
     return message.key or message

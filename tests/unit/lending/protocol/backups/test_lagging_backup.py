@@ -2,13 +2,14 @@
 
 import pytest
 
+from chaos.workloads.coding import CODER
 from chaos.workloads.workers import Payment
 from lending.protocol.backups.lag import LagRecords
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.commands.task_commands import TaskStop, TaskSubmit
+from lending.protocol.commands.task_commands import TaskSay, TaskStop, TaskSubmit
 from lending.protocol.effects.call_io import ForTask
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.features import Feature
@@ -275,6 +276,18 @@ def test_a_message_is_not_lost_if_the_result_that_it_led_to_is_kept():
     lose(sim)
     sim.world.start(sim["alpha"])
     assert "messages_lost" not in ended(sim, task, SPARE)["warning_codes"]
+
+
+def test_a_lost_steering_message_is_reported():
+    sim, agents = backed(beta=(CODER,))
+    agents.takes = 3600 * SECOND
+    task = submit(sim, type=CODER.type, data=b"add a field", wait_s=1)
+    cut_off(sim, "alpha")
+    assert ask(sim, "alpha", TaskSay(task=task["id"], text="and a test"))["warning_codes"] == ["backup_behind"]
+    await_queen(sim)
+    sim.world.heal()
+    sim.world.run(20 * SECOND)
+    assert shown(sim, task, SPARE)["warning_codes"] == ["words_lost"]
 
 
 def test_the_tasks_that_a_takeover_has_lost_are_listed_and_never_run():
