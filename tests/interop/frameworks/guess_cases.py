@@ -228,6 +228,31 @@ async def test_the_changes_of_a_graph_s_function_that_raised_are_restored_or_rep
     assert (run.result, list_codes(run)) == (["flight"], ["tool_change_lost"])
 
 
+async def test_the_changes_of_a_graph_s_overlapping_functions_are_restored_once_or_reported():
+    async def worker(task):
+        names, barrier = [], asyncio.Barrier(2)
+
+        @func.task
+        async def fetch(name):
+            names.extend([name] * 2)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(barrier.wait(), 0.2)  # after a crash, the other call may be stored
+
+        @func.entrypoint()
+        async def workflow(input):
+            await asyncio.gather(*map(fetch, input))
+
+        await workflow.ainvoke("ab")
+        await task.ask_async("Continue?")
+        return "".join(sorted(names))
+
+    def check(run):
+        assert run.result == "aabb" or (run.crash and "tool_change_lost" in list_codes(run))
+
+    runs = await run_with_crashes_async(worker, answers=lambda text: "yes", check=check)
+    assert runs[0].warnings == []
+
+
 # runs with one prompt
 
 
