@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import dataclass
 
 import msgspec
 
@@ -12,7 +13,8 @@ from zenmesh.agent_contract import MAX_WARNING, MAX_WARNINGS
 from zenmesh.codes import OF_REPLAY, Code, Coded
 
 
-class _Reported(msgspec.Struct):
+@dataclass(frozen=True)
+class _Reported:
     code: str
     text: str
 
