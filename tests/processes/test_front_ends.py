@@ -154,7 +154,8 @@ def test_a_later_turn_keeps_its_cap_and_follows_the_projects_file(ends, name):
     first = Conversation(ends.client, type="small", repo=ends.shop, max_usd=1).send("Hello").wait()
     sh(ends.shop, "git restore .")
     assert ends.client.submit(text="Elsewhere", continues=first["id"]).wait()["check"]["command"] == "true"
-    assert ".zenmesh.toml has changed" in ends.told[-1]
+    assert any(".zenmesh.toml has changed" in text for text in ends.told)
+    assert "has no model gateway at alice" in ends.told[-1]
     told, turn = getattr(ends, name)(first["id"]), ends.task().info
     assert (turn["limits"]["max_usd"], turn["check"]["command"], FAILED in told) == (1, "false", True)
 
