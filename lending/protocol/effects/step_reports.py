@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Annotated
 
 import msgspec
@@ -27,7 +28,7 @@ class RunningStep(Struct, frozen=True, array_like=True):
     is_retry: bool = False
 
 
-class RunSteps(Struct, frozen=True, kw_only=True):
+class RunSteps(Struct, frozen=True, array_like=True, kw_only=True):
     """Replaces the list of a run's steps in progress."""
 
     run: str
@@ -38,7 +39,8 @@ class _Packed(Struct, frozen=True, array_like=True):
     steps: Annotated[tuple[RunningStep, ...], Meta(max_length=MAX_REPORTED_STEPS)]
 
 
-class _Reported(Struct):
+@dataclass(frozen=True)
+class _Reported:
     """An item of an agent's `steps` message."""
 
     name: Annotated[str, Meta(min_length=1, max_length=256)]
