@@ -42,6 +42,7 @@ from crdt import batch, ops
 from crdt.sync import messages as sync
 from lending.protocol import schemas
 from lending.protocol.backups import messages as backup_messages
+from lending.protocol.borrower.sessions.superseded import SupersededTurn
 from lending.protocol.common import streams
 from lending.protocol.costs import spending
 from lending.protocol.directory import catalog
@@ -112,6 +113,7 @@ STRUCTS |= {
     name: getattr(agent_io, name)
     for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat", "StepResult")
 } | {"SubtaskRequest": agent_io.SubtaskRequest}
+STRUCTS["SupersededTurn"] = SupersededTurn
 STRUCTS["Written"] = streams.Written
 STRUCTS |= {"Awaited": agent_io.Awaited, "StepQuestion": agent_io.StepQuestion, "RunTrace": agent_io.RunTrace}
 STRUCTS["Words"] = agent_io.SteeringMessage

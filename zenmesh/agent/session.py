@@ -6,6 +6,7 @@ borrower commits both together.
 
 from __future__ import annotations
 
+import copy
 import json
 from typing import Any
 
@@ -14,10 +15,14 @@ from zenmesh.agent.common.waiting import Runner
 from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.errors import Failed, Interrupted
 from zenmesh.agent.steps.context import TaskContext
-from zenmesh.agent_contract import SESSION_STATE, SESSION_STATE_TOO_LARGE
+from zenmesh.agent_contract import MAX_SUPERSEDED, SESSION_STATE, SESSION_STATE_TOO_LARGE, SUPERSEDED
 
 _NO_SESSION = "this task has no session: submit it with --session (in Python: session=)"
 _IN_STEP = "a session's state cannot be set inside a step, which a replay would skip: set it from the step's result"
+_NO_SUPERSEDED = (
+    f"the inputs that this task has superseded are unavailable: they exceed {MAX_SUPERSEDED} inputs or 256 KiB, one"
+    " is not text or JSON, or a node that handled them is older than 0.11 or has lost them"
+)
 
 
 class TaskSession:
@@ -28,6 +33,7 @@ class TaskSession:
         """The session's name, or `None`."""
         self._context = context
         self._state: Any = None
+        self._superseded: list[Any] | None = None
         self._start: str | None = None  # the state as JSON, once it has been read
         context.replay.is_strict |= name is not None
         context.show_session_state = lambda: repr(self._state)
@@ -57,12 +63,31 @@ class TaskSession:
         self._state = value
 
     @property
+    def superseded(self) -> list[Any]:
+        """The inputs of the tasks that this task has cancelled with `if_busy="cancel"`, oldest first.
+
+        They include the inputs that those tasks had superseded, so a chat can answer every interrupted message.
+        Each is JSON data, like `Task.input`.
+
+        Raises:
+            Failed: The inputs exceed the limit of 100 inputs or 256 KiB, or a node is too old to provide them.
+        """
+        if self.name is None:
+            raise Failed(_NO_SESSION, retry=False)
+        if self._superseded is None:
+            raise Failed(_NO_SUPERSEDED, retry=False)
+        return copy.deepcopy(self._superseded)  # a replay would skip a change that a step has made
+
+    @property
     def _is_unread(self) -> bool:
         return self.name is not None and self._start is None
 
     async def _read(self, runner: Runner) -> None:
         self._context.replay.when_loaded(lambda: None)  # a strict task needs its history, so read both concurrently
-        self._state = (await self._context.requests.request("get_step", SESSION_STATE, runner))["value"]
+        requests = self._context.requests
+        superseded = requests.start("get_step", SUPERSEDED)
+        self._state = (await requests.request("get_step", SESSION_STATE, runner))["value"]
+        self._superseded = (await requests.receive(SUPERSEDED, superseded, runner)).get("value")
         self._start = json.dumps(self._state)
 
     async def _send(self, runner: Runner) -> None:

@@ -40,6 +40,7 @@ from zenmesh.agent_contract import (
     HAS_HANDLERS,
     HISTORY,
     SESSION_STATE,
+    SUPERSEDED,
     Tally,
     is_reserved,
     page_name,
@@ -187,6 +188,7 @@ class Submission:
     user: str | None = None
     session: str | None = None
     session_state: object = None
+    superseded: Sequence[object] = ()
     answers: Answers = ()
     messages: Messages = field(default_factory=dict)
     retries: int = 0
@@ -439,6 +441,9 @@ class _SimulatedNode:
     def _answer_step(self, message: dict[str, Any]) -> dict[str, Any]:
         """Look up or store a step, as the borrower does, and return the fields of the answer."""
         execution, name, once = self.execution, message["name"], message.get("once", False)
+        if name == SUPERSEDED:
+            inputs, count = to_json(list(execution.submission.superseded)), execution.tally.repeatable
+            return {"value": inputs, "found": True, "index": count, "count": count}
         if name == SESSION_STATE:
             self._session_state, count = message.get("value", self._session_state), execution.tally.repeatable
             return {"value": copy.deepcopy(self._session_state), "found": True, "index": count, "count": count}

@@ -70,6 +70,7 @@ def run_worker(
     messages: Messages | None = None,
     retries: int = 0,
     hosted: bool = False,
+    superseded: Sequence[object] = (),
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
 
@@ -100,10 +101,11 @@ def run_worker(
             it. `TimeoutError` lets a timeout or a named sleep end first, as does the end of the list.
         retries: How many times to retry the task if the worker raises an exception.
         hosted: Run the worker as a hosted agent, as `lend --hosted` does. `@agent(hosted=True)` implies it.
+        superseded: With `session`, the value of `task.session.superseded`.
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    submission = _in_session(submission, session, session_state)
+    submission = _in_session(submission, session, session_state, superseded)
     return Execution(
         replace(submission, user=user, messages=messages or {}, retries=retries, hosted=hosted)
     ).execute()
@@ -131,6 +133,7 @@ def run_with_crashes(
     retries: int = 0,
     orders: int = 0,
     hosted: bool = False,
+    superseded: Sequence[object] = (),
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
@@ -156,7 +159,7 @@ def run_with_crashes(
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    submission = _in_session(submission, session, session_state)
+    submission = _in_session(submission, session, session_state, superseded)
     test = _CrashTest(reset, check)
     seeds = (None, *range(orders))
     references = [
@@ -313,10 +316,10 @@ def _submission(
     )
 
 
-def _in_session(submission: Submission, name: str | None, state: object) -> Submission:
-    if name is None and state is not None:
-        raise UsageError("session_state requires a session: pass its name as `session`")
-    return replace(submission, session=name, session_state=state)
+def _in_session(submission: Submission, name: str | None, state: object, superseded: Sequence[object]) -> Submission:
+    if name is None and (state is not None or superseded):
+        raise UsageError("session_state and superseded require a session: pass its name as `session`")
+    return replace(submission, session=name, session_state=state, superseded=superseded)
 
 
 def _outcome(run: WorkerRun) -> object:

@@ -13,8 +13,9 @@ from lending.protocol.borrower.api.submission import MAX_BYTES, MAX_QUEUE, Submi
 from lending.protocol.borrower.records.store import DAY_MS, TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.task_settings import Request
-from lending.protocol.borrower.scheduling.hosted_tasks import KEY_PREFIX, pin_to_pool
+from lending.protocol.borrower.scheduling.hosted_tasks import KEY_PREFIX, owner_key, pin_to_pool
 from lending.protocol.borrower.scheduling.reports import is_json
+from lending.protocol.borrower.sessions.superseded import size_of, write_superseded
 from lending.protocol.commands.task_commands import PRIORITIES, TaskSubmit
 from lending.protocol.config import config_of
 from lending.protocol.effects.agent_io import Pool
@@ -89,11 +90,12 @@ class Admission:
         work, me = request.work, self._context.me.swarm
         _check_work(work)
         pool = self._pool_for(peer, work, now)
-        account = self._check_room(caller, key, pool, len(work.input), now)
+        size = len(work.input) + size_of(work.superseded)
+        account = self._check_room(caller, key, pool, size, now)
         if work.session:
             self._check_sessions(caller, now)
         on_admitted()
-        origin = Request(key=request.key, id=request.id, size=len(work.input))
+        origin = Request(key=request.key, id=request.id, size=size)
 
         def prepare(task: Task) -> None:
             pin_to_pool(task, pool, me)
@@ -105,8 +107,14 @@ class Admission:
             task = self._submission.host(_options(work, key), prepare, now, out)
         except Refused as refused:
             raise _without_details(refused) from None
+        if work.session:
+            namespace = self._lending.namespace_of(peer)
+            turns = work.superseded and tuple(
+                replace(turn, key=owner_key(namespace, turn.key)) for turn in work.superseded
+            )
+            write_superseded(self._store, task, turns, now, out)
         self._store.commit(now, out)  # or it could start, be lost in a crash, and then be refused
-        self.count(task, len(work.input))
+        self.count(task, size)
         account.add(task)
         self.track(task)
         return task

@@ -20,6 +20,7 @@ from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import YEAR_S, Task
 from lending.protocol.borrower.scheduling.tasks import RESTORED, Tasks
 from lending.protocol.borrower.sessions.records import Head, is_applied
+from lending.protocol.borrower.sessions.superseded import read_superseded, size_of
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import Allowance
@@ -40,6 +41,7 @@ from lending.protocol.hosted.messages import (
 )
 from lending.protocol.hosted.mirror import Mirror, error_of
 from lending.protocol.messages.senders import guarded
+from lending.protocol.messages.task_messages import MAX_VALUE
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import Departed
@@ -331,6 +333,7 @@ class HostedCalls(Service):
         left_s = None if task.deadline_ms is None else min(YEAR_S, max(1, -(-task.left_ms(wall_ms) // 1000)))
         head = self._tasks.sessions.head_of(task)
         is_removed = head.is_removed_for(task.terms.owner)
+        superseded = read_superseded(self._store, task)
         return HostedWork(
             type=task.type,
             input=task.input,
@@ -345,6 +348,7 @@ class HostedCalls(Service):
             tracestate=tracestate,
             hops=task.terms.hops,
             session=task.terms.session,
+            superseded=superseded if len(task.input) + size_of(superseded) <= MAX_VALUE else None,
             resets_session=is_removed,
             removals=head.removals if is_removed else (),
         )

@@ -13,6 +13,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from lending.protocol.borrower.sessions.records import MAX_REMOVALS
+from lending.protocol.borrower.sessions.superseded import Superseded
 from lending.protocol.common.error_types import MAX_ERROR_TYPE
 from lending.protocol.common.streams import StreamData
 from lending.protocol.costs.spending import NO_USAGE, MicroUsd, Tokens, Usage
@@ -51,6 +52,7 @@ class HostedWork(Struct, frozen=True, array_like=True):
     session: User = ""
     resets_session: bool = False  # the caller has removed the session. 0.10 also sets it for one that it lacks
     removals: Removals = ()  # with `resets_session`: the IDs of that removal and of earlier ones, oldest first
+    superseded: Superseded = None  # the requests that it has replaced in its session; None if unknown
 
 
 class HostedAnswer(Struct, frozen=True, array_like=True):

@@ -25,6 +25,14 @@ def test_every_attempt_starts_from_the_same_state(message: str) -> None:
     assert [run.session_state for run in runs] == [["earlier", message, message.upper()]] * len(runs)
 
 
+def test_every_attempt_reads_the_same_superseded_inputs() -> None:
+    def worker(task: Task) -> list[str]:
+        task.step("change", lambda: task.session.superseded.clear())
+        return task.session.superseded
+
+    assert {tuple(run.result) for run in run_with_crashes(worker, session="a", superseded=["x", "y"])} == {("x", "y")}
+
+
 @pytest.mark.parametrize("once", [False, True])
 def test_a_change_inside_a_step_fails_the_task(once: bool) -> None:
     def worker(task: Task) -> None:

@@ -79,7 +79,7 @@ def derive_rerun(task: Task, failed: Task) -> None:
         )
     if failed.terms.session or failed.terms.outer_session:  # a cleanup replays from the same state
         inherited = {"outer_session": failed.terms.outer_session, "start_state": failed.terms.start_state}
-        task.terms = structs.replace(task.terms, **inherited)
+        task.terms = structs.replace(task.terms, **inherited, has_superseded=failed.terms.has_superseded)
     copy_schedule(task, failed)
 
 

@@ -29,7 +29,7 @@ from lending.protocol.borrower.scheduling.continuations import CHECKPOINT_WITHIN
 from lending.protocol.borrower.scheduling.queue import requirements_of
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.scheduling.unenforced_limits import warn_of_unenforced_limit
-from lending.protocol.borrower.sessions.admission import check_session, is_final, supersede
+from lending.protocol.borrower.sessions.admission import add_superseding, check_session, is_final
 from lending.protocol.borrower.steps.started_limits import payers, subtasks_left
 from lending.protocol.borrower.steps.starts import detach, lenders_above, may_use_open_agents
 from lending.protocol.commands.plan_commands import PlanStep
@@ -330,8 +330,9 @@ class Submission(Service):
         self._count_subtasks(draft, len(new), now)
         for task in new.values():
             if options.if_busy == "cancel":
-                supersede(self._tasks, task, now, out)
-            self._tasks.add(task, now, out)
+                add_superseding(self._store, self._tasks, task, now, out)
+            else:
+                self._tasks.add(task, now, out)
             if _tries_project(task):
                 out.notify(CheckSubmitted(task))
             if isinstance(options, TaskSubmit) and options.attached:

@@ -557,7 +557,7 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def may_have_steps(self) -> bool:
         """Whether any steps, messages or once-only effects may be stored under the task's key."""
-        return bool(self.attempts) or self.reuses_key or self.terms.has_messages
+        return bool(self.attempts) or self.reuses_key or self.terms.has_messages or self.terms.has_superseded
 
     @property
     def step_prefix(self) -> str:

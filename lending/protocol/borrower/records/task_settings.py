@@ -51,6 +51,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     is_hosted: bool = False  # it is a hosted agent's task or local subtask, whose code may call any swarm by name
     shows_error: bool = False  # the agent's own code raised the task's error, so a caller may read it
     owner: bytes = b""  # at the caller of a hosted agent: the ID of the swarm that has the task's current run
+    has_superseded: bool = False  # not a setting: it has a record of `sessions/superseded.py`
 
 
 NO_TERMS = Terms()

@@ -8,6 +8,7 @@ from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.borrower.sessions.superseded import collect_superseded, write_superseded
 from lending.protocol.borrower.sessions.turns import SessionTurns
 from lending.protocol.commands.task_commands import IfBusy, TaskState
 from mesh.protocol.commands import FailureKind
@@ -43,12 +44,15 @@ def check_session(store: TaskStore, turns: SessionTurns, new: Sequence[Task], if
         raise Refused(FailureKind.REJECTED, Coded(Code.SESSION_BUSY, why), 1.0)
 
 
-def supersede(tasks: Tasks, new: Task, now: Instant, out: Outbox) -> None:
-    """Cancel the open tasks of the session that `new` is about to join, except for cleanups."""
+def add_superseding(store: TaskStore, tasks: Tasks, new: Task, now: Instant, out: Outbox) -> None:
+    """Add `new` with the inputs of its session's open tasks, after cancelling those. Cleanups continue."""
     why = Coded(Code.SUPERSEDED, f"{new.label} replaced it in its session")
-    for task in reversed(tasks.sessions.open_tasks(new.session_key)):
-        if not task.cleans_up:
-            tasks.terminate(task, TaskState.CANCELLED, why, now, out)
+    cancelled = [task for task in tasks.sessions.open_tasks(new.session_key) if not task.cleans_up]
+    turns = collect_superseded(store, cancelled)
+    for task in reversed(cancelled):
+        tasks.terminate(task, TaskState.CANCELLED, why, now, out)
+    tasks.add(new, now, out)
+    write_superseded(store, new, turns, now, out)
 
 
 def is_final(task: Task) -> bool:

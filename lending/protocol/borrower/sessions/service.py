@@ -17,6 +17,7 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.reports import is_json
 from lending.protocol.borrower.sessions.erasure import SessionErasure
 from lending.protocol.borrower.sessions.records import Head
+from lending.protocol.borrower.sessions.superseded import superseded_inputs
 from lending.protocol.borrower.sessions.turns import SessionTurns
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.commands.task_commands import SessionName, Type
@@ -33,7 +34,7 @@ from mesh.protocol.outbox import Outbox
 from wire.ids import SwarmId
 from wire.time import Instant
 from zenmesh import results
-from zenmesh.agent_contract import SESSION_STATE, SESSION_STATE_TOO_LARGE
+from zenmesh.agent_contract import SESSION_STATE, SESSION_STATE_TOO_LARGE, SUPERSEDED
 from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import warning_fields
 
@@ -110,6 +111,8 @@ class Sessions(Service):
         answer = partial(StepAnswer, request.run, request.number, count=count)
         if not task.terms.turn:
             return answer(error="the task has no session")
+        if request.name == SUPERSEDED:
+            return answer(StoredStep(StepResult(superseded_inputs(self._store, task), kind="session"), count, 0))
         if request.result is not None:
             if parse_reference(state := request.result.value):
                 return answer(error=SESSION_STATE_TOO_LARGE)

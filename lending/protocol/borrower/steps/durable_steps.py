@@ -39,7 +39,7 @@ from wire.errors import CorruptLog, StoreError, ZenmeshError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
-from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, MESSAGE, SESSION_STATE, TIMER, WARNING, Tally
+from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, MESSAGE, SESSION_STATE, SUPERSEDED, TIMER, WARNING, Tally
 
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
 
@@ -194,7 +194,7 @@ class Steps(Service):
                 )
                 return None  # the lender resends the request
             self._store.save_stream(task)
-        if request.name == SESSION_STATE:
+        if request.name in (SESSION_STATE, SUPERSEDED):
             return self.on_session_state(task, request, self._tally(task).repeatable, now, out)
         if request.name.startswith(WARNING) and request.result and add_reported_warning(task, request.result.value):
             self._store.save(task, now)

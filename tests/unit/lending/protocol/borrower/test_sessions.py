@@ -21,7 +21,7 @@ from tests.support.lenders import forget_feature, pass_days
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MessageType
-from zenmesh.agent_contract import HAS_HANDLERS, SESSION_STATE
+from zenmesh.agent_contract import HAS_HANDLERS, MAX_SUPERSEDED_BYTES, SESSION_STATE, SUPERSEDED
 from zenmesh.codes import code_in
 
 CHAT = {"type": "indexer", "name": "chat"}
@@ -202,6 +202,32 @@ def test_a_busy_session_rejects_a_task_and_its_removal(monkeypatch) -> None:
     chat.sim.restart("alpha")
     chat.queue("second", if_busy="reject")
     assert (chat.follow(), chat.get(SESSION_STATE)) == ("second", b"null")
+
+
+def test_a_task_reads_the_inputs_that_it_has_superseded_also_in_a_retry() -> None:
+    chat = start(input=b'"a"')
+    assert chat.get(SUPERSEDED) == b"[]"
+    chat.queue("raw", data=b'say "b"')
+    chat.queue("replaced", input=b'{"c":1}', if_busy="cancel")
+    last = chat.queue("last", if_busy="cancel")
+    chat.sim.restart("alpha")
+    assert (chat.follow(), json.loads(chat.get(SUPERSEDED))) == ("last", ["a", 'say "b"', {"c": 1}])
+    assert chat.get(SESSION_STATE) == b"null"
+    chat.end(error="the model is down")
+    ask(chat.sim, "alpha", TaskRetry(tasks=(last["id"],)))
+    assert (chat.follow(), json.loads(chat.get(SUPERSEDED))) == ("last", ["a", 'say "b"', {"c": 1}])
+    chat.end(b"1")
+    chat.queue("next", if_busy="cancel")
+    assert (chat.follow(), chat.get(SUPERSEDED)) == ("next", b"[]")
+
+
+@pytest.mark.parametrize("data", [b"\xff", b"x" * MAX_SUPERSEDED_BYTES], ids=["binary", "large"])
+def test_an_unavailable_superseded_input_makes_the_whole_list_unavailable(data: bytes) -> None:
+    chat = start()
+    chat.queue("odd", data=data)
+    for key in ("replaced", "last"):
+        chat.queue(key, if_busy="cancel")
+    assert (chat.follow(), chat.get(SUPERSEDED)) == ("last", b"null")
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -7,13 +7,14 @@ import pytest
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.sessions.service import RemoveSession, ShowSession
 from lending.protocol.commands.task_commands import Drain
-from lending.protocol.effects.agent_io import EffectAsked, Mode
+from lending.protocol.effects.agent_io import EffectAsked, Mode, RunEnded
+from lending.protocol.messages.step_messages import state_digest
 from tests.support.borrower import pool, show, sim_of, submit, wait
 from tests.support.hosting import hosted
 from tests.support.lenders import ask, pass_days, tell
 from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
 from wire.time import SECOND
-from zenmesh.agent_contract import HAS_HANDLERS, SESSION_STATE
+from zenmesh.agent_contract import HAS_HANDLERS, SESSION_STATE, SUPERSEDED
 
 
 def start(gamma=None, **fields):
@@ -37,6 +38,19 @@ def test_turns_run_in_order_at_one_owner_and_callers_do_not_share_state():
     seen = ask(chat.sim, "alpha", ShowSession(**CHAT))
     assert (seen["hosted_by"], seen["state"]) == ("beta", None)
     assert ask(chat.sim, "beta", ShowSession(**CHAT, caller="alpha"))["state"] == "one"
+
+
+@pytest.mark.parametrize(("is_too_late", "inputs"), [(False, b"[1,2]"), (True, b"[2]")])
+def test_the_owner_receives_the_superseded_inputs_that_its_state_lacks(is_too_late, inputs):
+    chat = start(input=b"1")
+    if is_too_late:
+        chat.put(SESSION_STATE, b"[1]")
+        ended = RunEnded(run=chat.run.order.run, value=b"null", session_state=state_digest(b"[1]"))
+        chat.agents.of(chat.sim["beta"])._end(chat.run, ended)
+    for key, input_ in (("unsent", b"2"), ("last", b"3")):
+        chat.queue(key, input=input_, if_busy="cancel")
+    assert (chat.follow(), chat.get(SUPERSEDED)) == ("last", inputs)
+    assert chat.get(SESSION_STATE) == (b"[1]" if is_too_late else b"null")
 
 
 def test_a_removed_session_starts_again_without_the_owners_state():
