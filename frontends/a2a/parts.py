@@ -61,8 +61,8 @@ def _read_data(part: Part) -> Any:
         raise InvalidParamsError("a data part must contain valid JSON") from None
     if not fits_data_part(value):
         raise InvalidParamsError(
-            "this value has a number that a data part may have rounded, or is nested too deeply: send it in a text"
-            f" part with the mediaType {JSON}"
+            f"this value has a number that a data part may have rounded, or more than {_MAX_DEPTH} levels of nesting:"
+            f" send it in a text part with the mediaType {JSON}"
         )
     return _restore_integers(value)
 

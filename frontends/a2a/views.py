@@ -113,7 +113,8 @@ class TaskView:
         ids: dict[str, Any] = {"task_id": self._id, "context_id": self._context}
         events: list[TaskArtifactUpdateEvent | TaskStatusUpdateEvent] = []
         if self._has_stream and (has_news or has_ended):
-            artifact, append = _artifact(STREAM, self._values[self._sent :]), self._sent is not None
+            start = None if has_ended else self._sent  # clients such as Google ADK store only the last chunk
+            artifact, append = _artifact(STREAM, self._values[start:]), start is not None
             events.append(TaskArtifactUpdateEvent(artifact=artifact, append=append, last_chunk=has_ended, **ids))
             self._sent = len(self._values)
         events += (TaskArtifactUpdateEvent(artifact=one, last_chunk=True, **ids) for one in await self._result(info))

@@ -323,6 +323,8 @@ def test_a_restarted_stream_replaces_its_artifact(desk: Desk, agent: str) -> Non
     expected = {"stream": written, "result": [{"text": "Bye"}]}
     for events in [first, *subscription], answered:
         assert (assemble(events), state(events[-1]["statusUpdate"])) == (expected, "COMPLETED")
+        closing = [one for one in events if one.get("artifactUpdate", {}).get("lastChunk")]
+        assert assemble([{"task": {}}, *closing]) == expected, "Google ADK stores only the last chunks"
     assert artifacts(client.get(task).json()) == expected
 
 
