@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial, wraps
-from typing import Any, Literal
+from typing import Any, Literal, overload
 
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
 from zenmesh.agent.errors import Failed
@@ -173,6 +173,14 @@ def _with_checks(
     return call
 
 
+AgentFunction = Callable[[Task], object] | Callable[[Task, Any], object]
+
+
+@overload
+def agent(work: AgentFunction, /) -> Agent: ...
+
+
+@overload
 def agent(
     *,
     version: str = "1",
@@ -183,8 +191,23 @@ def agent(
     strict: bool = False,
     hosted: bool = False,
     on_warning: Literal["warn", "fail"] = "warn",
-) -> Callable[[Callable[[Task], object] | Callable[[Task, Any], object]], Agent]:
-    """Turn a function, plain or async, into an `Agent`.
+) -> Callable[[AgentFunction], Agent]: ...
+
+
+def agent(
+    work: AgentFunction | None = None,
+    /,
+    *,
+    version: str = "1",
+    programs: Sequence[str] = (),
+    variables: Sequence[str] = (),
+    loop: Literal["asyncio", "trio"] = "asyncio",
+    concurrency: int = 1,
+    strict: bool = False,
+    hosted: bool = False,
+    on_warning: Literal["warn", "fail"] = "warn",
+) -> Agent | Callable[[AgentFunction], Agent]:
+    """Turn a function, plain or async, into an `Agent`. Use it as `@agent`, or with options as `@agent(...)`.
 
     Args:
         version: The version of the saved state. A running task moves only to an agent with the same version.
@@ -200,6 +223,8 @@ def agent(
         on_warning: With "fail", a replay warning fails the task before its next step, call or result. Use it for
             anything that handles money. It implies `strict`.
     """
+    if work is not None and not callable(work):
+        raise TypeError(f"the options of `agent` are keyword arguments, as in `@agent(version=...)`, not {work!r}")
     if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
         raise ValueError(f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, not {concurrency!r}")
     if loop not in ("asyncio", "trio"):
@@ -217,7 +242,7 @@ def agent(
             raise TypeError(f"concurrency={concurrency} requires an async function: use `async def`, or raise count")
         return Agent(work, ready, loop, strict or hosted or on_warning == "fail", on_warning)
 
-    return decorate
+    return decorate if work is None else decorate(work)
 
 
 def _is_async(work: Callable[..., object]) -> bool:

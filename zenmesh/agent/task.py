@@ -8,7 +8,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import Any, Literal, TypedDict, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from zenmesh.agent.attempt.hooks import Hooks
 from zenmesh.agent.attempt.lifetime import Attempt, TaskConnection
@@ -42,6 +42,21 @@ _NEEDS_AWAIT = "task.{0} cannot await its action or happened callback: use `awai
 ASYNC_RUNNER = Runner(False, resolve_awaitable, off_loop)
 
 T = TypeVar("T")
+Args = TypeVarTuple("Args")
+
+
+class _CallOptions(TypedDict, total=False):
+    """The keyword arguments that the overloads of `Task.call` share."""
+
+    name: str | None
+    to: str | Sequence[str]
+    retries: int
+    deadline_s: float | None
+    max_usd: float | None
+    max_tokens: int | None
+    schema: str | None
+    session: str | None
+    if_busy: Literal["queue", "cancel", "reject"] | None
 
 
 class Task:
@@ -179,7 +194,7 @@ class Task:
             raise ValueError(f"a named sleep can last at most {MAX_SLEEP_S} seconds")
         await sleep_durably(self._context, name, float(seconds), runner)
 
-    def on_cancel(self, name: str, function: Callable[..., object], *args: object) -> CancelHandler:
+    def on_cancel(self, name: str, function: Callable[[*Args], object], *args: *Args) -> CancelHandler:
         """Register `function(*args)` to run if the task is cancelled, even while it is suspended.
 
         After a cancellation, the task's function is replayed without starting anything new. Its handlers then run as
@@ -293,8 +308,8 @@ class Task:
     def step(
         self,
         name: str,
-        function: Callable[..., T],
-        *args: object,
+        function: Callable[[*Args], T],
+        *args: *Args,
         once: bool = False,
         happened: Callable[..., object] | None = None,
         timeout: float | None = None,
@@ -345,8 +360,8 @@ class Task:
     async def step_async(
         self,
         name: str,
-        function: Callable[..., Awaitable[T]],
-        *args: object,
+        function: Callable[[*Args], Awaitable[T]],
+        *args: *Args,
         once: bool = False,
         happened: Callable[..., object] | None = None,
         timeout: float | None = None,  # noqa: ASYNC109
@@ -358,8 +373,8 @@ class Task:
     async def step_async(
         self,
         name: str,
-        function: Callable[..., T],
-        *args: object,
+        function: Callable[[*Args], T],
+        *args: *Args,
         once: bool = False,
         happened: Callable[..., object] | None = None,
         timeout: float | None = None,  # noqa: ASYNC109
@@ -370,8 +385,8 @@ class Task:
     async def step_async(
         self,
         name: str,
-        function: Callable[..., object],
-        *args: object,
+        function: Callable[[*Args], object],
+        *args: *Args,
         once: bool = False,
         happened: Callable[..., object] | None = None,
         timeout: float | None = None,  # noqa: ASYNC109  with `once`, the node enforces it
@@ -385,6 +400,16 @@ class Task:
         """
         step = Step(name, function, args, once, happened, timeout, result_type, retries)
         return await self._step(step, ASYNC_RUNNER)
+
+    @overload
+    async def call(
+        self, type: str, input: object = None, *, result_type: type[T], **options: Unpack[_CallOptions]
+    ) -> T: ...
+
+    @overload
+    async def call(
+        self, type: str, input: object = None, *, result_type: Any = Any, **options: Unpack[_CallOptions]
+    ) -> Any: ...
 
     async def call(
         self,
@@ -431,6 +456,18 @@ class Task:
             type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens, schema, session, if_busy
         )
         return await self._call(call, ASYNC_RUNNER)
+
+    call_async = call  # for consistency with `step_async`
+
+    @overload
+    def call_sync(
+        self, type: str, input: object = None, *, result_type: type[T], **options: Unpack[_CallOptions]
+    ) -> T: ...
+
+    @overload
+    def call_sync(
+        self, type: str, input: object = None, *, result_type: Any = Any, **options: Unpack[_CallOptions]
+    ) -> Any: ...
 
     def call_sync(
         self,
@@ -490,6 +527,8 @@ class Task:
         """
         call = Call(type, input, name, Any, to, retries, deadline_s, max_usd, max_tokens, schema, session, if_busy)
         return await self._start(call, delay_s, ASYNC_RUNNER)
+
+    start_async = start
 
     def start_sync(
         self,

@@ -11,7 +11,7 @@ import math
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from zenmesh.client.async_call import AsyncCall
 from zenmesh.client.async_iterator import AsyncItems
@@ -173,6 +173,16 @@ class AsyncTask(_Wrapper[Task]):
         """Like `Task.stream`. Use the result with `async for`."""
         return AsyncStream(self._sync.stream(timeout, after=after, waiting=waiting, cancel_on_close=cancel_on_close))
 
+    @overload
+    async def result(self, timeout: float | None = None, *, result_type: type[R]) -> R: ...  # noqa: ASYNC109
+
+    @overload
+    async def result(self, timeout: float | None = None, *, result_type: Any = Any) -> Any: ...  # noqa: ASYNC109
+
+    async def result(self, timeout: float | None = None, *, result_type: Any = Any) -> Any:  # noqa: ASYNC109
+        """Like `Task.result`."""
+        return await AsyncCall(lambda: self._sync.result(timeout, result_type=result_type)).run()
+
     refresh = _call(Task.refresh)
     wait = _call(Task.wait)
     events = _iterate(Task.events)
@@ -184,7 +194,6 @@ class AsyncTask(_Wrapper[Task]):
     questions = _call(Task.questions)
     wait_for_question = _call(Task.wait_for_question)
     review = _call(_async_task(Task.review))
-    result = _call(Task.result)
     output = _call(Task.output)
     iter_output = _iterate(Task.iter_output)
     input = _call(Task.input)
@@ -333,6 +342,7 @@ class AsyncClient(_Wrapper[Client]):
     tasks = _iterate(Client.tasks)
     retry_tasks = _call(Client.retry_tasks)
     questions = _iterate(Client.questions)
+    wait_for_question = _call(Client.wait_for_question)
     session = _call(Client.session)
     sessions = _iterate(Client.sessions)
     remove_session = _call(Client.remove_session)

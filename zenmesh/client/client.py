@@ -19,7 +19,7 @@ from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Subscription, publish
 from zenmesh.client.packing_ahead import PackingAhead
 from zenmesh.client.projects import at_project, find_project, projects_in
-from zenmesh.client.questions import open_questions
+from zenmesh.client.questions import open_questions, wait_for_question
 from zenmesh.client.restrictions import restricted
 from zenmesh.client.session import RECONNECT_S, Restrictions, Session, without_none
 from zenmesh.client.submission import (
@@ -345,6 +345,13 @@ class Client:
         sent to their callers are listed only with `for_callers`.
         """
         yield from open_questions(self._session, shared=shared, for_callers=for_callers)
+
+    def wait_for_question(self, timeout: float | None = None, *, shared: bool | None = None) -> results.OpenQuestion:
+        """Wait until `questions` is not empty, and return the oldest question. It remains open until it is answered.
+
+        Raises `WaitTimeout` after `timeout` seconds.
+        """
+        return wait_for_question(self._session, timeout, shared)
 
     def session(
         self, type: str, name: str, *, caller: str | None = None, shared: bool | None = None

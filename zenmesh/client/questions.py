@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh.client.session import Session, without_none
+from zenmesh.common.waiting import Deadline
 from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
 
 NO_VALUE: Any = ...  # the default of `value`, because None is a valid answer
 _PAGE = 200
+_POLL_S = 0.25
 
 
 def open_questions(
@@ -26,6 +28,14 @@ def open_questions(
         if page["next"] is None:
             return
         fields["after"] = page["next"]
+
+
+def wait_for_question(session: Session, timeout: float | None, shared: bool | None) -> OpenQuestion:
+    """Return the oldest open question, once there is one. Raises WaitTimeout."""
+    deadline, fields = Deadline(timeout, "no question was asked"), without_none(shared=shared, limit=1)
+    while not (found := session.retry("question/list", fields, deadline)["questions"]):
+        deadline.pause(_POLL_S)
+    return cast("OpenQuestion", found[0])
 
 
 def json_answer(value: object, what: str = "answer") -> object:

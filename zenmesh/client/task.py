@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, overload
 
 from zenmesh.client.finding import read_input, retry
 from zenmesh.client.questions import NO_VALUE, json_answer, open_questions
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from zenmesh.files.borrower.branch import Describe
     from zenmesh.files.trees.store import Chunks
     from zenmesh.results import OpenQuestion, TaskEvent, TaskInfo, TaskMessage, TaskTree
+
+T = TypeVar("T")
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
 UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
@@ -385,6 +387,12 @@ class Task:
                     Code.NEWER_RULES, f"task {short} contains {names}, which your ignore rules now exclude: {advice}"
                 )
             )
+
+    @overload
+    def result(self, timeout: float | None = None, *, result_type: type[T]) -> T: ...
+
+    @overload
+    def result(self, timeout: float | None = None, *, result_type: Any = Any) -> Any: ...
 
     def result(self, timeout: float | None = None, *, result_type: Any = Any) -> Any:
         """Wait for the task to finish, and return its result: a JSON value, or the text that a plain program printed.

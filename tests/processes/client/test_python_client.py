@@ -85,6 +85,16 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
         "async def main() -> None:\n"
         "    task = await zenmesh.AsyncClient().submit('count', retries='2')  # type: ignore[arg-type]\n"
         "    (await task.wait())['sate']  # type: ignore\n"
+        "    (await task.result(result_type=int)).upper()  # type: ignore[attr-defined]\n"
+        "    zenmesh.Client().task('1').result(result_type=list[int])[0].upper()  # type: ignore[attr-defined]\n"
+        "from zenmesh.agent import Task, agent\n"
+        "def pay(usd: int, note: str = '') -> None: ...\n"
+        "@agent\n"
+        "async def refund(task: Task) -> None:\n"
+        "    task.step('pay', pay, '1')  # type: ignore[arg-type]\n"
+        "    await task.step_async('pay', pay, '1')  # type: ignore\n"
+        "    await task.step_async('pay', pay, await task.call('price', result_type=int | None))\n"
+        "    (await task.call('price', result_type=int, retries=1)).upper()  # type: ignore[attr-defined]\n"
     )
     run(sys.executable, "-m", "mypy", "--strict", "--python-executable", python, *repo.glob("example*.py"))
 

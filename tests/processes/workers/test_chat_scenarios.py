@@ -94,7 +94,8 @@ def a_chat_continues_while_an_approval_waits(fleet: Fleet):
         return fleet.node.submit("desk", message, session=fleet.prefix, subtask_depth=2).result(PATIENCE_S)
 
     assert say("refund") == ["refund"]
-    (question,) = fleet.mesh.wait_for(lambda: list(fleet.staff.questions()), PATIENCE_S)
+    question = fleet.staff.wait_for_question(PATIENCE_S)
+    assert [one["id"] for one in fleet.staff.questions()] == [question["id"]]
     assert say("hello?") == ["refund", "hello?"]
     yield
     assert say("any news?") == ["refund", "hello?", "any news?"]

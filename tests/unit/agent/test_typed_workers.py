@@ -130,3 +130,13 @@ def test_a_decorated_function_keeps_its_name_and_docstring() -> None:
         return alert
 
     assert (triage.__name__, triage.__doc__) == ("triage", "Triage an alert.")
+
+
+def test_the_decorator_needs_no_parentheses() -> None:
+    @agent
+    async def double(task: Task, number: int) -> int:
+        return 2 * number
+
+    assert run_worker(double, 21).result == 42
+    with pytest.raises(TypeError, match="keyword arguments"):
+        agent("2")

@@ -18,6 +18,13 @@ def test_each_start_happens_once_whatever_crashes() -> None:
         assert (run.started, len(set(run.result))) == ([StartedTask("remind", {"ticket": 3}, 60)] * 2, 2)
 
 
+def test_call_and_start_have_async_names_like_step() -> None:
+    async def worker(task):
+        await task.start_async("remind", await task.call_async("double", 21))
+
+    assert run_worker(worker, agents={"double": lambda number: 2 * number}).started == [StartedTask("remind", 42, 0)]
+
+
 def test_a_retry_of_the_step_or_of_the_task_does_not_start_again() -> None:
     tries = []
 
