@@ -4,7 +4,6 @@
 set -eu
 
 UV_VERSION=0.13.15
-OLDEST_NODE=22
 
 usage() {
   cat <<'END'
@@ -133,13 +132,6 @@ name_missing() {
     return
   fi
   has bwrap || say "bubblewrap is not installed. It is required for lending: $(package_command bubblewrap)"
-  version=$(node --version 2>/dev/null | sed -n 's/^v\([0-9][0-9]*\)\..*/\1/p')
-  if [ -z "$version" ]; then
-    say "Node.js is not installed. Lending a coding agent requires version $OLDEST_NODE or newer."
-    say "  \`zenmesh lend --install\` downloads it. Or, if your distribution's is new enough: $(package_command nodejs npm)"
-  elif [ "$version" -lt "$OLDEST_NODE" ]; then
-    say "Node.js $version is too old to lend a coding agent. \`zenmesh lend --install\` downloads a newer one."
-  fi
 }
 
 # Sets $typed to the command that works in this terminal.
@@ -229,8 +221,9 @@ install() {
   name_missing
   put_on_path
   if [ -z "$upgrade" ]; then
-    say "Next, in a git repository: $typed chat"
-    say "Or, with a teammate's ticket: $typed up --service --join -"
+    say "Next, watch durable Python agents run on three local nodes: $typed demo"
+    say "Then start your own node, which creates or joins a federation: $typed up"
+    say "To write an agent in Python, follow $source/docs/start/tutorial.md"
   fi
 }
 

@@ -16,7 +16,8 @@ Row = tuple[str, str]  # a name and its description
 FIRST_SCREEN = {
     "Get started": ("demo", "up", "down", "invite", "status", "web", "doctor"),
     "Peers and governance": ("peers", "members", "propose", "proposals", "vote"),
-    "Tasks, agents and memory": ("task", "plan", "agents", "lend", "memory"),
+    "Tasks, agents and memory": ("lend", "agents", "task", "session", "plan", "memory"),
+    "Integrations": ("a2a", "mcp"),
     "Fault injection": ("chaos",),
     "Coding agents": ("chat", "review"),
 }
@@ -26,7 +27,6 @@ SECTIONS = {
     "Peers and governance": (*FIRST_SCREEN["Peers and governance"], "decisions", "verify", "federation"),
     "Tasks, agents and memory": (
         *FIRST_SCREEN["Tasks, agents and memory"],
-        "session",
         "request",
         "release",
         "leases",

@@ -232,7 +232,9 @@ GROUPS = {
 
 _HELP = (
     "zenmesh is a peer-to-peer mesh of AI agent swarms over libp2p, with no coordinator. Swarms form a federation to"
-    " share agents, tasks and memory, and to vote on proposals."
+    " share agents, tasks and memory, and to vote on proposals.\n\n"
+    "Write durable agents as typed Python functions with `zenmesh.agent`, and run one with `zenmesh lend TYPE --"
+    " MODULE:FUNCTION`. Their steps survive crashes, and they can wait for days for an answer."
 )
 _HELP_OPTIONS = {"help_option_names": ["--help", "-h"]}
 _NEGATIVE_NUMBERS = {"ignore_unknown_options": True}  # in `memory put KEY -5`, -5 is a value

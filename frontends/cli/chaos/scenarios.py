@@ -216,7 +216,7 @@ def _show_run(result: Result) -> None:
             "injected bug": result["canary"],
             **happened_facts(result),
             "took": f"{result['virtual_s']:.1f} s of simulated time, {result['events']} events",
-            "converged": None if settled is None else f"{settled:.1f} s after the core hosts were repaired",
+            "converged": None if settled is None else f"{settled:.1f} s after a majority of the nodes was repaired",
             "digest": result["trace_digest"],
             "recorded": _compared(result),
             "timeline": result["page"],

@@ -34,13 +34,8 @@ def _leaders(leaders: Sequence[Mapping[str, Any]]) -> str | None:
 
 
 def _skipped(actions: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Describe the skipped actions that the user wrote, and count the generated ones in a single line."""
-    written = [action for action in actions if not action["generated"]]
-    lines = _describe(written)
-    if count := len(actions) - len(written):
-        what = "1 generated action" if count == 1 else f"{count} generated actions"
-        lines.append(f"{what} that did not apply, which is normal (see --json)")
-    return lines
+    """Describe the skipped actions that the user wrote. Generated actions are often skipped, which is normal."""
+    return _describe([action for action in actions if not action["generated"]])
 
 
 def _describe(actions: Sequence[Mapping[str, Any]]) -> list[str]:

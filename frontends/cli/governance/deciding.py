@@ -46,6 +46,7 @@ class SubmittedProposal:
     height: int
     deadline_s: int
     adopts_rules: int | None = None
+    was_open: bool = False  # an earlier command submitted it
 
     @classmethod
     def of(
@@ -62,6 +63,19 @@ class SubmittedProposal:
         fields = {"subject": subject, "action": action, "details": details, "deadline_s": deadline_s}
         taken = client.call("propose", fields)
         return cls(client, str(taken["proposal"]), int(taken["height"]), deadline_s, taken.get("adopts_rules"))
+
+    @classmethod
+    def find(cls, client: Client, action: str, details: Mapping[str, object]) -> SubmittedProposal | None:
+        """Return an open policy proposal with the same effect, whatever its reason."""
+        wanted = POLICY, action, {**details, "reason": ""}
+        for row in client.proposals():
+            if (row["subject"], row["action"], {**row["details"], "reason": ""}) == wanted and row.get("left_s"):
+                return cls(client, row["proposal"], row["height"], int(row["left_s"]), was_open=True)
+        return None
+
+    @property
+    def verb(self) -> str:
+        return "already proposed as" if self.was_open else "proposed"
 
     def opened(self) -> dict[str, Any]:
         """Return the result to print for a proposal that is not decided yet."""
@@ -88,10 +102,7 @@ def approve(
     Every voter can therefore run the same command, in any order.
     """
     client = node_of(home, credentials)
-    rows = (row for row in client.proposals() if (row["action"], row["details"]) == (action, details))
-    if row := next((row for row in rows if row.get("left_s")), None):
-        asked = SubmittedProposal(client, row["proposal"], row["height"], int(row["left_s"]))
-    else:
+    if (asked := SubmittedProposal.find(client, action, details)) is None:
         asked = SubmittedProposal.of(home, POLICY, action, details, DEADLINE_FOR_PEOPLE_S, credentials)
     client.vote(asked.proposal, "approve", keep=True)
     result = asked.opened()
@@ -126,7 +137,7 @@ def await_decision(asked: SubmittedProposal) -> dict[str, Any]:
     while waiting. In that case, the other members may still decide the proposal.
     """
     if sys.stderr.isatty():
-        print(f"proposed {asked.proposal}: waiting for votes. Cast your own with `zenmesh vote`", file=sys.stderr)
+        print(f"{asked.verb} {asked.proposal}: waiting for votes. Cast your own with `zenmesh vote`", file=sys.stderr)
     deadline = time.monotonic() + asked.deadline_s + GRACE_S
     look = f"run `zenmesh decisions --id {asked.proposal}` to see the outcome"
     while True:
@@ -167,7 +178,7 @@ def _tell(asked: SubmittedProposal, result: Result, as_json: bool, advice: str) 
 
 def _show(asked: SubmittedProposal, result: Result, advice: str) -> None:
     if result["status"] == OPEN:
-        say(f"proposed {result['proposal']}: run `zenmesh proposals` to see its votes")
+        say(f"{asked.verb} {result['proposal']}: run `zenmesh proposals` to see its votes")
         print(f"Voting is open for {duration_text(asked.deadline_s)}. {advice}", file=sys.stderr)
     else:
         facts(decision_facts(result, names_in(asked.client)))

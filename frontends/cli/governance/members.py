@@ -226,9 +226,9 @@ def _ask(
     name = next((row["swarm"] for row in rows if row["swarm_id"] == whom), swarm)
     if is_immediate and action == "expel" and not yes:
         _confirm_loss_of_reviews(node, name)
-    asked = SubmittedProposal.of(
-        home, POLICY, action, {"swarm": whom, "reason": reason, **(more or {})}, deadline_s, credentials
-    )
+    details = {"swarm": whom, "reason": reason, **(more or {})}
+    if (asked := SubmittedProposal.find(node, action, details)) is None:  # a second proposal would split the votes
+        asked = SubmittedProposal.of(home, POLICY, action, details, deadline_s, credentials)
     if is_immediate:
         return decide_alone(asked, as_json, _done_text(action, name, with_invited=bool(more)))
     return print_decision(asked, wait, as_json)

@@ -227,7 +227,7 @@ def lend(
         Text, _option("--topic-prefix PREFIX", "Allow the agent to publish on the topics with this prefix.")
     ] = None,
 ) -> None:
-    """Lend a coding agent or any other program.
+    """Lend a Python agent, a coding agent or any program.
 
     This command tests the program in its sandbox, writes config.toml, and updates the running node. If TYPE already
     exists, only the options that you specify are changed. An empty value, such as --available "", removes a setting.

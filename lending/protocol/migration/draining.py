@@ -172,6 +172,8 @@ class Draining(Service):
 
     def _must_leave(self, work: Work, now: Instant) -> bool:
         pool = self._lender.roster.pools.get(work.pool.type if isinstance(work, Run) else work.type)
+        if pool is not None and self._lender.roster.is_hosted(pool) and not isinstance(work, Run):
+            return False  # the state that a hosted request has saved never moves, and no caller can continue it
         closed = pool is not None and not self._availability.is_open(work.borrower, pool, now)
         return closed or self._availability.draining
 

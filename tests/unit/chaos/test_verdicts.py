@@ -62,14 +62,14 @@ def test_edited_built_in_scenario_is_judged_by_the_edits(tmp_path: Path) -> None
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("name", "line"),
-    [("random", "2 generated actions that did not apply"), ("mine", "start at 500 ms and 1 more had no effect")],
+    ("name", "lines"),
+    [("random", []), ("mine", ["start at 500 ms and 1 more had no effect"])],
 )
-def test_only_written_actions_are_listed_when_skipped(tmp_path: Path, name: str, line: str) -> None:
+def test_only_written_actions_are_listed_when_skipped(tmp_path: Path, name: str, lines: list[str]) -> None:
     scenario = {"name": name, "seed": 1, "swarms": 2, "faults_s": 1, "actions": [SKIPPED, SKIPPED | {"at_ms": 600}]}
     (file := tmp_path / "mine.json").write_text(json.dumps(scenario))
     printed = command("chaos", "replay", str(file), "--no-strict").out
-    assert re.search(rf"^skipped +{line}.*\ntook", printed, re.MULTILINE), printed
+    assert re.findall(r"^skipped +([^:\n]*)", printed, re.MULTILINE) == lines, printed
 
 
 @pytest.mark.long

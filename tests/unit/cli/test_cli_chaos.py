@@ -87,7 +87,7 @@ def test_text_output_shows_progress_and_result() -> None:
     assert lines[0] == "1 of 5 s of faults"
     assert [line.split()[0] for line in lines[-4:]] == ["took", "converged", "digest", "passed"]
     assert re.search(r"^tasks +5 submitted, 5 done, \d lent", ran.out, re.MULTILINE)
-    assert re.fullmatch(r"converged +\d+\.\d s after the core hosts were repaired", lines[-3])
+    assert re.fullmatch(r"converged +\d+\.\d s after a majority of the nodes was repaired", lines[-3])
 
 
 @pytest.mark.long

@@ -62,8 +62,8 @@ def listed_commands(*arguments: str) -> list[str]:
 
 def test_top_level_help_lists_few_commands_and_points_to_the_rest() -> None:
     names = [line.split()[0] for line in listed_commands("--help")]
-    assert len(names) <= 20
-    assert {"up", "invite", "lend", "chat", "review", "plan"} <= set(names)
+    assert len(names) <= 23
+    assert {"up", "invite", "lend", "chat", "review", "plan", "session", "a2a", "mcp"} <= set(names)
     assert "`zenmesh help --all`" in command("--help").out
 
 

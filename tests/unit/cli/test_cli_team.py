@@ -148,6 +148,14 @@ def test_a_script_of_the_only_voter_proposes_an_expulsion_and_then_votes(tmp_pat
     assert {row["swarm"] for row in status(sim, "server")["members"]} == {"server", "ana"}
 
 
+def test_a_repeated_expulsion_refers_to_the_open_proposal(tmp_path: Path) -> None:
+    with serving_sim(team(), tmp_path, "server") as (server,):
+        first = server.json("expel", "ana", "--reason", "lost")["proposal"]
+        assert server("expel", "ana", "--reason", "stolen").out.startswith(f"already proposed as {first}")
+        others = [server.json("expel", *whom, "--reason", "lost") for whom in (["ben"], ["ana", "--with-invited"])]
+        assert len({first, *(one["proposal"] for one in others)}) == 3
+
+
 def test_an_expulsion_asks_before_it_deletes_a_waiting_change(tmp_path: Path, type_: Type) -> None:
     sim = SimFederation("server", "ana", params=Params(max_unvouched_per_inviter=0))
     SimulatedAgents(sim, {"server": (MAINTAINER,)})

@@ -52,8 +52,10 @@ def task_entry(task: Task, total: Usage) -> TreeEntry:
 
 def attempt_entry(task: Task, index: int) -> TreeEntry:
     attempt, state = task.attempts[index], _attempt_state(task, index)
-    before_move = next((one.usage for one in reversed(task.attempts[:index]) if one.run == attempt.run), NO_USAGE)
+    earlier = [one for one in task.attempts[:index] if one.run == attempt.run]  # the same run, before it moved
+    before_move = earlier[-1].usage if earlier else NO_USAGE
     name = f"attempt {attempt.run.partition('.')[2].partition('-')[0] or index + 1}"
+    name += " (continued)" if earlier else ""
     return {
         **_entry("attempt", task.id, name, state, attempt.started_ms, attempt.ended_ms, attempt.usage - before_move),
         "swarm": attempt.swarm,

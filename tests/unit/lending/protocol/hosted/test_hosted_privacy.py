@@ -146,6 +146,14 @@ def test_calls_reach_only_the_owners_agents_unless_they_name_a_swarm():
     ]
 
 
+def test_a_drain_does_not_list_a_finished_request_as_a_conversation():
+    world = World()
+    world.agents.ends = lambda run: {"state": sha256(b"saved"), "state_size": 5}
+    task, _ = world.start(takes_s=1)
+    assert wait(world.sim, task)["state"] == "DONE"
+    assert ask(world.sim, "beta", Drain())["staying"] == []
+
+
 def test_the_owners_own_task_has_the_pools_permissions_and_stays():
     world = World(beta=(hosted(memory_prefix="billing/"),), gamma=(pool(),))
     _, run = world.start("beta")

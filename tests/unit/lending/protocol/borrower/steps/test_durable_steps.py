@@ -8,6 +8,7 @@ import json
 import pytest
 
 from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import MoveAgent, TaskAnswer, TaskList, TaskRemove, TaskStop
 from lending.protocol.effects.agent_io import (
@@ -382,6 +383,8 @@ def test_a_run_that_fails_after_moving_to_an_old_lender_waits_for_a_newer_one() 
     moved = sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND)
     sim.world.run(SECOND)
     assert show(sim, task)["attempts"][0]["cause_code"] == "moved", moved
+    entries = ask(sim, "alpha", ShowTree(task=task["id"]))["entries"]
+    assert [one["name"] for one in entries if one["kind"] == "attempt"] == ["attempt 1", "attempt 1 (continued)"]
     sim.world.crash(sim["beta"])
     sim.world.run(20 * SECOND)
     assert (show(sim, task)["state"], [run.host for run in agents.runs]) == ("QUEUED", ["beta", "gamma"])
