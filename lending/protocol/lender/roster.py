@@ -160,8 +160,6 @@ class Run:
     spent: Usage = NO_USAGE  # at this node
     permille: int = 0
     note: str = ""
-    steps: tuple[RunningStep, ...] = ()  # as the agent has reported them at `steps_at`
-    steps_at: Instant = 0
     row: results.RecentRun | None = None  # in the list of recent runs
     admitted: Instant = 0
     entry: int = 0  # its number in the lender's history; 0: it has none
@@ -177,6 +175,8 @@ class Run:
     release: str = ""  # that of its agent, once it has started
     schema: bytes | None = None  # the hash of its agent's schema. Until it starts: `began` for `why_unfit`
     warning: str = ""  # about its input
+    steps: tuple[RunningStep, ...] = ()  # as the agent has reported them at `steps_at`
+    steps_at: Instant = 0
 
     @property
     def borrower(self) -> PeerId:
