@@ -67,7 +67,8 @@ def test_script_names_missing_tools_with_the_distributions_install_command(tmp_p
         (tmp_path / name).symlink_to(ROOT / name)
     ran = install(script=tmp_path / "install.sh")
     assert (ran.returncode, ran.stderr) == (0, "")
-    assert [name for name in ("git", "bubblewrap", "nodejs") if f": {told} {name}" not in ran.stdout] == []
+    assert [name for name in ("git", "bubblewrap") if f": {told} {name}" not in ran.stdout] == []
+    assert ("Node.js" in ran.stdout, " demo\n" in ran.stdout) == (False, True)
     assert f'export PATH="{tmp_path}/tools:$PATH"' in ran.stdout
 
 
