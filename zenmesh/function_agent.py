@@ -17,7 +17,7 @@ from importlib import import_module
 from zenmesh.agent import Agent, agent
 from zenmesh.agent.current import shared_slots
 from zenmesh.agent.process.connection import claim_standard_streams
-from zenmesh.common.launch import IMPORTING
+from zenmesh.common.launch import DRY_RUN, IMPORTING
 from zenmesh.common.release_imports import RELEASE_VARIABLE, import_from_release, split_search_path
 
 EXIT_S = 5.0  # after an uncaught exception, how long the user's threads and exit handlers may delay the exit
@@ -54,7 +54,12 @@ def main(reference: str, *directories: str) -> None:
         os.environ[IMPORTING] = reference
         worker = load(reference)
         del os.environ[IMPORTING]
-        worker.run()
+        if os.environ.pop(DRY_RUN, None):
+            from zenmesh.agent.dry_run.run import serve
+
+            serve(worker)
+        else:
+            worker.run()
     except BaseException:
         # Python waits for non-daemon threads before it exits, and until then the node cannot detect the failure.
         timer = threading.Timer(EXIT_S, os._exit, (1,))

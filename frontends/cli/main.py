@@ -102,6 +102,7 @@ COMMANDS = _Commands(
         "task messages": "work.task_messages.messages",
         "task input": "work.task_reruns.input_",
         "task retry": "work.task_reruns.retry",
+        "task replay": "work.task_replay.replay",
         "task cancel": "work.tasks.cancel",
         "task check": "work.tasks.check",
         "task diff": "work.task_changes.diff",

@@ -55,6 +55,11 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         f"{CODING}setup and check": _CHECK,
         f"{CODING}other projects": "--ask --before-acceptance",
     },
+    "task replay": {
+        "Common options": "--type --state --key --shared",
+        "Other filters": "--swarm --key-prefix --since --until --caller --user --session --waiting-for --min-wait",
+        "Sandbox": "--read --env --open",
+    },
     "lend": {
         "Common options": "--to --add --remove --count --about --stop",
         "Program": "--mode --concurrency --standby --runs-code",

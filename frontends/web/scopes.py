@@ -111,6 +111,7 @@ SCOPES: Mapping[str, Scope] = {
     "shared/remove": Scope.TASKS,
     "messages/publish": Scope.TASKS,
     "messages/publish-many": Scope.TASKS,
+    "task/steps": Scope.ADMIN,
     "migrate": Scope.ADMIN,
     "migration/cancel": Scope.ADMIN,
     "migration/reclaim": Scope.ADMIN,

@@ -17,6 +17,7 @@ from lending.protocol.backups.takeovers import Takeovers
 from lending.protocol.borrower.api.operations import TaskOperations
 from lending.protocol.borrower.api.replies import Answers
 from lending.protocol.borrower.api.reruns import Reruns
+from lending.protocol.borrower.api.stored_steps import StoredSteps
 from lending.protocol.borrower.api.submission import Submission
 from lending.protocol.borrower.coding.consents import Consents
 from lending.protocol.borrower.coding.request_reports import RequestReports
@@ -276,6 +277,7 @@ def build_borrower(
         Cleanups(context, store, tasks, steps),
         Sessions(context, store, tasks.sessions, answers, steps),
         Reruns(context, store, tasks, answers, submission, steps),
+        StoredSteps(context, store, tasks.questions, answers, lambda: lending.namespace_of(FLEET_PEER)),
         asking,
         requesting,
         sent,

@@ -16,6 +16,7 @@ from frontends.cli.lending.update_steps import Updated
 from frontends.cli.main import FORMER_NAMES
 from frontends.cli.programs.hive import Attached
 from frontends.cli.work.pull_feedback import NothingToFix, PullStatus
+from frontends.cli.work.task_replay import Replayed
 from frontends.web.logins import Token
 from frontends.web.own_operations import OWN_OPERATIONS
 from mesh.api.routes import OPERATIONS
@@ -238,6 +239,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("task check", "project check"), (results.TaskInfo,)),
     "task input": (results.TaskInput,),
     "task retry": (results.Retried,),
+    "task replay": (Replayed,),
     "task cancel": (results.TaskInfo, results.CancelledBatch),
     "task diff": (Changes,),
     "task apply": (Changes, Branched, Undone),

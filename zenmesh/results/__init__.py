@@ -19,5 +19,6 @@ from zenmesh.results.proposals import *
 from zenmesh.results.sessions import *
 from zenmesh.results.status import *
 from zenmesh.results.task_data import *
+from zenmesh.results.task_steps import *
 from zenmesh.results.tasks import *
 from zenmesh.results.usage import *

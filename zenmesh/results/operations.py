@@ -12,6 +12,7 @@ from zenmesh.results import (
     sessions,
     status,
     task_data,
+    task_steps,
     tasks,
     usage,
 )
@@ -38,6 +39,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/stream-many": (task_data.StreamPages,),
     "task/find": (tasks.TaskInfo,),
     "task/input": (task_data.TaskInput,),
+    "task/steps": (task_steps.TaskSteps,),
     "task/retry": (task_data.Retried,),
     "task/submit-many": (tasks.TaskList,),
     "task/wait-many": (tasks.TaskList,),

@@ -329,11 +329,13 @@ def reload(home: HomeOption = None, as_json: JsonOption = False, force: _Force =
     its startup test, nothing changes. The `notify` setting is also reloaded. Changing any other setting requires a
     restart.
     """
-    from frontends.cli.lending.reloading import reload_pools
+    from frontends.cli.lending.reloading import describe_waiting, reload_pools
 
     with notice_if_slow(_TESTING):
         reloaded = reload_pools(home, force=force)
     print_result(reloaded, as_json, _show_reloaded)
+    for notice in describe_waiting(home, reloaded):
+        warn(notice)
 
 
 def _install(home: str | None, preset: str | None) -> None:

@@ -29,7 +29,7 @@ from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_project import knows_warnings, name_warnings, project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, default_quota_notice, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
-from frontends.cli.lending.reloading import reload_pools
+from frontends.cli.lending.reloading import describe_waiting, reload_pools
 from lending.gateway.addresses import is_loopback
 from lending.gateway.apis import APIS
 from lending.gateway.control import has_open_gateway, key_problem, open_gateway_warning
@@ -421,13 +421,12 @@ def save_and_reload(
     Return False if no node is running. If the reload or the deployment fails, the previous file is restored. If the
     code of some agent types has changed, `on_edited` is called with those types. Without that callback, a notice is
     printed. `on_unset` is called with the environment variables that the deployed types need and the node lacks.
-    `on_warnings` is called with the warnings about their schemas.
+    `on_warnings` is called with the warnings about their schemas and waiting tasks.
     """
     file.save()
     try:
         try:
             reloaded = reload_pools(str(home.path), deploy, force=force)
-            on_warnings(reloaded.get("schema_warnings", []))
             types = reloaded.get("code_changed")
             if on_unset:
                 on_unset(reloaded.get("unset_variables", []))
@@ -445,6 +444,7 @@ def save_and_reload(
             file.checked()  # raises if this version does not know the field either
             raise node_too_old() from None
         raise
+    on_warnings([*reloaded.get("schema_warnings", ()), *describe_waiting(str(home.path), reloaded)])
     if types and on_edited:
         on_edited(types)
     elif types:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 from frontends.cli.asking import Result, client_to, warn
+from frontends.cli.work.shared_hint import has_shared_tasks
 from mesh.protocol.commands import RELOAD_S
-from wire.errors import UsageError
+from wire.errors import UsageError, ZenmeshError
+from wire.text import counted
+from zenmesh.client.finding import matching
+from zenmesh.client.session import session_of
 from zenmesh.client.transport import TIMEOUT_S
 from zenmesh.codes import Code
 from zenmesh.common.own_files import RESTART
@@ -27,3 +32,20 @@ def reload_pools(home: str | None, deploy: Sequence[str] | None = None, *, force
     if reloaded.get("needs_restart"):
         warn(RESTART)
     return reloaded
+
+
+def describe_waiting(home: str | None, reloaded: Result) -> Iterator[str]:
+    """Yield a notice for each agent type whose code has changed while it has waiting tasks."""
+    client = client_to(home)
+    for type_ in reloaded.get("code_changed", ()):
+        count = 0
+        with suppress(ZenmeshError):  # the deployment has succeeded, even if the tasks cannot be listed
+            for scope in ({}, {"shared": True}):
+                if not scope or has_shared_tasks(client):
+                    rows = matching(session_of(client), {"type": type_, "state": "QUEUED", **scope})
+                    count += sum(bool(row["attempts"]) for row in rows)
+        if count:
+            yield (
+                f"{type_} has {counted(count, 'waiting task')}, which will resume on the new code. To check that no"
+                f" task would fail or repeat an action, run `zenmesh task replay {type_}`"
+            )

@@ -86,6 +86,7 @@ class Replay:
         self.parked: list[Key] = []  # the steps that would start something new; () for `Task.once`
         self.function_thread = 0  # the thread that runs a synchronous function
         self.outcomes = 0  # how many the function has received, outside of steps
+        self.polling = 0  # how many calls are in `_await_replaced_call`
         self.causes = FailureCauses()
         self.store = HistoryStore(requests, attempt.task_id, self._on_store_changed)
         self.warnings = Warnings(attempt, requests, self.store, self.when_loaded)
@@ -330,8 +331,17 @@ class Replay:
             with self._attempt.changes:
                 if self.checks.find_replaced(turn.key, group) is None:
                     return
-            await self._attempt.wait(Signal(), turn.runner, _POLL_S)
+            self.polling += 1
+            try:
+                await self._attempt.wait(Signal(), turn.runner, _POLL_S)
+            finally:
+                self.polling -= 1
             self._polls_left -= 1
+
+    def give_up(self) -> None:
+        """Stop waiting for the function to ask for a recorded step or call. Requires the lock."""
+        if not self.turns.give_up() and self.polling:
+            self._polls_left = 0
 
     def _add_start(self, start: Entry | None, *, is_derivable: bool) -> None:
         with self._attempt.changes:

@@ -1,0 +1,219 @@
+"""`zenmesh task replay`: try a worker's code on stored tasks before deploying it."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypedDict
+
+import typer
+
+from frontends.cli.asking import home_of, node_of, print_json
+from frontends.cli.console import say
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work import task_filters as filters
+from frontends.cli.work import task_options as shared
+from frontends.cli.work.shared_hint import has_shared_tasks
+from wire.errors import FailureKind
+from wire.text import counted
+from zenmesh import Rejected, UsageError
+from zenmesh.client import finding
+from zenmesh.client.session import Session, session_of, without_none
+from zenmesh.client.stored_steps import read_stored_task
+from zenmesh.client.target import is_home
+from zenmesh.codes import Code
+
+if TYPE_CHECKING:
+    from lending.protocol.effects.agent_io import Pool
+    from lending.sandbox.sandbox import Sandbox
+
+MAX_NAMED = 5  # task IDs in one line
+_HEADINGS = {
+    "continues": "would continue",
+    "finishes": "would finish",
+    "unchecked": "could not be checked",
+    "repeats": "may repeat an action",
+    "fails": "would fail",
+}
+
+
+class ReplayedTask(TypedDict):
+    """What a worker would do with one task, up to its first new step."""
+
+    id: str
+    """The task ID."""
+    outcome: Literal["continues", "finishes", "repeats", "fails", "unchecked"]
+    """With `repeats`, it would continue or finish, but may repeat an action or a call under another name."""
+    reason: str
+    """Why it would repeat an action or fail, or why it could not be checked; otherwise empty."""
+    next: list[str]
+    """What it would do next."""
+    unreached: list[str]
+    """The started once-only steps that the replay did not reach."""
+    warnings: list[str]
+    """The new warnings that the task would get."""
+    warning_codes: list[str]
+    """The code of each warning."""
+
+
+class Replayed(TypedDict):
+    """The result of `task replay`."""
+
+    tasks: list[ReplayedTask]
+    """The tasks that were selected."""
+
+
+def replay(
+    worker: Annotated[str, typer.Argument(metavar="WORKER", help="MODULE:FUNCTION, or a type that this node lends.")],
+    tasks: Annotated[
+        list[str] | None, typer.Argument(metavar="ID", help="Task IDs. Default: the worker's unfinished tasks.")
+    ] = None,
+    state: shared.StateFilter = None,
+    type_: shared.TypeFilter = None,
+    swarm: shared.SwarmFilter = None,
+    key: filters.KeyFilter = None,
+    key_prefix: filters.KeyPrefixFilter = None,
+    since: filters.SinceFilter = None,
+    until: filters.UntilFilter = None,
+    caller: filters.CallerFilter = None,
+    user: filters.UserFilter = None,
+    session: filters.SessionFilter = None,
+    waiting_for: filters.WaitingForFilter = None,
+    min_wait: filters.MinWaitFilter = None,
+    is_shared: Annotated[bool, typer.Option("--shared", help="Include only the fleet's shared tasks.")] = False,
+    is_open: Annotated[bool, typer.Option("--open", help="Give the worker your files and network.")] = False,
+    read: Annotated[
+        list[str] | None, typer.Option("--read", metavar="PATH", help="Let the worker read this path. Repeatable.")
+    ] = None,
+    env: Annotated[
+        list[str] | None, typer.Option("--env", metavar="NAME", help="Pass this variable to the worker. Repeatable.")
+    ] = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Try new code on waiting tasks before deploying it.
+
+    Each task is replayed in a closed sandbox until it would do something new. No step runs, and nothing changes
+    at the node. Exits with 6 if a task would fail or repeat an action.
+    """
+    from frontends.cli.work.replay_process import replay_process
+
+    fields = without_none(state=shared.state_of(state), swarm=swarm, caller=caller, user=user, session=session)
+    fields |= filters.fields_of(key, key_prefix, since, until) | filters.wait_fields_of(waiting_for, min_wait)
+    if tasks and fields:
+        raise UsageError("specify either task IDs or filters")
+    node = node_of(home, credentials, shared=is_shared)
+    lent, sandbox = _read_pools(home, credentials)
+    pool, types = _choose_pool(worker, type_, lent)
+    readable = (*pool.readable, *(os.path.abspath(path) for path in read or ()))
+    pool = replace(pool, closed=not is_open, readable=readable, environment=(*pool.environment, *(env or ())))
+    if not (tasks or types):
+        raise UsageError(f"this node does not lend {worker}: select its tasks with --type, or by ID")
+    sessions = [session_of(node)]
+    if not (tasks or is_shared) and has_shared_tasks(node):
+        sessions.append(session_of(node_of(home, credentials, shared=True)))
+    selected = [(one, id_) for one in sessions for id_ in tasks or _find_tasks(one, types, fields)]
+    rows = []
+    with replay_process(pool, sandbox) as process:
+        for one, id_ in selected:
+            stored = _read_task(one, id_, is_named=bool(tasks))
+            found = {"outcome": "unchecked", "reason": stored["unavailable"]}
+            if not stored["unavailable"]:
+                found = process.replay({**stored, "is_hosted": pool.hosted})
+            rows.append(_build_row(stored["id"], found))
+    if as_json:
+        print_json(Replayed(tasks=rows))
+    else:
+        _show_replayed(rows)
+    return int(FailureKind.REJECTED) if any(row["outcome"] in ("repeats", "fails") for row in rows) else 0
+
+
+def _read_pools(option: str | None, credentials: str | None) -> tuple[Sequence[Pool], Sandbox]:
+    """Return the pools of a local node, and a sandbox that hides the node's secrets."""
+    from bootstrap.daemon.pools import sandbox_of
+    from bootstrap.daemon.pools_file import with_declared
+    from lending.sandbox.sandbox import find_sandbox
+
+    if credentials or not is_home(option):
+        return (), find_sandbox(*([Path(credentials).resolve()] if credentials else []))
+    config = with_declared((home := home_of(option)).config())
+    return config.agents, sandbox_of(home, config)
+
+
+def _choose_pool(worker: str, type_: str | None, lent: Sequence[Pool]) -> tuple[Pool, list[str]]:
+    """Return the settings to run the worker with, and its agent types. A lent function keeps those of its pool."""
+    from bootstrap.daemon.worker_code import function_of
+    from frontends.cli.lending.lend_function import function_command, names_function, shell_python
+    from frontends.cli.lending.lend_program import find_command
+    from lending.protocol.effects.agent_io import Engine, Mode, Pool
+
+    functions = [pool for pool in lent if function_of(pool.command)[0]]
+    pools = [pool for pool in functions if worker in (pool.type, function_of(pool.command)[0])]
+    types = [type_] if type_ else [pool.type for pool in pools]
+    pool = next((one for one in functions if one.type in types), Pool(type="replay", command=(), mode=Mode.LINES))
+    if names_function([worker]):
+        command = function_command(worker, *shell_python())
+    elif pools:
+        command = list((pool := pools[0]).command)
+    else:
+        raise UsageError(f"{worker} is neither MODULE:FUNCTION nor the type of a function that this node lends")
+    found = find_command(command)
+    readable = tuple(dict.fromkeys([*found.readable, *map(os.path.expanduser, pool.readable)]))
+    pool = replace(pool, command=tuple(found.command), readable=readable, allow_hosts=(), engine=Engine.LOCAL)
+    return replace(pool, concurrency=1, sets_concurrency=True), types
+
+
+def _find_tasks(session: Session, types: Sequence[str], fields: Mapping[str, object]) -> list[str]:
+    """Return the IDs of the matching tasks. Without a filter for finished tasks, those are the unfinished ones."""
+    unfinished = {"min_wait_s": 0} if fields.keys().isdisjoint(("state", "since_ms", "until_ms")) else {}
+    searches = ({**unfinished, **fields, "type": type_} for type_ in types)
+    return list(dict.fromkeys(row["id"] for search in searches for row in finding.matching(session, search)))
+
+
+def _read_task(session: Session, id_: str, *, is_named: bool) -> dict[str, Any]:
+    try:
+        return read_stored_task(session, id_)
+    except Rejected as error:
+        return {"id": id_, "unavailable": str(error)}
+    except UsageError as error:
+        if is_named or error.error_code != Code.UNKNOWN_TASK:
+            raise
+        return {"id": id_, "unavailable": "it has been removed"}
+
+
+def _build_row(id_: str, found: Mapping[str, Any]) -> ReplayedTask:
+    return ReplayedTask(
+        id=id_,
+        outcome=found["outcome"],
+        reason=found["reason"],
+        next=found.get("next", []),
+        unreached=found.get("unreached", []),
+        warnings=found.get("warnings", []),
+        warning_codes=found.get("warning_codes", []),
+    )
+
+
+def _describe(row: ReplayedTask) -> Iterator[str]:
+    detail = row["reason"] or "; ".join(row["next"])
+    yield f"{_HEADINGS[row['outcome']]}{': ' * bool(detail)}{detail}"
+    yield from (f"  warning: {text}" for text in row["warnings"] if text not in row["reason"])
+    if row["unreached"]:
+        names = ", ".join(map(repr, row["unreached"]))
+        yield f"  not reached: {names}. Check that the new code still has these once-only steps, with these names"
+
+
+def _show_replayed(rows: Sequence[ReplayedTask]) -> None:
+    groups = defaultdict[tuple[str, ...], list[str]](list)
+    for row in sorted(rows, key=lambda row: list(_HEADINGS).index(row["outcome"])):
+        groups[tuple(_describe(row))].append(row["id"][:8])
+    for (first, *others), ids in groups.items():
+        more = f" and {len(ids) - MAX_NAMED:,} more" if len(ids) > MAX_NAMED else ""
+        for line in (f"{', '.join(ids[:MAX_NAMED])}{more} {first}", *others):
+            say(line)
+    counts = Counter[str](row["outcome"] for row in rows)
+    summary = ", ".join(f"{counts[name]:,} {text}" for name, text in _HEADINGS.items() if counts[name])
+    say(f"{counted(len(rows), 'task')}: {summary}" if rows else "no matching tasks")

@@ -1,0 +1,151 @@
+"""A dry run predicts a task's next attempt, and runs nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import random
+import threading
+
+import pytest
+
+from tests.support.dry_runs import check_agreement, predict, suspend
+from tests.support.generated_workers import (
+    ANY_LOOP,
+    ASYNCIO,
+    LEAVES,
+    SINCE_0_10,
+    Interpreter,
+    Ledger,
+    answer_call,
+    generate,
+)
+from tests.unit.agent.replay.test_generated_replays import seeds
+from zenmesh.agent import UnknownOutcome, agent
+from zenmesh.testing import attempts
+
+
+def edit(program: list, rng: random.Random) -> list:
+    """Rename, remove, add or move one construct, change whether it acts, or change nothing."""
+    blocks = [program := copy.deepcopy(program)]
+    for block in blocks:
+        blocks += [inner for construct in block for inner in construct[3]]
+    block = rng.choice([program, rng.choice(blocks)])
+    place = rng.randrange(len(block))
+    match rng.choice(["rename", "rename", "remove", "add", "move", "act", "nothing"]):
+        case "rename":
+            block[place][1] += " new"
+        case "remove":
+            del block[place]
+        case "add":
+            block.insert(place, [rng.choice(LEAVES), "added", False, []])
+        case "move":
+            block.append(block.pop(place))
+        case "act":
+            block[place][2] ^= True
+    return program
+
+
+@pytest.mark.parametrize("seed", seeds(0, 12, 300))
+def test_a_dry_run_agrees_with_the_attempt_after_a_random_edit(seed: int, monkeypatch) -> None:
+    monkeypatch.setattr(attempts._TestHooks, "patience_s", 0.3)
+    rng, ledger, loop = random.Random(seed), Ledger(), "asyncio" if seed % 3 else "trio"
+    options = rng.choice([{}, {"strict": True}, {"on_warning": "fail"}])
+    program = generate(seed, LEAVES + SINCE_0_10 + ANY_LOOP + (ASYNCIO if loop == "asyncio" else []))
+    program.append(["ask", "last", True, []])
+
+    def build(program: list):
+        async def worker(task):
+            return await Interpreter(task, ledger, seed).run(program)
+
+        return agent(loop=loop, **options)(worker)
+
+    agents = {"other": lambda given: answer_call(ledger, seed, given["site"])}
+    execution = suspend(build(program), rng.randint(1, 2), agents=agents)
+    check_agreement(execution, build(edit(program, rng)), lambda: list(ledger._rows))
+
+
+def forbidden(*args: object) -> None:
+    pytest.fail("a dry run has called a function")
+
+
+def order(task):
+    task.once("mail", lambda: None)
+    task.step("pay", lambda amount: amount, 5, once=True)
+    return task.ask("Ship?", name="ship")
+
+
+def test_no_step_action_callback_or_handler_runs() -> None:
+    def edited(task):
+        task.on_cancel("refund", forbidden)
+        task.once("mail", forbidden, happened=forbidden)
+        task.step("pay", forbidden, 5, once=True, happened=forbidden)
+        task.ask("Ship?", name="ship")
+        task.step("pack", forbidden)
+
+    execution = suspend(agent()(order))
+    assert predict(execution, agent()(edited)).next == ["run step 'pack'"]
+    del execution.steps[True, "pay"]
+    assert predict(execution, agent()(edited)).next == ["check whether 'pay' has happened"]
+    execution.permits["mail"] = "unknown"
+    assert predict(execution, agent()(edited)).next == ["check whether 'mail' has happened"]
+    assert isinstance(predict(execution, agent()(order)).error, UnknownOutcome)
+
+
+def suspend_without_answer():
+    execution = suspend(agent()(order))
+    return execution, [{"name": "ship", "arguments": execution.steps.pop((False, "ship"))["arguments"]}]
+
+
+@pytest.mark.parametrize(
+    ("mail", "amount", "text", "outcome", "detail"),
+    [
+        ("mail", 5, "Ship?", "continues", "wait for the answer to 'Ship?'"),
+        ("mail", 6, "Ship?", "fails", "different arguments"),
+        ("mail", 5, "Send it?", "fails", "belongs to a different question"),
+        ("letter", 5, "Ship?", "repeats", "skips the once-only action 'mail'"),
+    ],
+)
+def test_an_edit_is_found_before_the_answer(mail: str, amount: int, text: str, outcome: str, detail: str) -> None:
+    def edited(task):
+        task.once(mail, forbidden)
+        task.step("pay", forbidden, amount, once=True)
+        task.ask(text, name="ship")
+
+    execution, waits = suspend_without_answer()
+    found = predict(execution, agent()(edited), waits=waits)
+    assert (found.outcome, detail in (found.reason or found.next[0])) == (outcome, True), found
+
+
+def test_a_new_step_hides_the_once_only_steps_after_it() -> None:
+    found = predict(suspend(agent()(order)), agent()(lambda task: task.step("check", forbidden)))
+    assert (found.outcome, found.next, found.unreached) == ("continues", ["run step 'check'"], ["pay"])
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_a_step_that_changes_its_kind_is_a_repetition(once: bool) -> None:
+    def build(once: bool):
+        return agent()(lambda task: [task.step("pay", lambda: 1, once=once), task.ask("Ship?")])
+
+    assert predict(suspend(build(once)), build(not once)).outcome == "repeats"
+
+
+@pytest.mark.parametrize(
+    "delay",
+    [
+        lambda task: asyncio.sleep(0.05),
+        lambda task: asyncio.to_thread(threading.Event().wait, 0.05),
+        lambda task: task.sleep_async(1),
+    ],
+    ids=["timer", "thread", "sleep"],
+)
+def test_a_slow_branch_is_not_taken_for_a_skipped_one(delay) -> None:
+    async def edited(task):
+        async def pay():
+            await delay(task)
+            await task.step_async("pay", forbidden, 5, once=True)
+
+        await asyncio.gather(task.step_async("log", forbidden, once=True), pay())
+
+    found = predict(suspend(agent()(order)), agent()(edited))
+    assert (found.outcome, found.next) == ("continues", ["start the once-only action 'log'"])

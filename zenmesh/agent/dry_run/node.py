@@ -1,0 +1,169 @@
+"""The node and the hooks of a dry run. They supply what is stored, and never answer a request for anything else."""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from pathlib import Path
+from typing import Any, NoReturn
+
+from zenmesh.agent.attempt.hooks import Hooks
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.attempt.step_reports import Try
+from zenmesh.agent.attempt.step_requests import Answer
+from zenmesh.agent.common.waiting import Changes, Runner
+from zenmesh.agent.dry_run.stored_task import StoredTask
+from zenmesh.agent.process.connection import encode_message
+from zenmesh.agent.task import Task
+from zenmesh.agent_contract import MESSAGE, SESSION_STATE, TIMER, is_reserved
+
+_LONGEST_SLEEP_S = 0.01
+_MAX_SLEEPS = 100  # between two requests. The function is then taken to be polling something
+
+
+class DryNode:
+    """Replaces a worker's connection to its node, for one attempt."""
+
+    def __init__(self, stored: StoredTask, directory: Path, *, is_hosted: bool) -> None:
+        self.changes = Changes()
+        self.stored = stored
+        # `changes` guards the fields below.
+        self.next: dict[str, str] = {}  # what the attempt would do next, by step
+        self.has_new_work = False  # one of those is not a wait
+        self.sleepers = 0
+        self.requests = 0
+        self.awaited: set[str] = set()  # the questions, timers and messages that the function has looked for
+        self.actions: list[str] = []  # the keys of the once-only actions that it has asked for
+        self._answers: deque[Answer] = deque()
+        data = stored.data
+        message = {name: data[name] for name in ("key", "idempotency_key", "caller", "user", "session", "input")}
+        message |= {"steps": True, "large_steps": True, "restarts_stream": True, "has_history": True}
+        message |= {"id": stored.id, "hosted": is_hosted or data["is_request"], "request": data["is_request"]}
+        for name in ("dir", "out", "state"):
+            (directory / name).mkdir()
+            message[name] = str(directory / name)
+        self.task = Task(self, message, resumed=False, hooks=_DryHooks(self))
+
+    @property
+    def is_waking(self) -> bool:
+        """Whether one of the task's own waits is about to end."""
+        return self.sleepers > 0 or any(signal._is_set for signal in list(self.task._attempt._signals))
+
+    def send(self, op: str, **members: object) -> None:
+        """Handle a message of the JSON-lines contract."""
+        message = json.loads(encode_message(op, members))
+        with self.changes:
+            self.requests += "id" in message
+            if op == "effect":
+                self._answer_effect(message["key"])
+            elif "id" in message and (answer := self._answer_step(op, message)) is not None:
+                self._reply({**answer, "id": message["id"]})
+
+    def note_work(self, name: str, what: str) -> None:
+        """Record work that the function is waiting for, and will not get."""
+        with self.changes:
+            self.next[name], self.has_new_work = what, True
+            if self.task._context.replay.turns.is_replaying:  # the rest of the history may depend on that work
+                self.halt()
+
+    def halt(self) -> None:
+        """End the attempt. Its function sees a suspension."""
+        with self.changes:
+            if not self.task._attempt.is_stopping:
+                self.task._context.suspension.awaited = {"questions": [], "subtasks": []}
+                self.task._attempt.interrupt()
+
+    def _reply(self, answer: Answer) -> None:
+        """Deliver an answer. Handling it can cause the next request, whose answer is queued to avoid recursion."""
+        self._answers.append(answer)
+        if len(self._answers) == 1:
+            while self._answers:
+                self.task._context.requests.on_answer(self._answers[0])
+                self._answers.popleft()
+
+    def _answer_effect(self, key: str) -> None:
+        data, is_done = self.stored.data, self.stored.actions.get(key)
+        self.actions.append(key)
+        if is_done is None and not data["is_uncertain"]:
+            self.note_work(key, f"start the once-only action {key!r}")
+        elif not is_done and data["state"] == "RUNNING":
+            self.note_work(key, f"wait for the once-only action {key!r}")
+        else:
+            before = "done" if is_done else "unknown"
+            self.task._context.once.on_answer({"key": key, "granted": False, "before": before})
+
+    def _answer_step(self, op: str, message: dict[str, Any]) -> Answer | None:
+        stored, name = self.stored, message["name"]
+        if name == SESSION_STATE:
+            value = json.loads(stored.data["session_state"] or "null")
+            return {"found": True, "value": value, "index": stored.count, "count": stored.count}
+        answer = stored.find(message.get("once", False), name)
+        if answer.get("found") or "error" in answer:
+            return answer
+        if op == "put_step" and is_reserved(name):
+            stored.put(name, message["value"], failed=message.get("failed", False))
+        elif op == "call":
+            verb = "start" if message["options"].get("detach") else "call"
+            self.note_work(name, f"{verb} {message['options']['type']!r}")
+            return None
+        elif op == "wait_call":
+            return None
+        elif op == "cancel_timer":
+            self.next.pop(name, None)
+        elif "question" in message:
+            self.awaited.add(name)
+            if not name.startswith(TIMER) and stored.waits.get(name, message["arguments"]) != message["arguments"]:
+                # Any answer would be stored for the open question, which has another text.
+                return {"found": True, "kind": "ask", "arguments": stored.waits[name], "index": stored.count}
+            self.next[name] = _describe_wait(name, message["question"]["text"], is_open=name in stored.waits)
+        return answer
+
+
+def _describe_wait(name: str, text: str, *, is_open: bool) -> str:
+    if name.startswith(TIMER):
+        return f"wait for the {'message' if name.startswith(MESSAGE) else 'timer'} {text!r}"
+    return f"{'wait for the answer to' if is_open else 'ask the new question'} {text[:100]!r}"
+
+
+class _DryHooks(Hooks):
+    """Parks the function before it calls a step, an action or `happened`."""
+
+    def __init__(self, node: DryNode) -> None:
+        self._node = node
+        self._sleeps = 0
+        self._requests = 0  # at the latest sleep
+
+    async def _park(self, name: str, what: str, runner: Runner) -> NoReturn:
+        self._node.note_work(name, what)
+        await self._node.task._context.replay.park(runner)
+
+    async def sleep(self, attempt: Attempt, seconds: float, runner: Runner) -> None:
+        self._sleeps = self._sleeps + 1 if self._requests == self._node.requests else 0
+        self._requests = self._node.requests
+        if self._sleeps > _MAX_SLEEPS and not self._node.task._context.replay.turns.is_replaying:
+            await self._park("", "sleep in a loop", runner)
+        with attempt.changes:
+            self._node.sleepers += 1
+        try:
+            await super().sleep(attempt, min(seconds, _LONGEST_SLEEP_S), runner)
+        finally:
+            with attempt.changes:
+                self._node.sleepers -= 1
+
+    @asynccontextmanager
+    async def running_step(self, name: str, runner: Runner, *, once: bool) -> AsyncIterator[None]:
+        yield await self._park(name, f"run step {name!r}", runner)
+
+    async def before_happened(self, key: str, runner: Runner) -> None:
+        await self._park(key, f"check whether {key!r} has happened", runner)
+
+    def call_action(self, key: str, action: Callable[[], object]) -> object:
+        raise AssertionError("unreachable: a dry run is never granted an action")
+
+    def reporting(self, attempt: Attempt, one: Try) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    def enforce(self, timeout: float | None) -> AbstractContextManager[None]:  # type: ignore[override]
+        return nullcontext()

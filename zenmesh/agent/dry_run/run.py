@@ -1,0 +1,163 @@
+"""Runs a worker's function on a stored task, and says what a real attempt would do."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+import tempfile
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Literal
+
+from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.dry_run.node import DryNode
+from zenmesh.agent.dry_run.stalls import is_stalled
+from zenmesh.agent.dry_run.stored_task import StoredTask
+from zenmesh.agent.errors import Failed, exit_as_failure, unwrap_group
+from zenmesh.agent.process.conclusion import Outcome, call_function
+from zenmesh.agent.process.connection import claim_standard_streams, encode_message
+from zenmesh.agent.process.event_loop import run_cancellable, run_until_complete
+from zenmesh.agent.process.failures import advice_for, ends_process
+from zenmesh.agent.replay.redaction import redact_text
+from zenmesh.agent.runner import Agent
+from zenmesh.agent.task import Task
+from zenmesh.codes import Code, Coded
+
+_POLL_S = 0.002
+_MAX_REASON = 2000  # characters
+_REPEATING = (Code.ACTION_SKIPPED, Code.CALL_REPLACED, Code.FAILURE_RETRIED)
+
+
+@dataclass(kw_only=True)
+class TaskReplay:
+    """What a worker would do with a stored task, up to its first new step."""
+
+    outcome: Literal["continues", "finishes", "repeats", "fails", "unchecked"]
+    """With "repeats", the task would continue or finish, but may repeat an action or a call under another name."""
+    reason: str = ""
+    """Why it would repeat an action or fail, or why it could not be checked."""
+    next: list[str] = field(default_factory=list)
+    """What it would do next, such as "run step 'ship'". Concurrent branches have one entry each."""
+    unreached: list[str] = field(default_factory=list)
+    """The started once-only steps that the replay did not reach. The real attempt must still ask for them."""
+    warnings: list[Coded] = field(default_factory=list)
+    """The warnings that the task would get. Each is a `str` with a `code`."""
+    result: Any = None
+    """The function's result, if it has finished."""
+    error: BaseException | None = None
+    """The exception that would fail the task, with its traceback."""
+
+
+def dry_run(agent: Agent, stored: StoredTask, loop: asyncio.AbstractEventLoop, *, is_hosted: bool) -> TaskReplay:
+    """Replay a task. `loop` runs an async function, unless the agent uses trio."""
+    if reason := stored.data["unavailable"]:
+        return TaskReplay(outcome="unchecked", reason=reason)
+    with tempfile.TemporaryDirectory(prefix="zenmesh-replay-") as directory:
+        node = DryNode(stored, Path(directory), is_hosted=is_hosted or agent.is_hosted)
+        task, replay, found = node.task, node.task._context.replay, TaskReplay(outcome="finishes")
+        ignored, ended = {one.ident or 0 for one in threading.enumerate()}, threading.Event()
+        watcher = threading.Thread(target=_watch, args=(node, ignored - {threading.get_ident()}, ended), daemon=True)
+        watcher.start()
+        try:
+            value = copy_context().run(_call, task, agent.work, loop if agent._loop == "asyncio" else None)
+            found.result = json.loads(encode_message("result", {"value": value}))["value"]
+        except BaseException as error:
+            if ends_process(error, task):
+                raise
+            if task.suspended:
+                found.outcome, found.next = "continues", list(node.next.values())
+            else:
+                found.outcome, found.error = "fails", exit_as_failure(unwrap_group(error)[0])
+                found.reason = _describe_error(found.error, task)
+        finally:
+            task._attempt.end()
+            ended.set()
+            watcher.join()
+    found.warnings = [one for text, one in replay.warnings.issued.items() if text not in replay.warnings.earlier]
+    found.unreached = replay.checks.unasked_actions if found.outcome == "continues" else []
+    repeats = [*(str(one) for one in found.warnings if one.code in _REPEATING), *_find_replaced_action(node)]
+    if repeats and found.outcome != "fails":
+        found.outcome, found.reason = "repeats", repeats[0]
+    return found
+
+
+def _call(task: Task, work: Callable[[Task], object], loop: asyncio.AbstractEventLoop | None) -> object:
+    __tracebackhide__ = True
+    CURRENT_TASK.set(task)
+    if not inspect.isawaitable(value := call_function(task, work)):
+        return value
+
+    async def finish(pending: Awaitable[object] = value) -> Outcome:
+        return await run_cancellable(task, lambda task: pending)
+
+    if loop is not None:
+        return run_until_complete(loop, finish(), lambda: task)()
+    import trio
+
+    return trio.run(finish)()
+
+
+def _watch(node: DryNode, ignored: set[int], ended: threading.Event) -> None:
+    """Halt the attempt once it has nothing left to replay, and shorten the waits that cannot end otherwise."""
+    context, turns = node.task._context, node.task._context.replay.turns
+    seen, since, stalls = None, 0.0, 0
+    while not ended.wait(_POLL_S):
+        with node.changes:
+            if (state := (turns.progress, node.requests, len(node.next), context.replay.polling)) != seen:
+                seen, since, stalls = state, time.monotonic(), 0
+            is_done = bool(node.next) and not (turns.is_replaying or context.replay.polling)
+            # The function's own timeout must not expire for work that a real attempt would perform.
+            horizon_s = turns.patience_s if not is_done else 0 if node.has_new_work else context.hooks.idle_s
+            try:
+                stalls = stalls + 1 if not node.is_waking and is_stalled(ignored, turns.trio_task, horizon_s) else 0
+            except (RuntimeError, AttributeError):  # the event loop has woken up, or has other private fields
+                stalls = 0
+            if is_done and (stalls > 1 or time.monotonic() - since > context.hooks.idle_s):
+                node.halt()
+            elif stalls > 1:
+                context.replay.give_up()
+                stalls = 0
+
+
+def _find_replaced_action(node: DryNode) -> list[str]:
+    """Detect the repetitions for which a real attempt gets no warning, such as a renamed `Task.once`."""
+    stored, history = node.stored, node.task._context.replay.history
+    for name in node.next:
+        if name in stored.actions and name not in node.actions and (False, name) not in stored.steps:
+            return [f"step {name!r} would run again, because it is no longer once-only"]
+        if name not in stored.actions and name in node.actions and (False, name) in stored.steps:
+            return [f"step {name!r} would run again, because it has become once-only"]
+    new = [key for key in node.actions if key not in stored.actions and key in node.next]
+    skipped = sorted(stored.actions.keys() - node.actions - history.once_only)
+    skipped = [key for key in skipped if (True, key) not in stored.steps]
+    if not (new and skipped and stored.waits and node.awaited.isdisjoint(stored.waits)):
+        return []
+    return [f"it skips the once-only action {skipped[0]!r}, which an earlier attempt started, and starts {new[0]!r}"]
+
+
+def _describe_error(error: BaseException, task: Task) -> str:
+    text = str(error) if isinstance(error, Failed) else f"{type(error).__name__}: {error}"
+    return redact_text(text[:_MAX_REASON]) + advice_for(error, task)
+
+
+def serve(agent: Agent) -> None:
+    """Answer each stored task on standard input with a line of JSON, for `zenmesh task replay`."""
+    lines, output = claim_standard_streams()
+    asyncio.set_event_loop(loop := asyncio.new_event_loop())
+    output.write(b'{"op": "ready"}\n')
+    output.flush()
+    for data in map(json.loads, lines):
+        found = dry_run(agent, StoredTask(data, as_retry=True), loop, is_hosted=data["is_hosted"])
+        fields = {name: getattr(found, name) for name in ("outcome", "reason", "next", "unreached", "warnings")}
+        fields["warning_codes"] = [one.code for one in found.warnings]
+        output.write(encode_message("replayed", fields) + b"\n")
+        output.flush()
+        for leftover in (leftovers := asyncio.all_tasks(loop)):
+            leftover.cancel()
+        if leftovers:
+            loop.run_until_complete(asyncio.wait(leftovers, timeout=1))
