@@ -45,6 +45,12 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         f"{CODING}pull request": "--pr --pr-base --pr-allow --pr-draft",
         f"{CODING}other projects": "--project --read-only --ask --request-changes --before-acceptance",
     },
+    "task list": {
+        "Common options": "--state --type --shared --unresolved",
+        "Stuck tasks": "--waiting-for --min-wait",
+        "Other filters": "--key --key-prefix --user --session --caller --swarm --parent --since --until",
+        "Paging": "--limit --before",
+    },
     "task map": {
         "Common options": "--type --text --key --to",
         "Limits per task": _LIMITS,

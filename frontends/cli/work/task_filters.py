@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Annotated, get_args
+from typing import Annotated
 
 import typer
 
@@ -12,7 +12,6 @@ from frontends.cli.options import between, duration
 from wire.errors import UsageError
 from zenmesh.client.finding import filters
 from zenmesh.client.session import without_none
-from zenmesh.results import WaitKind
 
 KeyFilter = Annotated[str | None, typer.Option("--key", metavar="K", help="Include only tasks with this key.")]
 KeyPrefixFilter = Annotated[
@@ -49,7 +48,7 @@ WaitingForFilter = Annotated[
     typer.Option(
         "--waiting-for",
         metavar="KIND",
-        help=f"Include only open tasks that are waiting for one of: {', '.join(get_args(WaitKind))}.",
+        help="Include only open tasks that are waiting for this, e.g. step, retry, answer, session or agent.",
     ),
 ]
 MinWaitFilter = Annotated[
