@@ -1,6 +1,7 @@
 """Reports the unfinished tasks and the messages that only a replaced queen has.
 
-They are never run or delivered, because their senders may have sent them again.
+This node never runs or delivers them, because their senders may have sent them again. However, the old queen may
+already have forwarded them to the owner of a hosted agent.
 """
 
 from __future__ import annotations
@@ -17,12 +18,9 @@ from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.time import Instant
 from zenmesh.agent_contract import message_step, receipt_step
-from zenmesh.codes import Code, Coded
+from zenmesh.codes import Code
 
-LOST = Coded(
-    Code.LOST_IN_TAKEOVER,
-    "the previous queen accepted this task, but its backup took over without it: retry it if you still need it",
-)
+_LOST = "the previous queen accepted this task, but its backup took over without it"
 
 
 def mailbox_keys(task: Task, name: str, position: int) -> tuple[str, str]:
@@ -52,7 +50,10 @@ def keep_lost_task(store: TaskStore, task: Task, now: Instant) -> None:
     again = store.with_key(task.key)
     is_resubmitted = again is not None and (again.state is TaskState.DONE or not again.ended)
     if not (is_resubmitted or task.parent or task.started_by or task.cleans_up or task.charged_to):
-        task.state, task.error, task.error_code = TaskState.FAILED, str(LOST), Code.LOST_IN_TAKEOVER.value
+        error = f"{_LOST}: retry it if you still need it"
+        if task.terms.owner:
+            error = f"{_LOST}. {task.at} may still run the request: retry this task instead of using a new key"
+        task.state, task.error, task.error_code = TaskState.FAILED, error, Code.LOST_IN_TAKEOVER.value
         task.withdraw_warning(Code.MESSAGES_UNRECEIVED)
         store.keep_copy(task, now)
 
@@ -68,16 +69,18 @@ def keep_lost_messages(
     if found is None or (task := store.whole(found)) is None:
         return None
     own, warned = dict.fromkeys(map(_identity, stored_messages(store, extra))), None
+    owner = extra.at if extra.terms.owner else ""
     for message in messages:
         # The empty record replaces the message at the old queen, which would deliver it after another takeover.
         if store.effect(extra.key, key := mailbox_keys(extra, message.name, message.position)[0]) is None:
             store.keep_effect(Effect(task_key=extra.key, key=key, run="", number=0), now, out)
-        record = lost_record(task, message)
+        record = lost_record(task, message, owner)
         if _identity(message) in own or store.effect(record.task_key, record.key) is not None:
             continue
         if warned is None:
             advice = f"see `zenmesh task messages {task.id[:8]}`"
-            task.warn(Code.MESSAGES_LOST, f"a backup took over without some of this task's messages: {advice}")
+            doubt = owner and f", which {owner} may still have received"
+            task.warn(Code.MESSAGES_LOST, f"a backup took over without some of this task's messages{doubt}: {advice}")
             store.save(warned := task, now)
         store.keep_effect(record, now, out)
     return warned

@@ -14,7 +14,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from lending.protocol.borrower.api.replies import Refused
-from lending.protocol.borrower.mailbox.records import Message
+from lending.protocol.borrower.api.same_input import digest_json
+from lending.protocol.borrower.mailbox.records import BY_KEY, Message
 from lending.protocol.borrower.mailbox.service import Mailboxes, check_message
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.hosted.admission import Admission
@@ -146,5 +147,10 @@ class IncomingMessages:
 
 
 def _id_of(message: Message) -> bytes:
-    """The time makes it unique even if the caller has removed a task with the same key."""
+    """A message with a key keeps its ID if it is sent again after a takeover or a restore.
+
+    The time makes any other ID unique, even if the caller has removed a task with the same key.
+    """
+    if message.order.endswith(BY_KEY):
+        return sha256(cbor.encode([BY_KEY, message.key, message.name, digest_json(message.value)]))[:16]
     return sha256(cbor.encode([message.order, message.sent_ms, message.key]))[:16]

@@ -13,6 +13,8 @@ from zenmesh.agent_contract import MESSAGE, parse_message_step, receipt_step
 from zenmesh.codes import Code
 from zenmesh.results import MessageState
 
+BY_KEY = "k"  # ends the `order` of a message that an owner knows by its key. 0.10 has used the time instead
+
 
 class Message(NamedTuple):
     """A stored message."""
@@ -50,10 +52,13 @@ def message_in(task: Task, effect: Effect | None) -> Message | None:
     return Message(*place, effect.step.result.value, effect.question, effect.step.at_ms, effect.step.result.arguments)
 
 
-def lost_record(task: Task, message: Message) -> Effect:
-    """Return the record that lists a message as lost in a takeover. No worker can read it."""
+def lost_record(task: Task, message: Message, owner: str) -> Effect:
+    """Return the record that lists a message as lost in a takeover. No worker can read it.
+
+    `owner` names the swarm to which the old queen may have forwarded the message, if any.
+    """
     key = f"{_lost_prefix(task)}{message.sent_ms:016}:{message.order}:{message.name}"
-    step = StoredStep(StepResult(message.value, kind="history"), 0, message.sent_ms)
+    step = StoredStep(StepResult(message.value, owner, "history"), 0, message.sent_ms)
     return Effect(task_key=task.key, key=key, run="", number=0, done=True, step=step, question=message.key)
 
 
@@ -63,11 +68,13 @@ def list_lost(store: TaskStore, task: Task) -> list[str]:
     return sorted(key for key in keys if key.startswith(_lost_prefix(task)))
 
 
-def read_lost(store: TaskStore, task: Task, key: str) -> Message | None:
+def read_lost(store: TaskStore, task: Task, key: str) -> tuple[Message, Receipt] | None:
     if (effect := store.effect(task.key, key)) is None or effect.step is None:
         return None
     _, order, name = key.removeprefix(_lost_prefix(task)).split(":", 2)
-    return Message(name, 0, effect.step.result.value, effect.question, effect.step.at_ms, order)
+    message = Message(name, 0, effect.step.result.value, effect.question, effect.step.at_ms, order)
+    owner = effect.step.result.arguments
+    return message, Receipt("lost", error=owner and f"{owner} may have received it")
 
 
 def _lost_prefix(task: Task) -> str:

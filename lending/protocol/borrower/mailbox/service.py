@@ -23,6 +23,7 @@ from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.api.same_input import digest_json
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.mailbox.records import (
+    BY_KEY,
     Message,
     Receipt,
     list_lost,
@@ -41,10 +42,12 @@ from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.common.task_events import escaped
 from lending.protocol.effects.agent_io import StepResult
 from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
+from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import KIB, MIB
 from zenmesh import results
@@ -74,8 +77,15 @@ class Mailboxes(Service):
     """Handles `task/send` and `task/messages`. Its public methods raise StoreError."""
 
     def __init__(
-        self, store: TaskStore, tasks: Tasks, answers: Answers, steps: Steps, questions: DurableQuestions
+        self,
+        context: Context,
+        store: TaskStore,
+        tasks: Tasks,
+        answers: Answers,
+        steps: Steps,
+        questions: DurableQuestions,
     ) -> None:
+        self._context = context
         self._store = store
         self._tasks = tasks
         self._answers = answers
@@ -127,8 +137,9 @@ class Mailboxes(Service):
         if not task.terms.has_messages:
             task.terms = replace(task.terms, has_messages=True)
             self._store.save(task, now)
+        order = f"{len(index):09}{BY_KEY if key and self._successors_forward_by_key() else ''}"
         try:
-            self._steps.put(task, step, StepResult(value, f"{len(index):09}", "ask"), now, out, key)
+            self._steps.put(task, step, StepResult(value, order, "ask"), now, out, key)
         except StepLimit as error:
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} cannot store the message: {error}") from None
         index.append(_Indexed(name, position, key, len(value)))
@@ -136,6 +147,12 @@ class Mailboxes(Service):
         self._questions.end_wait(task, step, now, out)
         self._tasks.changed(task, now, out)
         return position
+
+    def _successors_forward_by_key(self) -> bool:
+        """Return False if a 0.10 node may take over, because it would forward the message again under another ID."""
+        links = (self._context.links.get(PeerId(backup.peer)) for backup in self._context.own_backups())
+        has_older = any(link and link.established and Feature.BACKUP_LAG not in link.features for link in links)
+        return not (has_older or self._store.is_shared)  # a fleet's failover loses no message
 
     def _index(self, task: Task) -> list[_Indexed]:
         if (index := self._indexes.pop(task.id, None)) is None:
@@ -213,7 +230,7 @@ class Mailboxes(Service):
             yield message, self.receipt(task, message.name, message.position)
         for key in list_lost(self._store, task)[max(0, after - len(self._index(task))) :]:
             if (lost := read_lost(self._store, task, key)) is not None:
-                yield lost, Receipt("lost")
+                yield lost
 
 
 def check_message(name: str, value: bytes) -> None:
