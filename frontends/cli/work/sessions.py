@@ -15,6 +15,8 @@ from frontends.cli.work.shared_hint import suggest_shared
 from frontends.cli.work.task_options import SharedOption
 from frontends.text.times import ago
 
+_UNKNOWN_HERE = "no such session on this node: if a hosted agent has it, the session's next task erases its state"
+
 _Type = Annotated[str, typer.Argument(metavar="TYPE", help="The agent type.")]
 _Name = Annotated[str, typer.Argument(metavar="NAME", help="The session's name.")]
 _Caller = Annotated[
@@ -74,7 +76,8 @@ def rm(
     """Erase a session's state from the disk. To erase its tasks too, use `task rm --session`."""
     node = node_of(home, credentials, shared=is_shared)
     removed = node.remove_session(type_, name, caller=caller)
-    print_result({"removed": removed}, as_json, lambda _: say("removed" if removed else "no such session"))
+    unknown = "no such session" if caller else _UNKNOWN_HERE
+    print_result({"removed": removed}, as_json, lambda _: say("removed" if removed else unknown))
     if not (removed or is_shared or as_json):
         suggest_shared(node, "remove a session of")
 
@@ -96,6 +99,9 @@ def _show_session(session: Result) -> None:
     if not (session["last_task"] or session["tasks"]):
         say("no such session")
         return
+    state = json.dumps(session["state"], indent=2, ensure_ascii=False).splitlines()
+    if owner := session.get("hosted_by"):
+        state = [f"kept by {owner}, which hosts the agent"]
     facts(
         {
             "session": session["name"],
@@ -103,7 +109,7 @@ def _show_session(session: Result) -> None:
             "caller": session["caller"],
             "unfinished": [id_[:8] for id_ in session["tasks"]] or None,
             "last task": _last_task(session),
-            "state": json.dumps(session["state"], indent=2, ensure_ascii=False).splitlines(),
+            "state": state,
         }
     )
 
