@@ -20,16 +20,20 @@ from zenmesh.codes import Coded
 
 _NAME = (
     r"(?:[\w.-]{0,64}?(?:key|token|secret|password|passwd|pwd|signature|credentials?|auth|authorization|jwt|sessionid)"
-    r"|appid|code|pass|sig)"
+    r"|appid|pass|sig)"
 )
+_VALUE = r"""((?:[^\s&#"'<>\\]|'(?=\w))+)"""
+_DISTINCTIVE = 8  # a shorter credential can occur in another value by chance
 # In each pattern, the first group is kept and the second is the credential. Some libraries show only a URL's path.
 _PATTERNS = [
     re.compile(pattern, re.IGNORECASE | re.ASCII)
     for pattern in (
         r'(://[^\s/?#:"<>\\]*:)([^\s/?#"<>\\]+)(?=@)',
         r'(https?://)([^\s/?#:"<>\\]+)(?=:?@)',  # a token instead of a user name
-        rf"""((?:[?&;#]|\\u0026){_NAME}=)((?:[^\s&#"'<>\\]|'(?=\w))+)""",
-        rf"""((?:%3F|%26){_NAME}%3D)((?:(?!%26)[^\s&#"'<>\\])+)""",  # in a URL that is a parameter of another
+        rf"""((?:[?&;#]|\\u0026){_NAME}=){_VALUE}""",
+        # Outside a URL, as in a gateway's response `ok=0&code=51`, this is an error code.
+        rf"""([?#](?:[^\s?#"<>]*?(?:[&;]|\\u0026))??code=){_VALUE}""",
+        rf"""((?:%3F|%26)(?:{_NAME}|code)%3D)((?:(?!%26)[^\s&#"'<>\\])+)""",  # in a URL that is another's parameter
     )
 ]
 
@@ -110,7 +114,7 @@ def _redact_response(response: Any) -> None:
         sent = {unquote(match[2]) for pattern in _PATTERNS for match in pattern.finditer(url)}
 
         def was_sent(value: str) -> bool:
-            return any(one in unquote(value) or one in unquote(unquote(value)) for one in sent)
+            return any(_contains(text, one) for text in (unquote(value), unquote(unquote(value))) for one in sent)
 
         for name, value in list(response.headers.items()):
             if (text := redact_text(value, was_sent)) != value:
@@ -118,6 +122,12 @@ def _redact_response(response: Any) -> None:
         if sent and isinstance(response._content, bytes):
             response._content = _redact_bytes(response._content, was_sent)
             vars(response).pop("_text", None)  # httpx caches it
+
+
+def _contains(text: str, credential: str) -> bool:
+    if len(credential) >= _DISTINCTIVE:
+        return credential in text
+    return bool(re.search(rf"(?<![\w-]){re.escape(credential)}(?![\w-])", text))
 
 
 def _redact_message(error: Any) -> None:

@@ -41,6 +41,8 @@ REDACTED = "https://me:***@api.test/v1?page=2&key=***"
         ("/cb#access_token=a", "/cb#access_token=***"),
         (r'{"url": "/v1?a=1\u0026sig=b"}', r'{"url": "/v1?a=1\u0026sig=***"}'),
         ("/login?next=%2Fv1%3Fkey%3Da%2Bb%26page%3D2", "/login?next=%2Fv1%3Fkey%3D***%26page%3D2"),
+        ("/cb?code=a /cb?state=b&code=c /cb#code=d", "/cb?code=*** /cb?state=b&code=*** /cb#code=***"),
+        ("declined: ok=0&code=51, or ok=0;code=51", None),
         ("ssh://git@host/a http://[::1]:80/a@b?keyword=c&zipcode=1 key=d", None),
         ('{"url":"http://host:80","mail":"a@b"}', None),
     ],
@@ -145,6 +147,13 @@ def test_the_request_and_the_servers_own_urls_are_kept(server) -> None:
     redact_error(error := caught.value)
     assert (type(error), error.request.url) == (httpx.HTTPStatusError, url)
     assert error.response.json() == {"path": "/402?key=***", "confirm": "/confirm?token=issued"}
+
+
+def test_a_short_parameter_of_the_request_does_not_redact_the_servers_own_token() -> None:
+    request, body = httpx.Request("GET", "https://api.test/?page_token=1"), {"next": "/?page_token=a1b"}
+    response = httpx.Response(429, json=body, request=request)
+    redact_error(httpx.HTTPStatusError("", request=request, response=response))
+    assert response.json() == body
 
 
 def test_values_that_the_function_still_uses_are_not_changed() -> None:
