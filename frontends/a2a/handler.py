@@ -27,6 +27,7 @@ from frontends.a2a.following import Event, follow, wait_for_turn
 from frontends.a2a.gate import CALL, Call, HttpError
 from frontends.a2a.tasks import AgentTasks
 from frontends.a2a.views import TaskView, context_of, read_status
+from frontends.a2a.warnings import collect_warnings, with_warnings
 from zenmesh import AsyncTask, Unavailable, ZenmeshError
 from zenmesh.client.task import ENDED
 
@@ -63,19 +64,19 @@ class AgentHandler(RequestHandler):
 
     async def on_message_send(self, params: types.SendMessageRequest, context: ServerCallContext) -> types.Task:
         with _serving(params, context) as user:
-            task = await self._deliver(user, params)
+            task, codes = await self._deliver(user, params)
             if params.configuration.return_immediately:
-                return await self._snapshot(task)
-            return await wait_for_turn(self._node, task)
+                return with_warnings(await self._snapshot(task), codes)
+            return with_warnings(await wait_for_turn(self._node, task), codes)
 
     async def on_message_send_stream(
         self, params: types.SendMessageRequest, context: ServerCallContext
     ) -> AsyncGenerator[Event]:
         with _serving(params, context) as user:
-            task = await self._deliver(user, params)
+            task, codes = await self._deliver(user, params)
             async with aclosing(follow(self._node, task, is_subscription=False)) as events:
                 async for event in events:
-                    yield event
+                    yield with_warnings(event, codes) if isinstance(event, types.Task) else event
 
     async def on_subscribe_to_task(
         self, params: types.SubscribeToTaskRequest, context: ServerCallContext
@@ -96,10 +97,11 @@ class AgentHandler(RequestHandler):
     async def on_cancel_task(self, params: types.CancelTaskRequest, context: ServerCallContext) -> types.Task:
         with _serving(params, context) as user:
             task = await self._tasks.find(user, params.id)
-            if task.info["state"] in ENDED or not await task.cancel():
-                raise errors.TaskNotCancelableError("the task has already ended")
+            with collect_warnings() as codes:
+                if task.info["state"] in ENDED or not await task.cancel():
+                    raise errors.TaskNotCancelableError("the task has already ended")
             await task.refresh()  # a hosted agent's request gets its warning after the cancellation
-            return await self._snapshot(task)
+            return with_warnings(await self._snapshot(task), codes)
 
     async def on_list_tasks(
         self, params: types.ListTasksRequest, context: ServerCallContext
@@ -129,11 +131,13 @@ class AgentHandler(RequestHandler):
                 found.append(types.Task(id=row["id"], context_id=context_of(row), status=status))
         return sorted(found, key=lambda task: _cursor(task).sort_key(), reverse=True)
 
-    async def _deliver(self, user: str, params: types.SendMessageRequest) -> AsyncTask:
+    async def _deliver(self, user: str, params: types.SendMessageRequest) -> tuple[AsyncTask, set[str]]:
+        """Return the message's task, and the codes of the warnings about its delivery."""
         validate_history_length(params.configuration)
         if params.configuration.HasField("task_push_notification_config"):
             raise errors.PushNotificationNotSupportedError
-        return await self._tasks.deliver(user, params.message)
+        with collect_warnings() as codes:
+            return await self._tasks.deliver(user, params.message), codes
 
     async def _snapshot(self, task: AsyncTask) -> types.Task:
         return await TaskView(self._node, task.info).snapshot(task.info, await read_status(self._node, task.info))
