@@ -8,6 +8,9 @@ or grant an effect without the backup's knowledge.
 
 Before the queen starts a task or grants it an effect without a backup that may have that task's key, it records the
 lag with the voters (see `lag.py`). It also records a cancellation, but does not wait for that.
+
+The caller of a hosted agent repeats its request until it knows that the request was accepted. Such a task is
+therefore granted no effect until either its caller or the backups know of it.
 """
 
 from __future__ import annotations
@@ -30,7 +33,14 @@ from lending.protocol.backups.stream import Stream, is_older
 from lending.protocol.borrower.notices import TaskEnded, TasksRemoved
 from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.steps.missed_grants import ALL_KEYS, MissedGrants, filter_of, is_known, lineage
+from lending.protocol.borrower.steps.missed_grants import (
+    ALL_KEYS,
+    MissedGrants,
+    cancellation_of,
+    filter_of,
+    is_known,
+    lineage,
+)
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import Before
 from lending.protocol.hosted.messages import HostedRequest
@@ -283,9 +293,22 @@ class Copier(Service):
 
     def _judge(self, position: int, body: Struct, now: Instant, out: Outbox) -> Verdict:
         task = self._acting_task(body) if self._lacking(position, now) else None
+        if task is not None and isinstance(body, EffectAnswer) and self._may_be_requested_again(position, task, now):
+            return Verdict.DROP  # the lender repeats its request
         if task is None or self._record_lag(position, task, now, out):
             return Verdict.SEND
         return Verdict.DROP if task.ended else Verdict.WAIT
+
+    def _may_be_requested_again(self, position: int, task: Task, now: Instant) -> bool:
+        """Return True if a backup could accept the hosted request behind a task as a new one."""
+        store = self._work.store
+        if not store.unconfirmed_requests or why_no_takeover(self._context):
+            return False
+        copied = min(self._backups[peer].confirmed_task for peer in self._lacking(position, now))
+        with suppress(StoreError):
+            tasks = lineage(store, task, copied)
+            return any(one.number > copied and one.id in store.unconfirmed_requests for one in tasks)
+        return True
 
     def _record_lag(self, position: int, task: Task, now: Instant, out: Outbox) -> bool:
         """Return True if no backup could repeat the task without knowing that it lacks the record at `position`."""
@@ -298,6 +321,7 @@ class Copier(Service):
             except StoreError:
                 keys = ALL_KEYS
             if keys:
+                keys |= cancellation_of(task) if task.state is TaskState.CANCELLED else 0
                 backup.lags_until = max(backup.lags_until, position)
                 # A new queen waits for the actions that were granted before this node's lease ended, but no others.
                 is_recorded &= self._lags.add(peer, keys, now, out) and not self._may_be_replaced(0, now)

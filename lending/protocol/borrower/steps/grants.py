@@ -43,6 +43,11 @@ STOP_MARGIN = seconds(15)  # an older lender reports a run as lost while its age
 MAX_PAUSE = seconds(5)  # a longer gap between two requests does not count as waiting: this node may have slept
 MAX_WATCHED = 2_000  # grants; dropping one only restarts its wait
 _NO_LEASE = bytes(16)
+_MAY_BE_CANCELLED = Coded(
+    Code.UNKNOWN_OUTCOME,
+    "this task may have been cancelled at the previous queen, so it was stopped before a once-only action: retry it"
+    " if you still need it",
+)
 
 
 @dataclass(slots=True)
@@ -81,8 +86,12 @@ class Grants:
             return
         asking = Holder(request.run, request.number, peer, request.timeout_ms, request.sent_ms)
         effect = self._store.effect(task.key, request.key)
-        if not (effect and effect.done) and self._may_have_unknown_holder(task, request, now):
-            return  # the lender repeats the request
+        if not (effect and effect.done):
+            if self._may_have_unknown_holder(task, request, now):
+                return  # the lender repeats the request
+            if self._missed.may_be_cancelled(task):
+                self._tasks.terminate(task, TaskState.FAILED, _MAY_BE_CANCELLED, now, out)
+                return
         if effect is None:
             task.lost = 0  # the task is making progress, so it did not cause its lost attempts
             effect = Effect(task_key=task.key, key=request.key, run=request.run, number=request.number, holder=asking)

@@ -2,7 +2,8 @@
 
 Every snapshot that a queen sends to a backup has a `Gap`, which the backup inherits when it takes over. It completes
 the gap with the task keys that the voters have recorded (see `backups/lag.py`). Until then, it grants nothing to the
-tasks that it has inherited. The tasks with those keys become *uncertain*, as do their reruns and new subtasks.
+tasks that it has inherited. The tasks with those keys become *uncertain*, as do their reruns and new subtasks. A
+task whose cancellation is recorded too is granted nothing, because its `happened` callback would let it act.
 
 A set of keys is a Bloom filter in an int. Sets are merged with `|`, and a false positive only adds an uncertain task.
 """
@@ -43,9 +44,18 @@ PackedKeys = Annotated[bytes, Meta(max_length=FILTER_BYTES)]
 
 def filter_of(tasks: Iterable[Task]) -> int:
     """Return the set of the tasks' keys."""
+    return _hash_keys(task.key for task in tasks)
+
+
+def cancellation_of(task: Task) -> int:
+    """Return the set that records a task's cancellation. It does not apply to a retry, which has another ID."""
+    return _hash_keys([f"cancelled {task.id}"])
+
+
+def _hash_keys(texts: Iterable[str]) -> int:
     keys = 0
-    for task in tasks:
-        digest = sha256(task.key.encode())
+    for text in texts:
+        digest = sha256(text.encode())
         for part in (digest[:2], digest[2:4]):
             keys |= 1 << int.from_bytes(part) % (8 * FILTER_BYTES)
     return keys
@@ -129,6 +139,16 @@ class MissedGrants(Service):
     def affects(self, task: Task) -> bool:
         """Return True if the previous queen may have granted the task an action without this node's knowledge."""
         return any(gap.is_complete and self._is_in(gap, task, unpack_keys(gap.keys)) for gap in self._gaps.values())
+
+    def may_be_cancelled(self, task: Task) -> bool:
+        """Return True if the previous queen has recorded the cancellation of a task, or of one that has called it."""
+        one: Task | None = task
+        recorded = [keys for gap in self._gaps.values() if (keys := unpack_keys(gap.keys)) != ALL_KEYS]
+        while one is not None and one.is_uncertain and not one.cleans_up:
+            if any(not cancellation_of(one) & ~keys for keys in recorded):
+                return True
+            one = self._store.active(one.parent)
+        return False
 
     def missed_grant(self, task: Task, key: str) -> Effect | None:
         """Return a record for an action that the current run has completed, if its grant may be missing."""

@@ -114,14 +114,40 @@ def test_a_subtask_that_the_backup_has_missed_does_not_pay_again():
     assert answers(agents) == [GRANTED, UNKNOWN]
 
 
-def test_a_cancellation_that_the_backup_has_missed_prevents_a_grant():
-    sim, agents, task = with_delayed_payment()
+def miss_cancellation(sim, task):
     lose_copies(sim)
     assert ask(sim, "alpha", TaskStop(task=task["id"]))["warning_codes"] == ["backup_behind"]
     sim.world.run(SECOND)
     take_over(sim)
+
+
+def test_a_cancellation_that_the_backup_has_missed_prevents_a_grant():
+    sim, agents, task = with_delayed_payment()
+    miss_cancellation(sim, task)
+    # The answer `unknown` would let an agent with a `happened` callback pay.
+    assert (ended(sim, task, SPARE)["error_code"], answers(agents)) == ("unknown_outcome", [])
+    (retried,) = ask(sim, SPARE, TaskRetry(tasks=(task["id"],)))["tasks"]
+    assert (ended(sim, {"id": retried["retried_as"]}, SPARE)["state"], answers(agents)) == ("DONE", [UNKNOWN])
+
+
+def test_a_cancellation_that_the_backup_has_missed_also_applies_to_new_subtasks():
+    sim, agents = backed(beta=(pool(count=2),))
+    agents.takes = 3600 * SECOND
+    parent = submit(sim, subtask_depth=1, delay_s=10)
+    sim.world.run(SECOND)
+    miss_cancellation(sim, parent)
+    sim.world.run_until(lambda: agents.runs)
+    agents.effects, agents.takes = ("pay",), SECOND
+    run = sim.node(SPARE).services.find(TaskStore).active(parent["id"]).run
+    call = ForTask(run=run, operation=TaskSubmit(type="indexer", key="refund"))
+    assert (ended(sim, ask(sim, SPARE, call), SPARE)["error_code"], answers(agents)) == ("unknown_outcome", [])
+
+
+def test_a_cancellation_that_the_backup_has_missed_is_reported_if_the_task_succeeds():
+    sim, agents, task = with_delayed_payment()
+    agents.effects = ()
+    miss_cancellation(sim, task)
     ended(sim, task, SPARE)
-    assert answers(agents) == [UNKNOWN]
     lose(sim)
     sim.world.start(sim["alpha"])
     sim.world.run(15 * SECOND)

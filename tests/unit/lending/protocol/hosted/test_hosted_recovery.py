@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from lending.protocol.commands.task_commands import Drain, TaskStop, TaskWait
 from lending.protocol.hosted.messages import HostedRequest
-from tests.support.backed import SPARE, backed, swap_roles
+from tests.support.backed import SPARE, await_queen, backed, swap_roles
 from tests.support.borrower import overhear, submit, wait
 from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, forge
@@ -88,3 +88,34 @@ def test_a_retry_ends_although_its_caller_has_lost_the_record_of_cancelling_it()
     drop(world.sim, None)
     ask(world.sim, "beta", Drain(undo=True))
     assert (wait(world.sim, again)["state"], len(world.agents.runs)) == ("FAILED", 1)
+
+
+def with_offline_backup():
+    """Return a world in which alpha hosts an agent that pays, and beta has its token."""
+    sim, agents = backed(**dict.fromkeys(("alpha", SPARE), (hosted(),)))
+    submit(sim, "beta", wait_s=30)
+    agents.effects, agents.takes = ("pay",), SECOND
+    sim.world.crash(sim[SPARE])
+    sim.world.run(10 * SECOND)
+    return sim, agents
+
+
+def grants(agents):
+    return sum(is_granted for run in agents.runs for _, is_granted, _ in run.granted)
+
+
+def test_a_request_that_neither_its_caller_nor_the_owners_backup_knows_as_accepted_pays_once():
+    sim, agents = with_offline_backup()
+    drop(sim, MessageType.HOSTED_REPORT)
+    task = submit(sim, "beta")
+    sim.world.run(3 * SECOND)
+    sim.world.crash(sim["alpha"])
+    drop(sim, None)
+    sim.world.start(sim[SPARE])
+    await_queen(sim)
+    assert (ask(sim, "beta", TaskWait(task=task["id"], wait_s=60))["state"], grants(agents)) == ("DONE", 1)
+
+
+def test_an_owner_whose_backup_is_offline_pays_once_the_caller_knows_of_the_task():
+    sim, agents = with_offline_backup()
+    assert (submit(sim, "beta", wait_s=5)["state"], grants(agents)) == ("DONE", 1)
