@@ -21,7 +21,16 @@ from chaos.workloads.refund_users import answer_of
 from chaos.workloads.refunds import FRAUD, REFUND
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.scheduling.tasks import Tasks
-from lending.protocol.hosted.messages import HostedAnswer, HostedReport, HostedRequest, Status, StreamPosition
+from lending.protocol.hosted.messages import (
+    DEADLOCKED,
+    Blockage,
+    HostedAnswer,
+    HostedReport,
+    HostedRequest,
+    HostedTurn,
+    Status,
+    StreamPosition,
+)
 from lending.protocol.messages import task_messages as work
 from lending.protocol.migration.messages import MoveRequest
 from wire import cbor
@@ -105,10 +114,23 @@ def _false_answers(host: Host, target: _Target, rng: Rng) -> _Forged:
             yield _to_owner(target, id=origin.id, key=origin.key, work=None, answers=answers)
 
 
+def _stolen_turn(host: Host, target: _Target, rng: Rng) -> _Forged:
+    """Remove another caller's session, cancel its running tasks as lost, and ask for their costs."""
+    assert target.request.work is not None, "only requests with work are overheard"
+    removal = replace(target.request.work, resets_session=True, removals=(rng.randbelow(1 << 48),))
+    for task in target.owner.node.services.find(TaskStore).all_active():
+        if (origin := task.terms.request) is not None:
+            session = replace(removal, session=task.terms.session)
+            yield _to_owner(target, work=session, lost=origin.id, is_awaited=True, cancel=not rng.randbelow(2))
+            yield _to_owner(target, cost_of=task.id)
+
+
 def _false_reports(host: Host, target: _Target, rng: Rng) -> _Forged:
     """Pose as the owner, to end another caller's request or to send it elsewhere."""
     request, status = target.request, rng.choice((Status.DONE, Status.BUSY, Status.CANCELLED))
     report = HostedReport(id=request.id, number=request.number, token=request.token, version=1 << 40, status=status)
+    report = replace(report, removals=(1 << 48,), blocker=HostedTurn(request.id, FORGED))
+    report = replace(report, may_spend=True, ignored_fields=FORGED, blockage=Blockage(DEADLOCKED, b"", 0))
     yield target.caller.peer, MessageType.HOSTED_REPORT, replace(report, value=false_result(host.name))
 
 
@@ -140,4 +162,5 @@ _LIES: tuple[Callable[[Host, _Target, Rng], _Forged], ...] = (
     _false_answers,
     _false_reports,
     _ordinary_borrowing,
+    _stolen_turn,
 )
