@@ -109,6 +109,8 @@ class CancelHandlers:
         attempt, replay, errors = self._context.attempt, self._context.replay, []
         await replay.await_loaded(runner)
         with attempt.changes:
+            if replay.warnings.failure is not None and (self._missing() or replay.checks.expects_actions):
+                raise replay.warnings.failure  # it is the reason why the function has not reached them
             replay.checks.check_actions(is_strict=replay.is_strict)
         attempt.check()
         if replay.store.error:

@@ -124,14 +124,17 @@ class Task:
         received before that `save`.
         """
         self._inbox.skip_to(self._saved_state.read_counts())
-        return self._saved_state.read()
+        if (value := self._saved_state.read()) is not None:  # otherwise, its progress may be in other files
+            self._context.replay.note_saved_value(json.dumps(value))
+        return value
 
     def save(self, value: object) -> None:
         """Atomically replace the saved value, which must be JSON-serializable.
 
         Like `check`, this raises `Interrupted` if the task must stop.
         """
-        self._saved_state.write(json.dumps(value), self._inbox.counts())
+        self._saved_state.write(text := json.dumps(value), self._inbox.counts())
+        self._context.replay.note_saved_value(text)
         self._context.replay.note_save()
         self.check()
 

@@ -63,6 +63,7 @@ class Entry:
     overtakes: bool = False  # it blocked the event loop, so it was delivered before the outcomes that were waiting
     group: str = ""  # describes the calls that can take each other's place, such as those to one agent type
     after: str = ""  # the step whose outcome preceded this call or once-only step
+    saved: str = ""  # a hash of the saved value that the function had read or written last before this call
     warning: dict[str, Any] | None = None  # see `warnings.py`
     # For the failure of the function or of an enclosing step:
     raised: list[str] = field(default_factory=list)  # the causes that have ended it, instead of being handled
@@ -130,6 +131,7 @@ class History:
         self.followers: dict[Place, str] = {}
         self.once_only: set[str] = set()  # a replay may skip their starts, together with an enclosing step
         self.calls: dict[str, Entry] = {}  # of all tries
+        self.calls_by_save: dict[str, list[Entry]] = {}  # the same, by `Entry.saved`
         self.after: dict[str, str] = {}  # `Entry.after`, by step
         self.deferred: set[str] = set()  # the calls and once-only steps after a failure that a retry is meant to fix
         self.preceding: dict[str, list[str]] = {}  # by question or wait for a message: the results just before it
@@ -202,6 +204,7 @@ class History:
     def _add_note(self, entry: Entry) -> None:
         if entry.kind == CALLED:
             self.calls[entry.name], self.after[entry.name] = entry, entry.after
+            self.calls_by_save.setdefault(entry.saved, []).append(entry)
             self._enter(entry)
         elif entry.kind == ASKED:
             self.preceding[entry.name] = entry.causes
@@ -272,6 +275,7 @@ class History:
             kept.update(one for one in entries if one.is_failure and self.followers.get(_place(one.key)) in unreached)
         if end.kind != OK:
             forgotten = {one for one in entries if one.is_failure and one not in kept and one not in self._retired}
+            forgotten.update(one for one in entries if one.kind == UNSTORED and one.name in end.raised)
             self._note_forgotten(entries, forgotten, end)
         if not scope and end.kind != RESUMED:
             self.failed_tries += 1

@@ -14,6 +14,7 @@ from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.warnings import Warnings
 from zenmesh.codes import Code, Coded
 
+CALL_GROUP = "call to "  # starts the group of a subtask, as opposed to that of a model request
 _NAMED = 3  # steps in one message
 _DECIDE_IN_STEPS = "Compute whatever varies, such as the time, in a step"
 
@@ -30,6 +31,8 @@ class PathChecks:
         self._unasked: set[str] = set()  # the started once-only steps that this attempt has not asked for
         self._unasked_earlier: set[str] = set()  # the same for those of failed tries
         self._calls: dict[Scope, dict[str, dict[str, None]]] = {}  # the same for calls, by scope and group
+        self._has_state = False
+        self._saved = ""  # see `Entry.saved`
         self._extended: set[str] = set()  # the groups in which the function has made a new call
         self._received: set[str] = set()
         self._cancelled: set[str] = set()
@@ -51,12 +54,26 @@ class PathChecks:
     def begin(self, *, has_state: bool, is_cleanup: bool) -> None:
         """An attempt that starts from saved state skips an unknown number of steps. A cleanup runs no step."""
         self._unasked = {name for name, key in self._history.started.items() if not (is_cleanup and key[1:])}
-        if not has_state:
+        self._has_state = has_state
+        if has_state:
+            self._expect_calls(self._history.calls_by_save.get(self._saved, ()) if self._saved else ())
+        else:
             self._unasked_earlier = set(self._history.completed_earlier)
-            for name, call in self._history.calls.items():
-                self._calls.setdefault(scope_of(call.key), {}).setdefault(call.group, {})[name] = None
+            self._expect_calls(self._history.calls.values())
+
+    def _expect_calls(self, calls: Iterable[Entry]) -> None:
+        self._calls = {}
+        for call in calls:
+            if call.name not in self.asked:
+                self._calls.setdefault(scope_of(call.key), {}).setdefault(call.group, {})[call.name] = None
 
     # what the function does
+
+    def note_saved(self, digest: str) -> None:
+        """The function has read or saved a value. A resumed attempt must repeat the calls that have followed it."""
+        if digest != self._saved and self._has_state:
+            self._expect_calls(self._history.calls_by_save.get(digest, ()))
+        self._saved = digest
 
     def note_asked(self, key: Key, group: str) -> None:
         self.asked.add(name := key[-1][0])
@@ -68,10 +85,10 @@ class PathChecks:
         """These entries belong to a step whose stored result was found."""
         self._unasked.difference_update(entry.name for entry in inner)
 
-    def note_result(self, key: Key) -> None:
+    def note_result(self, key: Key, *, may_be_nested: bool) -> None:
         self._received.add(name := key[-1][0])
         self._expected.discard(name)
-        if name not in self._history.answered_after:
+        if not may_be_nested and name not in self._history.answered_after:
             self._fresh.setdefault(scope_of(key), {})[name] = None
 
     def note_cancelled(self, key: Key) -> None:
@@ -113,7 +130,31 @@ class PathChecks:
         """Return a recorded call that the function should have asked for before this new one."""
         if key[-1][0] in self._history.calls:
             return None
-        return next(filter(self._is_due, self._calls.get(scope_of(key), {}).get(group, ())), None)
+        due = filter(self._is_due, self._calls.get(scope_of(key), {}).get(group, ()))
+        if (first := next(due, None)) is None or not self._warnings.is_accepted(_describe_call(group, first)):
+            return first
+        # A person has accepted one repetition. The call that it made is recorded too, and may be replaced in turn.
+        return next((name for name in due if not self._warnings.is_accepted(_describe_call(group, name))), first)
+
+    def find_other_action(self, key: Key, group: str) -> str | None:
+        """Return a recorded action of another kind that started where this new call or once-only step does.
+
+        Skipping a call elsewhere needs no warning, because it may have been a login.
+        """
+        recorded, name = self._history, key[-1][0]
+        if name in recorded.after or (group and not group.startswith(CALL_GROUP)):
+            return None
+        others = [*sorted(self._unasked), *sorted(self._unasked_earlier)] if group else []
+        for other, names in self._calls.get(scope_of(key), {}).items():
+            others += names if other != group and other.startswith(CALL_GROUP) else ()
+        here = (one for one in others if recorded.after.get(one) == self.last and one not in recorded.deferred)
+        return next(here, None)
+
+    def check_other_action(self, key: Key, group: str) -> None:
+        if (replaced := self.find_other_action(key, group)) is not None:
+            text = f"a new {group or 'once-only step'} has taken the place of the recorded step {replaced!r}"
+            code = Code.CALL_REPLACED if replaced in self._history.calls else Code.ACTION_SKIPPED
+            self._warn(code, f"{text}. {_DECIDE_IN_STEPS}")
 
     def record_call(self, key: Key, group: str, handling: list[str]) -> None:
         """Check and record a call that is about to start."""
@@ -124,14 +165,10 @@ class PathChecks:
             self._report_call(group, replaced)
         if not self._warnings.has_stopped:
             self._extended.add(group)
-            self._store.note(Entry(history.CALLED, key, handling, group=group, after=self.last))
+            self._store.note(Entry(history.CALLED, key, handling, group=group, after=self.last, saved=self._saved))
 
     def _report_call(self, group: str, replaced: str, *, is_lasting: bool = False) -> None:
-        text = (
-            f"a new {group} has taken the place of the recorded step {replaced!r}, so its input has changed between"
-            f" attempts. {_DECIDE_IN_STEPS}"
-        )
-        self._warn(Code.CALL_REPLACED, text, is_lasting=is_lasting)
+        self._warn(Code.CALL_REPLACED, _describe_call(group, replaced), is_lasting=is_lasting)
 
     # retries
 
@@ -194,6 +231,13 @@ class PathChecks:
 
     def _warn(self, code: Code, text: str, *, is_lasting: bool = False, is_fatal: bool = False) -> None:
         self._warnings.issue(Coded(code, text), is_lasting=is_lasting, is_fatal=is_fatal)
+
+
+def _describe_call(group: str, replaced: str) -> str:
+    return (
+        f"a new {group} has taken the place of the recorded step {replaced!r}, so its input has changed between"
+        f" attempts. {_DECIDE_IN_STEPS}"
+    )
 
 
 def _list(names: list[str]) -> str:

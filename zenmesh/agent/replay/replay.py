@@ -187,10 +187,7 @@ class Replay:
     async def _take_turn(self, turn: Turn, work: Work, handling: list[str]) -> Answer:
         with self._attempt.changes:
             # A thread does not inherit the context, which names the enclosing step.
-            is_in_thread = (
-                turn.runner.blocks and not turn.cannot_wait and threading.get_ident() != self.function_thread
-            )
-            turn.may_be_nested = is_in_thread and len(turn.key) == 1 and self.turns.count_open() > 0
+            turn.may_be_nested = self._is_in_thread(turn) and len(turn.key) == 1 and self.turns.count_open() > 0
             self.turns.open(turn)
         try:
             self.when_loaded(lambda: self._attach(turn, work))
@@ -216,6 +213,9 @@ class Replay:
                 self.turns.close(turn)
                 self.checks.note_end(turn.key)
                 self.outcomes += len(turn.key) == 1
+
+    def _is_in_thread(self, turn: Turn) -> bool:
+        return turn.runner.blocks and not turn.cannot_wait and threading.get_ident() != self.function_thread
 
     def _attach(self, turn: Turn, work: Work) -> None:
         self.checks.note_asked(turn.key, work.group)
@@ -273,8 +273,8 @@ class Replay:
         with self._attempt.changes:
             if work.answer:
                 self.checks.check_answer(turn.key, work.answer)
-            elif not turn.may_be_nested:
-                self.checks.note_result(turn.key)
+            else:
+                self.checks.note_result(turn.key, may_be_nested=turn.may_be_nested)
             self._check_stopped()
         return stored
 
@@ -308,13 +308,15 @@ class Replay:
         checks, is_new = self.checks, turn.name not in self.history.started
         if self.is_cleanup and (start is None or is_new):  # otherwise, it only finds out what has happened
             await self.park(turn.runner)
-        if work.group:
+        if work.group or start is not None:
             await self._await_replaced_call(turn, work.group)
         with self._attempt.changes:
             checks.check_rerun(turn.key)
             if start is not None and is_new:
                 checks.check_actions(is_strict=self.is_strict)
                 checks.check_new_action(turn.name)
+            if (work.group or start is not None) and not self._is_in_thread(turn):  # threads start in any order
+                checks.check_other_action(turn.key, work.group)
             if work.group and not turn.may_be_nested:
                 checks.record_call(turn.key, work.group, handling)
             if work.answer:
@@ -326,10 +328,10 @@ class Replay:
             await self.turns.await_store(turn, lambda: self.store.stored >= required)
 
     async def _await_replaced_call(self, turn: Turn, group: str) -> None:
-        """Before a call is reported as replaced, give another coroutine the time to ask for it."""
+        """Before a call or an action is reported as replaced, give another coroutine the time to ask for it."""
         while self._polls_left > 0 and not turn.runner.blocks:
             with self._attempt.changes:
-                if self.checks.find_replaced(turn.key, group) is None:
+                if not (self.checks.find_replaced(turn.key, group) or self.checks.find_other_action(turn.key, group)):
                     return
             self.polling += 1
             try:
@@ -411,6 +413,14 @@ class Replay:
         with self._attempt.changes:
             if self.history.has_unsaved_failure:
                 self.store.add(Entry(history.SAVED))
+
+    def note_saved_value(self, text: str) -> None:
+        """Record the JSON value that the function has saved, or has read from `Task.saved`."""
+        import hashlib
+
+        digest = hashlib.sha256(text.encode()).hexdigest()[:16]
+        with self._attempt.changes:
+            self.checks.note_saved(digest)
 
     def note_change(self, what: str) -> None:
         """Record that the current step has changed something outside itself, which a replay will not repeat."""

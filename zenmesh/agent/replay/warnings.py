@@ -37,7 +37,7 @@ class Warnings:
         when_loaded: Callable[[Callable[[], None]], None],
     ) -> None:
         self.are_fatal = False  # `on_warning="fail"`
-        self.has_stopped = False  # a warning has failed this attempt
+        self.failure: Failed | None = None  # with which a warning has failed this attempt
         self.issued: dict[str, Coded] = {}  # by text
         self.earlier: set[str] = set()  # those that earlier attempts have continued after
         self.unconfirmed = 0  # how many the borrower has yet to store
@@ -48,9 +48,16 @@ class Warnings:
         self._shown: set[str] = set()  # those that the borrower has added to the task
 
     @property
+    def has_stopped(self) -> bool:
+        return self.failure is not None
+
+    @property
     def unshown(self) -> list[str]:
         """The warnings that must be sent with the result, because the borrower is older than 0.11."""
         return [text for text in self.issued if text not in self._shown]
+
+    def is_accepted(self, text: str) -> bool:
+        return _shorten(text) in self._store.accepted
 
     def make_fatal(self) -> None:
         """Apply `on_warning="fail"`. A session's history is read before that, and may have had warnings."""
@@ -64,7 +71,7 @@ class Warnings:
 
         A warning `is_lasting` if a retry would not detect its cause again. Later attempts then repeat it.
         """
-        text = warning.encode(errors="replace").decode()[:MAX_WARNING]
+        text = _shorten(warning)
         with self._attempt.changes:
             if text in self.issued or self._attempt.is_interrupted:
                 return
@@ -97,10 +104,14 @@ class Warnings:
             stopped = self._attempt.task_id if stops else ""
             store.note(Entry(WARNED, warning={**fields, "stopped": stopped, "is_lasting": is_lasting or not stops}))
         if stops:
-            self.has_stopped = True
-            self._attempt.abort(Failed(f"{text}. {_HOW_TO_CONTINUE}", retry=False))
+            self.failure = Failed(f"{text}. {_HOW_TO_CONTINUE}", retry=False)
+            self._attempt.abort(self.failure)
 
     def _on_stored(self, text: str, answer: Answer) -> None:
         self.unconfirmed -= 1
         if answer.get("found"):
             self._shown.add(text)
+
+
+def _shorten(text: str) -> str:
+    return text.encode(errors="replace").decode()[:MAX_WARNING]

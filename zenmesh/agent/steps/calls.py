@@ -16,6 +16,7 @@ from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Runner, Signal
 from zenmesh.agent.conversion.typed_json import InvalidValue, check_annotation, from_json, to_json
 from zenmesh.agent.errors import Failed
+from zenmesh.agent.replay.path_checks import CALL_GROUP
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.step_inspection import hash_arguments
@@ -83,7 +84,7 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
     failure = None
     with context.names.claim(call.name or names) as name, context.suspension.working(name):
         subtask = _Subtask(context, name, call.type, arguments, runner)
-        perform, group = partial(subtask.run, details), f"call to {call.type!r}"
+        perform, group = partial(subtask.run, details), f"{CALL_GROUP}{call.type!r}"
         work = Work(look_up=subtask.look_up, perform=perform, check=subtask.check, group=group)
         try:
             stored = await context.replay.run(name, runner, work)

@@ -9,7 +9,7 @@ from contextlib import suppress
 import anyio
 import pytest
 
-from zenmesh import TaskFailed
+from zenmesh import TaskCancelled, TaskFailed
 from zenmesh.agent import Failed, Task, UnknownOutcome, agent
 from zenmesh.agent_contract import ACCEPTED
 from zenmesh.codes import Code
@@ -99,6 +99,42 @@ async def rollback_in_a_call(task, world):
     await world.act(task, "confirm")
 
 
+async def rollback_after_an_unknown_outcome(task, world):
+    def charge() -> None:
+        if not next(world.clock):
+            raise UnknownOutcome("it may have happened")
+
+    try:
+        await task.step_async("charge", charge)
+    except UnknownOutcome:
+        await world.act(task, "undo")
+        raise
+    await world.act(task, "confirm")
+
+
+async def rollback_in_a_call_after_a_bug(task, world):
+    await world.act(task, "book")
+    try:
+        world.service("not a step")
+    except ConnectionError:
+        await task.call("pay", "refund")
+        raise
+    await world.act(task, "confirm")
+
+
+async def call_instead_of_an_action(task, world):
+    await (task.call("pay", 1) if next(world.clock) else world.act(task, "transfer"))
+    await task.ask_async("Ship?")
+
+
+async def time_in_a_call_after_a_save(task, world):
+    for number in range(task.saved or 0, 2):
+        await task.call("pay", next(world.clock))
+        if number:
+            await task.ask_async("Ship?")
+        task.save(number + 1)
+
+
 async def discount(task, world):
     await task.step_async("discount", lambda order: order.update(usd=90), order := {"usd": 100})
     await task.ask_async("Charge?")
@@ -167,6 +203,10 @@ MISTAKES = {
     rollback: (Code.FAILURE_RETRIED, ["book", "undo", "confirm"], ["book", "undo"]),
     rollback_after_a_task_group: (Code.FAILURE_RETRIED, ["book", "undo", "confirm"], ["book", "undo"]),
     rollback_in_a_call: (Code.FAILURE_RETRIED, ["pay", "confirm"], ["pay"]),
+    rollback_after_an_unknown_outcome: (Code.FAILURE_RETRIED, ["undo", "confirm"], ["undo"]),
+    rollback_in_a_call_after_a_bug: (Code.CALL_REPLACED, ["book", "pay", "confirm"], ["book", "pay"]),
+    call_instead_of_an_action: (Code.ACTION_SKIPPED, ["transfer", "pay"], ["transfer"]),
+    time_in_a_call_after_a_save: (Code.CALL_REPLACED, ["pay"] * 3, ["pay"] * 2),
     discount: (Code.CHANGE_LOST, ["100"], []),
     slow_winner: (Code.ORDER_CHANGED, ["b"], []),
     timeout_outside_a_step: (Code.ORDER_CHANGED, ["new"], []),
@@ -230,6 +270,29 @@ def test_accepting_one_warning_does_not_accept_the_next(monkeypatch) -> None:
     assert world.done == ["100", "book", "undo"]
 
 
+def test_accepting_a_replaced_call_allows_one_repetition(monkeypatch) -> None:
+    async def program(task, world):
+        await time_in_a_call_before_a_retry(task, world)
+        await task.ask_async("Close?")
+
+    retry_when_stopped(monkeypatch, False, True)
+    run = (world := World()).run(program, on_warning="fail")
+    assert "has taken the place" in str(run.error)
+    assert world.done == ["pay", "pay"]
+
+
+def test_a_cleanup_reports_the_warning_that_has_stopped_it() -> None:
+    async def program(task, world):
+        await task.step_async("discount", lambda order: order.update(usd=90), {"usd": 100})
+        await world.act(task, "reserve")
+        task.on_cancel("release", world.done.append, "release")
+        await task.ask_async("Buy?")
+
+    run = World().run(program, on_warning="fail", answers=[TaskCancelled])
+    assert "changed its arguments" in str(run.error)
+    assert codes(run) == [Code.CHANGE_LOST]
+
+
 def test_a_warning_appears_in_the_traceback_of_a_failed_test() -> None:
     async def worker(task):
         await discount(task, World())
@@ -249,6 +312,27 @@ async def login_once_per_process(task, world):
     await task.call("pay", 1)
     await task.ask_async("Ship?")
     await task.call("pay", 2)
+
+
+async def login_in_a_call(task, world):
+    if not next(world.clock):
+        await task.call("pay", "login")
+    await task.ask_async("Ship?")
+    await world.act(task, "ship")
+
+
+async def save_before_each_call(task, world):
+    for number in range(task.saved or 0, 2):
+        task.save(number + 1)
+        await task.call("pay", number)
+        await task.ask_async(f"Ship {number}?")
+
+
+async def save_after_each_call(task, world):
+    for number in range(task.saved or 0, 2):
+        await task.call("pay", number)
+        await task.ask_async(f"Ship {number}?")
+        task.save(number + 1)
 
 
 async def batch_with_calls(task, world):
@@ -289,6 +373,9 @@ async def calls_in_a_step_that_is_retried(task, world):
     ("program", "done"),
     [
         (login_once_per_process, ["pay", "pay"]),
+        (login_in_a_call, ["pay", "ship"]),
+        (save_before_each_call, ["pay", "pay"]),
+        (save_after_each_call, ["pay", "pay"]),
         (batch_with_calls, ["pay", "mail b", "pay", "mail a"]),
         (approved_fallback, ["small"]),
         (calls_in_a_step_that_is_retried, ["pay"] * 3),
