@@ -34,12 +34,13 @@ _PATTERNS = [
         # Outside a URL, as in a gateway's response `ok=0&code=51`, this is an error code.
         rf"""([?#](?:[^\s?#"<>]*?(?:[&;]|\\u0026))??code=){_VALUE}""",
         rf"""((?:%3F|%26)(?:{_NAME}|code)%3D)((?:(?!%26)[^\s&#"'<>\\])+)""",  # in a URL that is another's parameter
+        r"(header value:? b?')([^'\n]+)(?=')",  # HTTP clients quote an API key that ends with a newline
     )
 ]
 
 
 def redact_text(text: str, is_secret: Callable[[str], bool] = bool) -> str:
-    """Replace the passwords and credential parameters of URLs with `***`."""
+    """Replace the passwords and credential parameters of URLs, and invalid header values, with `***`."""
     for pattern in _PATTERNS:
         text = pattern.sub(lambda match: f"{match[1]}***" if is_secret(match[2]) else match[0], text)
     return text

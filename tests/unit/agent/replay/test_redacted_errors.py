@@ -104,6 +104,11 @@ ACTIONS = {
     "requests connection": refuse_connection,
     "requests scheme": lambda at: requests.get("htp://me:hunter2@api.test", timeout=60),
     "urllib": lambda at: urllib.request.urlopen(f"http://{at}/403?key=hunter2"),
+    "httpx header": lambda at: httpx.get(f"http://{at}/200", headers={"x-api-key": "hunter2\n"}),
+    "requests header": lambda at: requests.get(f"http://{at}/200", headers={"x-api-key": "hunter2\n"}, timeout=60),
+    "urllib header": lambda at: urllib.request.urlopen(
+        urllib.request.Request(f"http://{at}/200", headers={"Authorization": "Bearer hunter2\n"})
+    ),
     "subprocess": lambda at: subprocess.run(["sh", "-c", 'echo "$0"; false', URL], check=True, capture_output=True),
     "open": lambda at: open(URL),  # noqa: SIM115
     "pydantic": lambda at: pydantic.TypeAdapter(int).validate_python(f"postgresql://me:hunter2@{'d' * 60}/x"),
