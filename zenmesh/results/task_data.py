@@ -31,9 +31,9 @@ class TaskMessage(TypedDict):
     """When it was stored."""
     state: MessageState
     """Whether the worker has received it. An invalid message was skipped, because it has the wrong type. A lost
-    message never reached the backup that took over, and is not delivered."""
+    message never reached the backup that took over, which does not deliver it."""
     error: str | None
-    """Why it is invalid; otherwise null."""
+    """Why it is invalid, or which hosted agent's owner may have received a lost message; otherwise null."""
 
 
 class MessageList(TypedDict):
