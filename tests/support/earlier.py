@@ -31,10 +31,14 @@ BEFORE_FLEETS = "5b59583"  # the last version that cannot join by a secret
 BEFORE_MESSAGES = "fae74d2"  # the last version without publish and subscribe
 BEFORE_RELEASES = "456f792"  # the last version whose Python workers do not run from immutable releases
 BEFORE_LARGE_STEPS = "14a087f"  # the last version whose steps are limited to 1 MiB
+BEFORE_WARNINGS = "c848ad0"  # the last version whose replay warnings have no codes
 # These offered every public name. Later releases offer what docs/reference/stability.md lists.
 ALL_NAMES_OFFERED = ("8eff742", BEFORE_FEATURES, BEFORE_CHECKPOINTS, BEFORE_ONE_TREE)
 # Programs written against these keep working. The newest is last.
-SUPPORTED = (*ALL_NAMES_OFFERED, BEFORE_LAUNCHER, BEFORE_FLEETS, BEFORE_MESSAGES, BEFORE_RELEASES, BEFORE_LARGE_STEPS)
+SUPPORTED = (
+    *ALL_NAMES_OFFERED,
+    *(BEFORE_LAUNCHER, BEFORE_FLEETS, BEFORE_MESSAGES, BEFORE_RELEASES, BEFORE_LARGE_STEPS, BEFORE_WARNINGS),
+)
 _PIP = [
     "-m",
     "pip",

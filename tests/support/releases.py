@@ -13,6 +13,7 @@ COMMITS = {
     "0.7": "fae74d2",
     "0.8": "456f792",
     "0.9": "14a087f",
+    "0.10": "c848ad0",
 }
 _BEFORE_FEATURES = {"0.1": "shared memory; decisions", "0.2": "tasks; migration"}
 

@@ -1,0 +1,112 @@
+"""Tasks, sessions and hosted requests that 0.10 left waiting finish on the same path, as each node is upgraded."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import zenmesh
+from tests.support.coding import TURN_S, typed
+from tests.support.earlier import BEFORE_WARNINGS, Earlier
+from tests.support.processes import QUICK, Federation, Home, patiently
+
+pytestmark = [pytest.mark.processes, pytest.mark.history]
+
+WORKER = """
+import pathlib
+
+def note(task, what):
+    ledger = pathlib.Path(task.input)
+    has_failed = ledger.exists() and what in ledger.read_text().splitlines()
+    with ledger.open("a") as file:
+        print(what, file=file)
+    if what.endswith("!") and not has_failed:
+        raise ConnectionError(what)
+    return what
+
+def draft(task):
+    try:
+        text = task.step("large", note, task, "large!")
+    except ConnectionError:
+        text = task.step("small", note, task, "small")
+    task.ask("Send?", answer_type=bool)
+    task.step("connect", note, task, "connect!")
+    task.ask("Now?", answer_type=bool)
+    return task.step("send", note, task, f"{text} sent", once=True)
+
+def pay(task):
+    try:
+        card = task.step("visa", note, task, "visa!", once=True)
+    except ConnectionError:
+        card = task.step("amex", note, task, "amex", once=True)
+    task.ask("Ship?", answer_type=bool, to="caller")
+    task.session.state = [*(task.session.state or ()), card]
+    return task.session.state
+"""
+
+
+def await_question(task: zenmesh.Task, text: str) -> None:
+    """Wait until the task is suspended for this question."""
+
+    def is_waiting() -> bool:
+        is_suspended = task.refresh()["reason_code"] == "waits_for_answer"
+        return is_suspended and [question["text"] for question in task.questions()] == [text]
+
+    assert any(is_waiting() for _ in patiently(TURN_S)), task.info
+
+
+def upgrade(home: Home) -> None:
+    listen = [address.split("/p2p/")[0] for address in home.addresses()]
+    assert home.stop() == 0
+    home.launch = QUICK
+    home.run(listen=listen).wait_ready(TURN_S)
+
+
+@pytest.mark.parametrize("first", ["lender", pytest.param("borrower", marks=pytest.mark.soak)])
+def test_waiting_tasks_finish_after_an_upgrade(tmp_path: Path, release: Callable[[str], Earlier], first: str) -> None:
+    earlier = release(BEFORE_WARNINGS)
+    (earlier.place / "waiting.py").write_text(WORKER)
+    with Federation(tmp_path) as federation:
+        homes = {name: federation.home(name, earlier.launch) for name in ("lender", "borrower")}
+        lender, borrower = homes.values()
+        for home in homes.values():
+            typed(home, "init", "--swarm", home.name, "--project", "demo")
+        typed(lender, "federation", "create", "--name", "test")
+        lender.run().wait_ready(TURN_S)
+        typed(borrower, "join", lender.invite())
+        borrower.run().wait_ready(TURN_S)
+        typed(lender, "lend", "draft", "--open", "--", "waiting:draft")
+        typed(lender, "lend", "pay", "--open", "--", "waiting:pay")
+        typed(lender, "lend", "hosted", "--hosted", "--open", "--", "waiting:pay")
+        borrower.wait_offered("hosted")
+        with zenmesh.connect(borrower.directory) as node:
+            rounds = [
+                {
+                    type_: node.submit(type_, str(tmp_path / f"{type_} {number}"), **options)
+                    for type_, options in {
+                        "draft": {"retries": 1},
+                        "pay": {"session": str(number)},
+                        "hosted": {"session": str(number)},
+                    }.items()
+                }
+                for number in range(2)
+            ]
+            for tasks in rounds:
+                await_question(tasks["draft"], "Send?")
+                tasks["draft"].answer(value=True)
+                await_question(tasks["draft"], "Now?")  # in a retry, for which 0.10 has asked the large model again
+                await_question(tasks["pay"], "Ship?")
+                await_question(tasks["hosted"], "Ship?")
+        for number, name in enumerate(sorted(homes, key=lambda name: name != first)):
+            upgrade(homes[name])
+            with zenmesh.connect(borrower.directory) as node:
+                tasks = {type_: node.task(task.id) for type_, task in rounds[number].items()}
+                for task in tasks.values():
+                    task.answer(value=True)
+                results = {type_: task.result(TURN_S) for type_, task in tasks.items()}
+            assert results == {"draft": "large! sent", "pay": ["amex"], "hosted": ["amex"]}
+            for type_ in "pay", "hosted":
+                assert (tmp_path / f"{type_} {number}").read_text().split() == ["visa!", "amex"]
+                assert tasks[type_].info["warnings"] == []
