@@ -52,7 +52,7 @@ class ReplayedTask(TypedDict):
     next: list[str]
     """What it would do next."""
     unreached: list[str]
-    """The started once-only steps that the replay did not reach."""
+    """The once-only steps, and the steps before an open question, that the replay did not reach."""
     warnings: list[str]
     """The new warnings that the task would get."""
     warning_codes: list[str]
@@ -202,8 +202,8 @@ def _describe(row: ReplayedTask) -> Iterator[str]:
     yield f"{_HEADINGS[row['outcome']]}{': ' * bool(detail)}{detail}"
     yield from (f"  warning: {text}" for text in row["warnings"] if text not in row["reason"])
     if row["unreached"]:
-        names = ", ".join(map(repr, row["unreached"]))
-        yield f"  not reached: {names}. Check that the new code still has these once-only steps, with these names"
+        names = ", ".join(map(repr, row["unreached"][:MAX_NAMED])) + ", ..." * bool(row["unreached"][MAX_NAMED:])
+        yield f"  not reached: {names}. If the new code has renamed or removed them, the task may still fail"
 
 
 def _show_replayed(rows: Sequence[ReplayedTask]) -> None:

@@ -26,6 +26,7 @@ from zenmesh.agent.process.failures import advice_for, ends_process
 from zenmesh.agent.replay.redaction import redact_text
 from zenmesh.agent.runner import Agent
 from zenmesh.agent.task import Task
+from zenmesh.agent_contract import is_reserved
 from zenmesh.codes import Code, Coded
 
 _POLL_S = 0.002
@@ -44,7 +45,7 @@ class TaskReplay:
     next: list[str] = field(default_factory=list)
     """What it would do next, such as "run step 'ship'". Concurrent branches have one entry each."""
     unreached: list[str] = field(default_factory=list)
-    """The started once-only steps that the replay did not reach. The real attempt must still ask for them."""
+    """The once-only steps, and the steps before an open question, that the replay did not reach."""
     warnings: list[Coded] = field(default_factory=list)
     """The warnings that the task would get. Each is a `str` with a `code`."""
     result: Any = None
@@ -79,7 +80,7 @@ def dry_run(agent: Agent, stored: StoredTask, loop: asyncio.AbstractEventLoop, *
             ended.set()
             watcher.join()
     found.warnings = [one for text, one in replay.warnings.issued.items() if text not in replay.warnings.earlier]
-    found.unreached = replay.checks.unasked_actions if found.outcome == "continues" else []
+    found.unreached = _list_unreached(node) if found.outcome == "continues" else []
     repeats = [*(str(one) for one in found.warnings if one.code in _REPEATING), *_find_replaced_action(node)]
     if repeats and found.outcome != "fails":
         found.outcome, found.reason = "repeats", repeats[0]
@@ -122,6 +123,14 @@ def _watch(node: DryNode, ignored: set[int], ended: threading.Event) -> None:
             elif stalls > 1:
                 context.replay.give_up()
                 stalls = 0
+
+
+def _list_unreached(node: DryNode) -> list[str]:
+    """Return the steps that cause a warning if the real attempt does not ask for them later."""
+    replay = node.task._context.replay
+    preceding = (step for wait in node.stored.waits for step in replay.history.preceding.get(wait, ()))
+    unasked = [step for step in preceding if step not in replay.checks.asked and not is_reserved(step)]
+    return list(dict.fromkeys([*replay.checks.unasked_actions, *unasked]))
 
 
 def _find_replaced_action(node: DryNode) -> list[str]:

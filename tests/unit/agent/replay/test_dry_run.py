@@ -122,6 +122,14 @@ def test_a_new_step_hides_the_once_only_steps_after_it() -> None:
     assert (found.outcome, found.next, found.unreached) == ("continues", ["run step 'check'"], ["pay"])
 
 
+def test_a_renamed_step_before_an_open_question_is_listed() -> None:
+    def build(name: str):
+        return agent()(lambda task: [task.step(name, str), task.ask("Send?", name="send")])
+
+    found = predict(suspend(build("draft")), build("write"), waits=[{"name": "send", "arguments": ""}])
+    assert (found.next, found.unreached) == (["run step 'write'"], ["draft"])
+
+
 @pytest.mark.parametrize("once", [False, True])
 def test_a_step_that_changes_its_kind_is_a_repetition(once: bool) -> None:
     def build(once: bool):
