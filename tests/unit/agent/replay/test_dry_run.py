@@ -54,7 +54,7 @@ def test_a_dry_run_agrees_with_the_attempt_after_a_random_edit(seed: int, monkey
     program = generate(seed, LEAVES + SINCE_0_10 + ANY_LOOP + (ASYNCIO if loop == "asyncio" else []))
     program.append(["ask", "last", True, []])
 
-    def build(program: list):
+    def build(program: list, **options):
         async def worker(task):
             return await Interpreter(task, ledger, seed).run(program)
 
@@ -62,7 +62,7 @@ def test_a_dry_run_agrees_with_the_attempt_after_a_random_edit(seed: int, monkey
 
     agents = {"other": lambda given: answer_call(ledger, seed, given["site"])}
     execution = suspend(build(program), rng.randint(1, 2), agents=agents)
-    check_agreement(execution, build(edit(program, rng)), lambda: list(ledger._rows))
+    check_agreement(execution, build(edit(program, rng), **options), lambda: list(ledger._rows))
 
 
 def forbidden(*args: object) -> None:

@@ -3,6 +3,7 @@
 import pytest
 
 from chaos.workloads.workers import Workers
+from lending.protocol.borrower.api.stored_steps import ReadSteps
 from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.leases.offers import Requirements
 from lending.protocol.borrower.records.store import TaskStore
@@ -80,6 +81,7 @@ def test_the_caller_gets_progress_stream_and_cost_but_no_step_log_or_question():
         "task",
         "attempt",
     ]
+    assert "whose owner has its steps" in refused(world.sim, "alpha", ReadSteps(task=task["id"])).message
     assert "done" not in ask(world.sim, "alpha", TaskLogs(task=task["id"]))["log"]
     assert b"checking" in heard
     assert b"SECRET" not in heard
