@@ -38,11 +38,12 @@ class Margin(Service):
 def warnings(context: Context, now: Instant) -> Iterator[str]:
     """Yield the low-margin warning, with its cause and remedy, if it applies.
 
-    Federations with one or two voters get no warning, because they can never tolerate losing a voter.
+    Federations with one or two voters get no warning, because they can never tolerate losing a voter. Nor does a
+    backup, which cannot count its queen's vote.
     """
     membership, voters = context.chain.state.membership, context.chain.validators()
     seen = common_reach(context, now)
-    if seen.refusal or seen.total < SMALL_FEDERATION:
+    if seen.refusal or seen.total < SMALL_FEDERATION or context.backup() is not None:
         return
     takes = f"{_STOPS}: a decision requires {seen.needed} of {seen.total} voting weight"
     could_relax = membership.electorate == SMALL_FEDERATION and membership.setting is QuorumSetting.AUTO

@@ -371,3 +371,8 @@ def test_the_queen_says_if_too_few_voters_are_online_for_a_takeover():
     sim.world.crash(sim["gamma"])
     sim.world.run(10 * SECOND)
     assert (copy_of(sim)["state"], "online" in copy_of(sim)["obstacle"]) == ("linked", True)
+
+
+def test_a_backup_does_not_warn_that_its_healthy_swarm_is_not_voting():
+    sim, _ = backed()
+    assert ask(sim, SPARE, GetStatus())["warnings"] == []
