@@ -38,6 +38,7 @@ from zenmesh.agent_contract import ACCEPTED, MAX_STEPS
 from zenmesh.codes import Code, Coded
 
 MAX_RETRIED = 100  # tasks per request; each may have 1 MiB of input to read
+_ACCEPTED_FOR_KEY = ". Its warning has been accepted for the next task with its key"
 
 
 @operation("task/find")
@@ -126,8 +127,13 @@ class Reruns(Service):
         try:
             if (rerun := rerun_of(self._store, failed)) is not None:
                 return {**row, "retried_as": rerun.id}
+            accepts = operation.accept_warnings and not operation.dry_run
+            if why := why_not_retryable(self._store, failed, now):  # it may still be submitted again with its key
+                is_failed = failed.state is TaskState.FAILED and not failed.copied
+                is_accepted = accepts and is_failed and self._accept_warnings(failed, now, out)
+                return {**row, "reason": why + (_ACCEPTED_FOR_KEY if is_accepted else "")}
             task = self._rerun(failed, now)
-            if operation.accept_warnings and not operation.dry_run:
+            if accepts:
                 self._accept_warnings(failed, now, out)
         except (Refused, StoreError, StepLimit) as error:
             return {**row, "reason": str(error)}
@@ -137,19 +143,21 @@ class Reruns(Service):
         self._store.mark_fetched(failed, now)  # a full archive then evicts the failure before its rerun
         return {**row, "started": True, "retried_as": task.id}
 
-    def _accept_warnings(self, failed: Task, now: Instant, out: Outbox) -> None:
-        """Store a step that lets the workers continue. Only they know which of a task's warnings has stopped it."""
+    def _accept_warnings(self, failed: Task, now: Instant, out: Outbox) -> bool:
+        """Store a step that lets the workers continue. Only they know which of a task's warnings has stopped it.
+
+        Return False if there are no warnings.
+        """
         tasks = [failed]
         for task in tasks:
             if list_replay_warnings(task):
                 self._steps.put(task, ACCEPTED + task.id, StepResult(b"null", kind="history"), now, out)
             if task.subtasks:
                 tasks += self._store.search(Search(parent=task.id, state=TaskState.FAILED), MAX_STEPS)
+        return any(map(list_replay_warnings, tasks))
 
     def _rerun(self, failed: Task, now: Instant) -> Task:
         """Build the task that reruns `failed`, without queueing it. Raises Refused and StoreError."""
-        if why := why_not_retryable(self._store, failed, now):
-            raise Refused(FailureKind.REJECTED, why)
         if failed.copied and self._context.backup() is not None:  # the queen would not learn of the retry
             raise Refused(FailureKind.REJECTED, "this node is a backup: retry the task on the queen's node")
         if failed.restored and not self._store.is_shared:  # the records of its later once-only actions are lost

@@ -23,7 +23,11 @@ from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Answerer, Effect, Task
 from lending.protocol.borrower.steps.missed_grants import MissedGrants
-from lending.protocol.borrower.steps.replay_warnings import add_reported_warning
+from lending.protocol.borrower.steps.replay_warnings import (
+    add_encoded_warnings,
+    add_reported_warning,
+    call_warnings_name,
+)
 from lending.protocol.borrower.steps.step_parts import StepParts
 from lending.protocol.effects.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.effects.archive_io import STEP_PREFIX
@@ -219,12 +223,21 @@ class Steps(Service):
             stored = (self.get if request.name.startswith(HISTORY) else self.outcome)(task, request.name)
             if stored is None and request.question is not None:
                 self.on_question(task, request.name, request.question, now, out)
+            elif stored is not None and stored.result.kind == "call" and task.reuses_key:
+                self._repeat_call_warnings(task, request.name, now, out)
         elif not request.once and request.result is not None:
             stored = self.put(task, request.name, request.result, now, out)
         if stored is None and request.result is not None:
             return StepAnswer(request.run, request.number, error="the once-only action was never requested")
         is_news = stored is not None and stored.result != request.result
         return StepAnswer(request.run, request.number, stored if is_news else None, self._tally(task).repeatable)
+
+    def _repeat_call_warnings(self, task: Task, name: str, now: Instant, out: Outbox) -> None:
+        """A task that reuses the result of an earlier task's call inherits the warnings about it."""
+        if (kept := self.get(task, call_warnings_name(name))) is not None:
+            add_encoded_warnings(task, kept.result.value)
+            self._store.save(task, now)
+            self._store.commit(now, out)
 
     def _store_part(
         self, task: Task, peer: PeerId, part: StepPart, holds_task: bool, now: Instant, out: Outbox

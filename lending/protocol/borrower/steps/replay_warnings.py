@@ -9,7 +9,8 @@ import msgspec
 
 from lending.protocol.borrower.records.task import Task, TaskWarning
 from lending.protocol.common.task_events import escaped
-from zenmesh.agent_contract import MAX_WARNING, MAX_WARNINGS
+from wire.ids import sha256
+from zenmesh.agent_contract import HISTORY, MAX_WARNING, MAX_WARNINGS
 from zenmesh.codes import OF_REPLAY, Code, Coded
 
 
@@ -31,6 +32,22 @@ def add_replay_warning(task: Task, code: str, text: str) -> None:
     if len(known) >= MAX_WARNINGS:
         task.noted = tuple(one for one in task.noted if one.text != known[-1])
     task.noted += (TaskWarning(str(code), text),)
+
+
+def call_warnings_name(call: str) -> str:
+    """Return the name of the step that keeps the warnings about a call's result, for the tasks that reuse it."""
+    return f"{HISTORY}call_warnings:{sha256(call.encode())[:16].hex()}"
+
+
+def encode_warnings(warnings: list[Coded]) -> bytes:
+    return msgspec.json.encode([(str(warning.code), str(warning)) for warning in warnings])
+
+
+def add_encoded_warnings(task: Task, value: bytes) -> None:
+    with suppress(ValueError, msgspec.MsgspecError, RecursionError):  # a lender can store any step
+        for code, text in msgspec.json.decode(value, type=list[tuple[str, str]])[:MAX_WARNINGS]:
+            if code in OF_REPLAY:
+                add_replay_warning(task, code, escaped(text))
 
 
 def add_reported_warning(task: Task, value: bytes) -> bool:

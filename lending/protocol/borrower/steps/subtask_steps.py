@@ -27,7 +27,12 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import Steps
-from lending.protocol.borrower.steps.replay_warnings import add_replay_warning, list_replay_warnings
+from lending.protocol.borrower.steps.replay_warnings import (
+    add_replay_warning,
+    call_warnings_name,
+    encode_warnings,
+    list_replay_warnings,
+)
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.commands.task_commands import TaskState, TaskSubmit
 from lending.protocol.effects.agent_io import StepResult, SubtaskRequest
@@ -187,20 +192,29 @@ class SubtaskSteps:
             }
             value = msgspec.json.encode(failure, enc_hook=str)
         result = StepResult(value, call.arguments, "call", failed, max(0, subtask.ended_ms - subtask.submitted_ms))
-        self._repeat_warnings(task, subtask, now)
+        warnings = self._repeat_warnings(task, subtask, now)
+        if warnings and not failed:
+            kept = StepResult(encode_warnings(warnings), kind="history")
+            self._steps.put(task, call_warnings_name(request.name), kept, now, out)
         stored = self._steps.settle(task, request.name, result, now, out)
         self._store.mark_fetched(subtask, now)
         return stored
 
-    def _repeat_warnings(self, task: Task, subtask: Task, now: Instant) -> None:
-        """Repeat warnings on the calling task, because few users look at a subtask that has succeeded."""
-        for warning in list_replay_warnings(subtask):
-            add_replay_warning(task, warning.code, f"in the call to {subtask.type!r}, {warning}")
+    def _repeat_warnings(self, task: Task, subtask: Task, now: Instant) -> list[Coded]:
+        """Repeat warnings on the calling task, because few users look at a subtask that has succeeded.
+
+        Return the replay warnings.
+        """
+        found = list_replay_warnings(subtask)
+        warnings = [Coded(one.code, f"in the call to {subtask.type!r}, {one}") for one in found]
+        for warning in warnings:
+            add_replay_warning(task, warning.code, str(warning))
             self._store.save(task, now)
         for ignored in (one for one in subtask.own_warnings if one.code == Code.FIELDS_IGNORED):
             code = Code.LENDER_WARNING if task.terms.request else Code.FIELDS_IGNORED  # a caller sees the latter
             task.warn(code, f"in the call to {subtask.type!r} (task {subtask.id[:8]}), {ignored}")
             self._store.save(task, now)
+        return warnings
 
 
 def call_key(store: TaskStore, task: Task, name: str, arguments: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from copy import copy
 
 import pytest
 
@@ -239,3 +240,37 @@ def test_the_tree_shows_the_last_exception_of_a_once_only_step() -> None:
     assert shown(2, Entry(ERROR, second, error={"classes": [["m", "E"]], "text": "\x1b"})) == ("failed", r"E: \x1b")
     assert shown(3, replaces=[2]) == ("unfinished", None)
     assert shown(4, Entry(ERROR, second, error={"classes": 7})) == ("unfinished", None)
+
+
+def report_warning(worker: Worker) -> None:
+    worker.put(agent_contract.WARNING + "1", b'{"code": "change_lost", "text": "a change was lost"}')
+
+
+def test_a_task_that_reuses_a_calls_result_inherits_its_warning() -> None:
+    caller = Worker(*sim_of({"beta": (pool(),), "gamma": (pool("other"),)}), subtask_depth=1)
+    caller.answer(caller.call("start"))
+    caller.sim.world.run_until(lambda: len(caller.agents.runs) == 2)
+    callee = copy(caller)
+    callee.run = caller.agents.runs[-1]
+    report_warning(callee)
+    end(callee, value=b"8")
+    caller.answer(caller.call("wait"))
+    caller.cancel()
+    caller.submit(subtask_depth=1)
+    assert (caller.get("call"), caller.get("call")) == (b"8", b"8")
+    assert newest(caller)["warnings"] == ["in the call to 'other', a change was lost"]
+
+
+@pytest.mark.parametrize("accepts", [False, True])
+def test_a_warning_can_be_accepted_for_a_task_that_must_be_submitted_again(accepts: bool) -> None:
+    worker = Worker(*sim_of({"beta": (pool(),)}), key="first")
+    end(worker, value=b"1")
+    worker.submit(after=(after := (worker.task["id"],)))
+    report_warning(worker)
+    end(worker, error="stopped")
+    stopped = worker.task["id"]
+    (row,) = ask(worker.sim, "alpha", TaskRetry(tasks=(stopped,), accept_warnings=accepts))["tasks"]
+    assert "submit it again" in row["reason"]
+    assert ("has been accepted" in row["reason"]) is accepts
+    worker.submit(after=after)
+    assert (worker.get(agent_contract.ACCEPTED + stopped) is not None) is accepts
