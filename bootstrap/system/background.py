@@ -43,8 +43,13 @@ def stop(home: Path) -> bool:
     If the node runs as a service, it stays stopped until the next login, because the service manager does not restart
     a process that exits with status 0. Raises ZenmeshError or OSError.
     """
-    if (pid := _node_of(home)) is None:
+    if (pid := _node_of(home)) is None and _reported_pid(home) is None:
         return False
+    if (pid := pid or _node_of(home)) is None:  # it may have started since the first check
+        raise ZenmeshError(
+            "the node is running, but its process is not visible here, for example because it is in another"
+            " container: stop it where it was started"
+        )
     began = time.monotonic()
     with suppress(ProcessLookupError):
         os.kill(pid, signal.SIGTERM)
@@ -67,9 +72,13 @@ def _node_of(home: Path) -> int | None:
 
     On Linux, this works even if the node hangs. On other systems, the node must respond to a status request.
     """
-    if sys.platform != "linux":
-        from zenmesh import Client
+    return holder_of(home) if sys.platform == "linux" else _reported_pid(home) or holder_of(home)
 
-        with suppress(ZenmeshError), Client(home) as node:
-            return int(node.call("status")["pid"])
-    return holder_of(home)
+
+def _reported_pid(home: Path) -> int | None:
+    """Return the PID that the home's node has in its own namespace, or None if no node responds."""
+    from zenmesh import Client
+
+    with suppress(ZenmeshError), Client(home) as node:
+        return int(node.call("status")["pid"])
+    return None
