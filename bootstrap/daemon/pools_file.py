@@ -79,3 +79,11 @@ def config_with_all_pools(home: Home) -> Config:
     """Return the home's configuration, including the pools file that its node uses. Raises ConfigError."""
     config = home.config()
     return with_declared(replace(config, pools_file=running_setting(home, "pools_file", config.pools_file)))
+
+
+def known_pools(home: Home) -> tuple[Pool, ...]:
+    """Return all of the home's pools, or only those of config.toml if the pools file is missing or invalid."""
+    try:
+        return config_with_all_pools(home).agents
+    except ConfigError:
+        return home.config().agents

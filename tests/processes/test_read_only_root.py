@@ -83,6 +83,9 @@ def test_a_node_and_its_commands_need_only_the_home(tmp_path_factory: pytest.Tem
             "task", "submit", "--type", "scratch", "--repo", ".", "--input", "1", "--wait"
         )
         assert "1 of type pay" in run("doctor")
+        assert "can no longer borrow scratch, pay" in run("lent", "block", "@fleet")
+        down = subprocess.run(command("down"), capture_output=True, text=True, timeout=60)
+        assert (down.returncode != 0, "another container" in down.stderr) == (True, True), down
         task = json.loads(run("task", "submit", "--type", "pay", "--input", "1", "--json"))["id"]
         home.wait_until(lambda _: home.call("task/show", {"task": task})["note"] == "paying", "the action")
 

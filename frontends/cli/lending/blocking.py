@@ -46,6 +46,7 @@ def unblock(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption =
 
 
 def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
+    from bootstrap.daemon.pools_file import known_pools
     from bootstrap.home.config_edit import editing
     from frontends.cli.lending.borrowers import Members
     from frontends.cli.lending.lend_change import save_and_reload
@@ -72,7 +73,7 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
         file.set_field("blocked", blocked or None)
         file.checked()
         running = save_and_reload(home, file)
-    types = [pool.type for pool in config.agents if {"*", name} & {*map(members.name, pool.lend_to)}]
+    types = [pool.type for pool in known_pools(home) if {"*", name} & {*map(members.name, pool.lend_to)}]
     tasks = _running_at(option, name) if running and members.known else []
     return {"swarm": name, "types": types, "blocked": blocked, "running": running, "tasks": tasks}
 

@@ -114,8 +114,10 @@ def accept(
         return
     if credentials or not is_home(home):
         raise UsageError("--pr pushes from the project's repository, so it must be run on the node's machine")
+    from bootstrap.daemon.pools_file import known_pools
+
     row = node.call("review/show", {"review": review})
-    pool = next((pool for pool in home_of(home).config().agents if pool.type == row["type"]), None)
+    pool = next((pool for pool in known_pools(home_of(home)) if pool.type == row["type"]), None)
     base = pool.base if pool else ""
     publisher.check_review(row, base)
     if row["state"] == "accepted":  # the local branch exists, so --branch names only the remote branch

@@ -136,6 +136,8 @@ def offer_switch(home: Home, leaving: MembershipStatus, to: Ticket | str, tell: 
 
 def announce_switch(home: Home, leaving: MembershipStatus, *, creates: bool = False) -> None:
     """Warn about the consequences of switching federations. `creates` is true if this swarm creates the new one."""
+    from bootstrap.daemon.pools_file import known_pools
+
     name = leaving.genesis.name
     if leaving.is_alone:
         warn(
@@ -162,7 +164,7 @@ def announce_switch(home: Home, leaving: MembershipStatus, *, creates: bool = Fa
         warn(f"the remaining members of {name} will see this swarm as offline")
     if leaving.has_backups:
         warn("this swarm's other nodes will not switch: stop them, and add new backups afterwards")
-    if open_pools := [pool.type for pool in home.config().agents if "*" in pool.lend_to]:
+    if open_pools := [pool.type for pool in known_pools(home) if "*" in pool.lend_to]:
         warn(
             f"all members of the new federation will be able to use your {', '.join(open_pools)} agents. To restrict"
             " access, run `zenmesh lend TYPE --to NAME`"
@@ -171,7 +173,9 @@ def announce_switch(home: Home, leaving: MembershipStatus, *, creates: bool = Fa
 
 def print_who_pays(home: Home) -> None:
     """Print who pays for each of this swarm's coding agents, after the swarm has joined a team's federation."""
-    for pool in home.config().agents:
+    from bootstrap.daemon.pools_file import known_pools
+
+    for pool in known_pools(home):
         if pool.coding_agent:
             say(f"In this federation, {payer_text(pool.type)}.")
 

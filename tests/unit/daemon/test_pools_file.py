@@ -10,7 +10,7 @@ import pytest
 
 from bootstrap.daemon.declared_pools import DeclaredPoolHealth
 from bootstrap.daemon.pool_trial import check_declared
-from bootstrap.daemon.pools_file import read_pools_file, with_declared
+from bootstrap.daemon.pools_file import known_pools, read_pools_file, with_declared
 from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
 from lending.protocol.effects.agent_io import AgentGone, AgentReady, Hold, Mode, Pool
@@ -89,3 +89,11 @@ def test_a_declared_pool_is_ready_while_one_of_its_processes_works() -> None:
         health.observe(report)
         assert (health.problem([pool]) == "") == is_ready, report
     assert "refund" in health.problem([replace(pool, hold=Hold.UNCHECKED)])
+
+
+def test_commands_know_the_declared_pools_and_tolerate_a_missing_file(tmp_path: Path) -> None:
+    home, own = Home(tmp_path), '[[agents]]\ntype = "echo"\ncommand = ["cat"]\n'
+    home.config_file.write_text(f'swarm = "shop"\nproject = "shop"\npools_file = "{write(tmp_path, REFUND)}"\n{own}')
+    assert [pool.type for pool in known_pools(home)] == ["echo", "refund"]
+    (tmp_path / "pools.toml").unlink()
+    assert [pool.type for pool in known_pools(home)] == ["echo"]
