@@ -9,7 +9,8 @@ RUN python3 -m venv /opt/venv \
     && /opt/venv/bin/pip install --no-cache-dir /wheels/*.whl --requirement /wheels/requirements.txt \
     && install --directory --owner=10001 --group=10001 --mode=700 /data
 
-ENV PATH=/opt/venv/bin:$PATH ZENMESH_HOME=/data
+# The user has no passwd entry, so libraries that call getpass.getuser() need $USER.
+ENV PATH=/opt/venv/bin:$PATH ZENMESH_HOME=/data USER=zenmesh
 USER 10001:10001
 WORKDIR /app
 
