@@ -214,6 +214,10 @@ class SubtaskSteps:
             code = Code.LENDER_WARNING if task.terms.request else Code.FIELDS_IGNORED  # a caller sees the latter
             task.warn(code, f"in the call to {subtask.type!r} (task {subtask.id[:8]}), {ignored}")
             self._store.save(task, now)
+        if all(one.code != Code.LIMIT_UNENFORCED for one in task.own_warnings):
+            for unenforced in (one for one in subtask.own_warnings if one.code == Code.LIMIT_UNENFORCED):
+                task.warn(Code.LIMIT_UNENFORCED, f"in the call to {subtask.type!r}, {unenforced}")
+                self._store.save(task, now)
         return warnings
 
 
