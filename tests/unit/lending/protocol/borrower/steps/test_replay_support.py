@@ -263,7 +263,7 @@ def test_a_task_that_reuses_a_calls_result_inherits_its_warning() -> None:
 
 @pytest.mark.parametrize("accepts", [False, True])
 def test_a_warning_can_be_accepted_for_a_task_that_must_be_submitted_again(accepts: bool) -> None:
-    worker = Worker(*sim_of({"beta": (pool(),)}), key="first")
+    worker = Worker(*sim_of({"beta": (pool(count=3),)}), key="first")  # `end` frees no slot
     end(worker, value=b"1")
     worker.submit(after=(after := (worker.task["id"],)))
     report_warning(worker)
