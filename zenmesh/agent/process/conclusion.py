@@ -23,7 +23,7 @@ def call_function(task: Task, work: Callable[[Task], object]) -> object:
     """Call an agent's function. If it returns an awaitable, pass that to `run_cancellable`, which concludes it."""
     __tracebackhide__ = True
     replay, runner = task._context.replay, blocking_runner("step")
-    replay.function_thread = threading.get_ident()
+    replay.function_thread, task._context.function = threading.get_ident(), work
     task._handlers.watch()
     outcome, is_final = _capture(task, partial(_start, task, work, runner))
     if not is_final:

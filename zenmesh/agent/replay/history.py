@@ -30,7 +30,7 @@ SKIPPED = "skipped"  # an attempt stopped waiting for the function to ask for th
 # Notes, which only `path_checks.py` and `warnings.py` use. They have no position.
 CALLED = "called"  # a call or a model request has started
 ASKED = "asked"  # the function has begun to wait for an answer or a message. `causes` are the results before that
-CHANGED = "changed"  # a step has changed something that outlives it. `group` says what
+CHANGED = "changed"  # a step has changed something that outlives it. `group` says what, and `causes` has hashes
 WARNED = "warned"
 INPUT_READ = "input_read"
 # Entries about a cancellation handler.
@@ -136,7 +136,7 @@ class History:
         self.deferred: set[str] = set()  # the calls and once-only steps after a failure that a retry is meant to fix
         self.preceding: dict[str, list[str]] = {}  # by question or wait for a message: the results just before it
         self.answered_after: set[str] = set()  # all of those results
-        self.changes: dict[str, str] = {}  # by step
+        self.changes: dict[str, Entry] = {}  # by step
         self.lasting_warnings: dict[str, str] = {}  # their codes, by text
         self.stops: dict[str, set[str]] = {}  # by task ID: the warnings that have stopped it
         self.has_read_input = False
@@ -210,7 +210,7 @@ class History:
             self.preceding[entry.name] = entry.causes
             self.answered_after.update(entry.causes)
         elif entry.kind == CHANGED:
-            self.changes[entry.name] = entry.group
+            self.changes[entry.name] = entry
         elif entry.kind == INPUT_READ:
             self.has_read_input = True
         elif entry.kind == WARNED and (warning := entry.warning) is not None:

@@ -6,7 +6,7 @@ skips a once-only step, or if something new takes the place of something recorde
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from zenmesh.agent.replay import history
 from zenmesh.agent.replay.history import Entry, History, Key, Scope, scope_of
@@ -38,6 +38,8 @@ class PathChecks:
         self._cancelled: set[str] = set()
         self._fresh: dict[Scope, dict[str, None]] = {}  # the results received that no question has followed yet
         self._expected: set[str] = set()  # the results that preceded a used answer, and have not been received
+        self._watched: dict[str, Callable[[], Iterable[str]]] = {}  # see `watch_data`
+        self._repeated: set[str] = set()  # the steps whose recorded changes other code has made again
 
     @property
     def _history(self) -> History:
@@ -98,6 +100,7 @@ class PathChecks:
         self.last = key[-1][0]
         self._calls.pop(inside := (*scope_of(key), self.last), None)
         self._fresh.pop(inside, None)
+        self._watched.pop(self.last, None)
 
     # once-only steps
 
@@ -177,8 +180,8 @@ class PathChecks:
         if (follower := self._history.acted_on(key)) is not None:
             text = (
                 f"a retry runs the failed step {key[-1][0]!r} again, although {follower!r} has followed its failure."
-                " End a rollback or a fallback with Failed(retry=False), send an alert in an ordinary step, and"
-                " raise an ExceptionGroup to retry a batch"
+                " Put work that can fail in a step, end a rollback with Failed(retry=False), send an alert in an"
+                " ordinary step, and raise an ExceptionGroup to retry a batch"
             )
             self._warn(Code.FAILURE_RETRIED, text)
 
@@ -215,10 +218,21 @@ class PathChecks:
         )
         self._warn(Code.ORDER_CHANGED, text, is_lasting=True)
 
+    def watch_data(self, name: str, hash_data: Callable[[], Iterable[str]]) -> None:
+        """If a concurrent branch made the change that was recorded for this step, the replay makes it again."""
+        if (change := self._history.changes.get(name)) is not None and change.causes:
+            self._watched[name] = hash_data
+
     def check_skipped_step(self, name: str) -> None:
         """Report a change that a step has made in an earlier attempt, but not in this one."""
-        if (what := self._history.changes.get(name)) is not None:
-            text = f"step {name!r} changed {what}, and this replay has skipped it. Return the new value instead"
+        for other, hash_data in list(self._watched.items()):  # before this outcome lets a branch change more
+            if set(self._history.changes[other].causes).issubset(hash_data()):
+                self._repeated.add(other)
+                del self._watched[other]
+        if (change := self._history.changes.get(name)) is not None and not (change.causes and name in self._repeated):
+            text = (
+                f"step {name!r} changed {change.group}, and this replay has skipped it. Return the new value instead"
+            )
             self._warn(Code.CHANGE_LOST, text)
 
     def check_result(self, *, is_strict: bool) -> None:

@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
@@ -61,6 +61,7 @@ class Work:
     # Describe and repeat what a failed step has left behind in its attempt, since a replay does not run it.
     describe_traces: Callable[[], dict[str, Any]] = dict
     restore_traces: Callable[[dict[str, Any]], None] = lambda traces: None
+    hash_data: Callable[[], Iterable[str]] = list  # the current state of the data that its function could change
 
 
 class _Scope(NamedTuple):
@@ -219,6 +220,7 @@ class Replay:
 
     def _attach(self, turn: Turn, work: Work) -> None:
         self.checks.note_asked(turn.key, work.group)
+        self.checks.watch_data(turn.name, work.hash_data)
         self.turns.attach(turn)
 
     async def _replay_failure(self, turn: Turn, work: Work, start: Entry | None) -> None:
@@ -422,11 +424,19 @@ class Replay:
         with self._attempt.changes:
             self.checks.note_saved(digest)
 
-    def note_change(self, what: str) -> None:
-        """Record that the current step has changed something outside itself, which a replay will not repeat."""
+    def note_change(self, what: str, hashes: Iterable[str] = ()) -> None:
+        """Record that something outside the current step has changed, which a replay may not repeat.
+
+        `hashes` are the new values of `Work.hash_data`. Without them, a replay that skips the step always warns.
+        """
+        entry = Entry(history.CHANGED, self.current_key, sorted(hashes), group=what)
         with self._attempt.changes:
-            if self.store.is_loaded and self.current_key[-1][0] not in self.history.changes:
-                self.store.note(Entry(history.CHANGED, self.current_key, group=what))
+            if (earlier := self.history.changes.get(entry.name)) is not None:
+                if earlier.causes in ([], entry.causes):
+                    return
+                entry.causes = []
+            if self.store.is_loaded:
+                self.store.note(entry)
 
     def check_result(self) -> None:
         """Check the path of a function that has returned."""

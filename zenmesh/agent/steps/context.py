@@ -40,6 +40,7 @@ class TaskContext:
         self.stream = Stream(attempt.send, can_restart=message.get("restarts_stream", False))
         self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised
         self.has_unordered_result = False  # the function has received a result that its history lacks
+        self.function: object = None  # the agent's
         self.show_session_state: Callable[[], str] = str
         self.state_uses: Counter[Key] = Counter()  # how often each step has used `session.state`; () is the function
 

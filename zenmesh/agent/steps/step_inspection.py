@@ -104,14 +104,14 @@ def fingerprint_arguments(args: tuple[object, ...], directories: Mapping[str, Pa
     return Fingerprint(data, _hash(args, describe_relative, True)[:16] if len(others) > len(opaque) else "", opaque)
 
 
-def has_changed(args: tuple[object, ...], before: Fingerprint) -> bool:
-    """Return True if the data in a step's arguments no longer matches their fingerprint."""
+def rehash_arguments(args: tuple[object, ...], before: Fingerprint) -> str:
+    """Return the current hash of the data in a step's arguments, to compare with their fingerprint."""
     if all(value is None or isinstance(value, (str, bytes, int, float)) for value in args):
-        return False
+        return before.data
     try:
-        return hash_arguments(args) != before.data
+        return hash_arguments(args)
     except RuntimeError:  # another thread is changing a dictionary
-        return True
+        return os.urandom(16).hex()
 
 
 def _describe_path(value: object) -> str:

@@ -18,13 +18,14 @@ from zenmesh.agent.common.waiting import Runner, running_trio
 from zenmesh.agent.conversion.round_trip import find_certain_change
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, is_storable, unstored, unwrap_group
 from zenmesh.agent.replay.replay import Work
+from zenmesh.agent.steps.closures import find_variables, hash_variable
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.once import refuse_generator
 from zenmesh.agent.steps.step_inspection import (
     Fingerprint,
     fingerprint_arguments,
-    has_changed,
     hash_arguments,
+    rehash_arguments,
     result_type_of,
 )
 from zenmesh.agent.steps.step_results import (
@@ -126,7 +127,9 @@ class _Use:
             group=step.group,
             describe_traces=self._describe_traces,
             restore_traces=self._restore_traces,
+            hash_data=self._hash_data,
         )
+        self._variables = find_variables(step.function, context.function)
         self._began = 0.0
         self._outcomes = context.replay.outcomes
         self._has_changed_state = False
@@ -231,18 +234,27 @@ class _Use:
     async def _call(self, function: Callable[..., object]) -> object:
         context, step = self._context, self._step
         state, uses = context.show_session_state(), context.state_uses[()]
+        before = {f":{self._fingerprint.data}", *self._hash_variables()}
         try:
             async with context.hooks.running_step(step.name, self._runner, once=step.once):
                 result = await _within(step, self._runner.resolve(function(*step.args)))
         finally:
-            self._note_changes(state, uses)
+            self._note_changes(before, state, uses)
         return context.suspension.accept_result(result if step.keeps_result else None)
 
-    def _note_changes(self, state: str, uses: int) -> None:
+    def _hash_variables(self) -> list[str]:
+        return [f"{name}:{hash_variable(cell)}" for name, cell in self._variables.items()]
+
+    def _hash_data(self) -> list[str]:
+        """Return `:HASH` for the step's arguments, and `NAME:HASH` for each variable in its closure."""
+        return [f":{rehash_arguments(self._step.args, self._fingerprint)}", *self._hash_variables()]
+
+    def _note_changes(self, before: set[str], state: str, uses: int) -> None:
         """Look for what the step's function has changed. The arguments are from before it was called."""
         context, replay = self._context, self._context.replay
-        if has_changed(self._step.args, self._fingerprint):
-            replay.note_change("its arguments")
+        if changed := [one for one in self._hash_data() if one not in before]:
+            name = changed[0].partition(":")[0]
+            replay.note_change(f"the variable {name!r}" if name else "its arguments", changed)
         if context.show_session_state() != state:
             # Otherwise, a concurrent branch may have made the change.
             self._has_changed_state = replay.outcomes == self._outcomes and context.state_uses[()] == uses
