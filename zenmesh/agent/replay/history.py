@@ -148,6 +148,7 @@ class History:
         self._scopes: dict[Key, list[Entry]] = {}  # by unfinished step: the entries inside it. () is the function
         self._retired: set[Entry] = set()
         self._unfollowed: list[Entry] = []  # the failures since the last once-only step
+        self._shared_depths: dict[Place, int] = {}  # for `followers`: how many steps enclose both
         self._counter = itertools.count()
         self._has_diverged = False
 
@@ -258,9 +259,10 @@ class History:
     def _follow_failures(self, key: Key) -> None:
         failures, self._unfollowed = self._unfollowed, []
         for failure in failures:
-            others = (name for (name, _), (failed, _) in zip(key, failure.key, strict=False) if name != failed)
-            if failure not in self._retired and (follower := next(others, None)) is not None:
-                self.followers.setdefault(_place(failure.key), follower)
+            place, pairs = _place(failure.key), enumerate(zip(key, failure.key, strict=False))
+            depth = next((depth for depth, ((name, _), (failed, _)) in pairs if name != failed), None)
+            if failure not in self._retired and depth is not None and place not in self.followers:
+                self.followers[place], self._shared_depths[place] = key[depth][0], depth
 
     def _has_ended(self, key: Key) -> bool:
         outcome = self.ordered.get((key, False))
@@ -318,7 +320,9 @@ class History:
             elif entry in forgotten:
                 place, call = _place(entry.key), self.calls.get(entry.name)
                 followers = [*later.get("", ()), *(later.get(call.group, ()) if call else ())]
-                followers += [self.followers[place]] if place in self.followers else []
+                # Code outside the step that has ended cannot have seen the failure.
+                if place in self.followers and self._shared_depths[place] >= len(end.key):
+                    followers.append(self.followers[place])
                 if end.is_batch and (entry.name in raised or entry.kind == CANCELLED):
                     followers = []
                 follower = reactions.get(entry.name) or next((one for one in followers if one != entry.name), None)

@@ -558,3 +558,25 @@ def test_a_step_that_changes_the_sessions_state_beside_another_is_reported() -> 
         await task.ask_async("Continue?")
 
     assert Code.CHANGE_LOST in codes(run_worker(worker, session="chat", session_state=[], answers=YES))
+
+
+def test_an_action_outside_a_step_does_not_follow_a_failure_inside_it() -> None:
+    async def program(task, world):
+        has_failed, has_paid = asyncio.Event(), asyncio.Event()
+
+        async def research() -> None:
+            try:
+                await task.step_async("search", world.service, "search")
+            finally:
+                has_failed.set()
+                await has_paid.wait()
+
+        async def pay() -> None:
+            await has_failed.wait()
+            await world.act(task, "pay")
+            has_paid.set()
+
+        await asyncio.gather(task.step_async("research", research, retries=1), pay())
+
+    run = (world := World()).run(program, retries=0, on_warning="fail")
+    assert (run.error, codes(run), world.done, world.tried) == (None, [], ["pay"], ["search", "search"])
