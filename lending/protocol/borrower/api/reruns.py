@@ -151,7 +151,8 @@ class Reruns(Service):
         tasks = [failed]
         for task in tasks:
             if list_replay_warnings(task):
-                self._steps.put(task, ACCEPTED + task.id, StepResult(b"null", kind="history"), now, out)
+                name = ACCEPTED + (task.cleans_up or task.id)  # the ID that the worker has seen
+                self._steps.put(task, name, StepResult(b"null", kind="history"), now, out)
             if task.subtasks:
                 tasks += self._store.search(Search(parent=task.id, state=TaskState.FAILED), MAX_STEPS)
         return any(map(list_replay_warnings, tasks))

@@ -274,3 +274,16 @@ def test_a_warning_can_be_accepted_for_a_task_that_must_be_submitted_again(accep
     assert ("has been accepted" in row["reason"]) is accepts
     worker.submit(after=after)
     assert (worker.get(agent_contract.ACCEPTED + stopped) is not None) is accepts
+
+
+def test_a_warning_that_has_stopped_a_cleanup_can_be_accepted() -> None:
+    worker = Worker(*sim_of({"beta": (pool(count=3),)}))
+    worker.put(HAS_HANDLERS, b"null")
+    worker.cancel()
+    seen_id = cleanup_run(worker).task
+    report_warning(worker)
+    end(worker, error="stopped", is_permanent=True)
+    ask(worker.sim, "alpha", TaskRetry(tasks=(newest(worker)["id"],), accept_warnings=True))
+    worker.sim.world.run_until(lambda: len(worker.agents.runs) == 3)
+    worker.run = worker.agents.runs[-1]
+    assert worker.get(agent_contract.ACCEPTED + seen_id) is not None
