@@ -66,6 +66,8 @@ KEEP_THEIR_ROWS = {
     "plans": "they are this node's, and follow its tasks",
     "relays": "they belong to the federation",
     "removals": "a lender that is reinstated must still be asked",
+    "gaps": "they are about this node's own takeovers",
+    "lags": "compaction drops those of a former member",
     "shared": "it belongs to the federation",
     "shared-log": "it belongs to the federation",
     "tasks": "they are this node's; `AskedReviews` ends their reviews",
