@@ -8,7 +8,7 @@ from chaos.canaries import Canary
 from chaos.checkers import ALL, OWN_INVARIANTS, Violation
 from chaos.checkers.federation.one_federation import OneFederation
 from chaos.checkers.federation.rollout import SafeRollout
-from chaos.checkers.tasks.hosted import HOSTED_CHECKERS
+from chaos.checkers.workers.hosted import HOSTED_CHECKERS
 from chaos.checkers.workers.shared_tasks import SHARED_CHECKERS
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run

@@ -29,11 +29,11 @@ from chaos.checkers.federation.rollout import SafeRollout, unfinished_rollout
 from chaos.checkers.federation.succession import awaited
 from chaos.checkers.replication.convergence import converged, forked
 from chaos.checkers.tasks.departures import undeleted
-from chaos.checkers.tasks.hosted import HOSTED_CHECKERS, open_requests
 from chaos.checkers.tasks.lending import unfinished
 from chaos.checkers.tasks.moves import moving
 from chaos.checkers.tasks.offers import OffersKnown, outdated_offers
 from chaos.checkers.tasks.takeovers import unsettled
+from chaos.checkers.workers.hosted import HOSTED_CHECKERS, open_requests
 from chaos.checkers.workers.shared_tasks import SHARED_CHECKERS, unrepaired
 from chaos.faults.dispatch import heal, perform
 from chaos.scenarios.actions import AnyAction, Task, Write

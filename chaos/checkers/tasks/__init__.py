@@ -1,1 +1,1 @@
-"""Checks leases and tasks: who runs a task and within which limits, moves, takeovers and hosted agents."""
+"""Checks leases and tasks: who runs a task and within which limits, moves and takeovers."""

@@ -1,1 +1,1 @@
-"""Checks the guarantees of durable agents: steps, once-only actions, answers, messages, sessions and shared tasks."""
+"""Checks durable agents: steps, once-only actions, answers, messages, sessions, shared tasks and hosted agents."""

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from chaos.checkers.base import Checker
-from chaos.checkers.tasks.hosted_records import ALL_TASKS, has_kept_records, is_honest
+from chaos.checkers.workers.hosted_records import ALL_TASKS, has_kept_records, is_honest
 from chaos.checkers.workers.sessions import store_of
 from chaos.simulator.host import Host, Running
 from chaos.simulator.observation import leader

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from chaos.checkers.base import Checker
-from chaos.checkers.tasks.hosted_records import has_kept_records, is_honest
+from chaos.checkers.workers.hosted_records import has_kept_records, is_honest
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from chaos.workloads.refunds import Removal, Turn

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from chaos.checkers.base import Checker
-from chaos.checkers.tasks.hosted_records import ForgottenKeys, has_kept_records, is_honest
-from chaos.checkers.tasks.hosted_reports import TruthfulReports
-from chaos.checkers.tasks.hosted_sessions import ErasedOnRemoval
+from chaos.checkers.workers.hosted_records import ForgottenKeys, has_kept_records, is_honest
+from chaos.checkers.workers.hosted_reports import TruthfulReports
+from chaos.checkers.workers.hosted_sessions import ErasedOnRemoval
 from chaos.faults.forged_work import FORGED
 from chaos.simulator.host import Host, Running
 from chaos.simulator.hosted_traffic import LONGEST_DELAY
