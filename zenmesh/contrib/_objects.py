@@ -46,7 +46,7 @@ _DATA_CLASSES = (
     "langgraph.types.Send",
 )
 _LIBRARIES = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
-_FRAMEWORKS = ("pydantic_ai", "pydantic_graph", "langgraph", "langchain", "zenmesh")
+_FRAMEWORKS = ("pydantic_ai", "pydantic_graph", "langgraph", "langchain", "langchain_core", "zenmesh")
 _own_packages = {"__main__"}
 
 
@@ -57,15 +57,19 @@ class Unstorable(Exception):
 def register_package(function: object) -> None:
     """Treat the package that defines a tool as the program's own, even if it is installed like a library."""
     package = (getattr(function, "__module__", None) or "").partition(".")[0]
-    if not is_framework(package) and package not in sys.stdlib_module_names:
+    if not _is_core(package) and package not in sys.stdlib_module_names:
         _own_packages.add(package)
 
 
 def is_framework(module: str) -> bool:
-    """Return whether a module is zenmesh's or a framework's. A program may have its own package named `agents`."""
+    """Return whether a module is zenmesh's or a framework's. A program may have its own `langchain_tools.py`."""
     package = module.partition(".")[0]
-    is_openai = package == "agents" and "agents.run_context" in sys.modules
-    return is_openai or package in _FRAMEWORKS or package.startswith("langchain_")
+    return _is_core(package) or (package.startswith("langchain_") and not is_own_module(module))
+
+
+def _is_core(package: str) -> bool:
+    """A program that does not use the OpenAI Agents SDK may have its own package named `agents`."""
+    return package in _FRAMEWORKS or (package == "agents" and "agents.run_context" in sys.modules)
 
 
 def is_open(kind: type) -> bool:
@@ -85,7 +89,7 @@ def is_own_module(module: str) -> bool:
 @cache
 def _is_library(module: str) -> bool:
     package, file = module.partition(".")[0], getattr(sys.modules.get(module), "__file__", None) or ""
-    if is_framework(module) or package in sys.stdlib_module_names:
+    if _is_core(package) or package in sys.stdlib_module_names:
         return True
     return file.startswith(_LIBRARIES) or "site-packages" in file or file in _list_installed(tuple(sys.path))
 

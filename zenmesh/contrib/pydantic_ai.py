@@ -204,6 +204,7 @@ async def _call_tool(name: str, params: Any, body: Body) -> object:
         arguments=params.tool_args,
         turn=_identify_turn(context.messages),
         usage=_Usage(context.usage),
+        owner=context.agent if isinstance(params, DynamicToolsetCallToolParams) else None,  # it has no `function`
     )
     options = ToolOptions.from_metadata((params.tool_def if tool is None else tool.tool_def).metadata)
     if not options.once:
