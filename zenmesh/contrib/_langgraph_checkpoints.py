@@ -11,6 +11,7 @@ LangGraph has no hook for this, so `install` wraps methods of `Pregel`. Outside 
 from __future__ import annotations
 
 import itertools
+import re
 import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -25,6 +26,7 @@ from langgraph._internal._constants import CONFIG_KEY_CHECKPOINTER, ERROR, INTER
 from langgraph.checkpoint.base import WRITES_IDX_MAP, BaseCheckpointSaver, CheckpointTuple, get_checkpoint_metadata
 from langgraph.pregel import Pregel
 from langgraph.pregel._checkpoint import put_writes_accepts_task_path
+from langgraph.types import Command
 
 from zenmesh.agent import Task
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
@@ -234,7 +236,7 @@ class _Thread:
             warn(
                 Code.NOT_DURABLE,
                 f"every attempt runs these graph nodes again: {', '.join(map(repr, unstored))}. If one has a side"
-                " effect, put that in a step",
+                ' effect, put that in a step. Otherwise, add it with metadata={"zenmesh": {"repeatable": True}}',
             )
 
     async def catch_up(self, access: _Access) -> None:
@@ -395,12 +397,18 @@ def read_metadata(config: Any) -> dict[str, object]:
     }
 
 
+def _is_interrupt_id(key: object) -> bool:
+    return isinstance(key, str) and bool(re.fullmatch("[0-9a-f]{32}", key))
+
+
 def _add_variables(graph: Any, input: Any, config: Any) -> Any:
     """Return `config` with hashes of what can tell this run from others. A node cannot see its graph's tools."""
     if CURRENT_TASK.get() is None:
         return config
     inherited, state = ensure_config(graph.config, config), read_contents(input)
     state = state if isinstance(state, dict) else {"input": input}
+    if isinstance(input, Command) and isinstance(input.resume, dict) and all(map(_is_interrupt_id, input.resume)):
+        state["resume"] = list(input.resume.values())  # the IDs differ in every attempt
     variables = {f"state.{name}": value for name, value in state.items() if name != "messages"}
     hashes = hash_variables(read_metadata(inherited) | variables | collect_variables(None, {}, graph))
     hashes += inherited["configurable"].get(VARIABLES, "").split()

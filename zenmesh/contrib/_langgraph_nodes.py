@@ -58,5 +58,6 @@ def _follow(node: Any) -> Iterator[None]:
             interrupted[node.id] = responses
             raise
     has_tools = node.config["configurable"]["checkpoint_ns"] in attempt_local(task, note_tool_call, set[object])
-    if node.name != START and not has_tools and len(task._context.names._names) == steps:
+    is_repeatable = node.name == START or node.config["metadata"].get("zenmesh", {}).get("repeatable")
+    if not is_repeatable and not has_tools and len(task._context.names._names) == steps:
         note_unstored_node(node.config, node.name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import inspect
 import itertools
 import sys
 from contextlib import suppress
@@ -12,16 +13,25 @@ from types import SimpleNamespace
 
 import agents
 import httpx
+import pydantic_ai
 import pytest
+from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.runnables import RunnableConfig
 from langchain_core.tools import tool
 from langgraph import func
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.graph import START, MessagesState, StateGraph
+from langgraph.types import Command, interrupt
+from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.toolsets import DynamicToolset
 
-from tests.interop.frameworks.drivers import FRAMEWORKS, LangGraph, Model, OpenAIAgents, Tool, script
+from tests.interop.frameworks.drivers import FRAMEWORKS, LangGraph, Model, OpenAIAgents, PydanticAI, Tool, script
 from zenmesh.agent import Failed, UnknownOutcome, agent
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.contrib import _unrestored, not_stored
+from zenmesh.contrib.langgraph import call_model
 from zenmesh.contrib.openai_agents import durable_tool
+from zenmesh.contrib.pydantic_ai import ZenmeshDurability
 from zenmesh.testing import run_with_crashes_async, run_worker_async
 
 pytestmark = pytest.mark.anyio
@@ -176,6 +186,47 @@ async def test_a_lost_change_is_reported_without_its_data(framework, vendor, nam
     assert (run.result, list_codes(run)) == ([], ["tool_change_lost"])
     assert all(part in run.warnings[0] for part in ("'add'", name, "not_stored"))
     assert "secret" not in repr(run)
+
+
+@pytest.mark.parametrize("is_installed", [False, True])
+async def test_a_program_s_module_may_be_named_like_an_integration(framework, is_installed, tmp_path, monkeypatch):
+    name = f"langchain_shop_{type(framework).__name__}_{is_installed}"
+    (directory := tmp_path / ("site-packages" if is_installed else "source")).mkdir()
+    (directory / f"{name}.py").write_text(f"{VENDOR}\n{inspect.getsource(add)}")
+    monkeypatch.syspath_prepend(directory)
+    shop = importlib.import_module(name)
+
+    async def worker(task):
+        await framework.run(ADD, [Tool(shop.add)], cart := shop.Cart())
+        await task.ask_async("Order?")
+        return cart.items
+
+    run = await run_worker_async(worker, answers=["yes"])
+    assert (run.result, run.warnings) == (["secret"], [])
+
+
+async def test_a_dynamic_toolset_s_changes_to_an_enclosing_function_s_variables_are_restored():
+    async def worker(task):
+        cart = []
+
+        def create_toolset(context):
+            async def add() -> str:
+                cart.append("tea")
+                return "added"
+
+            return pydantic_ai.FunctionToolset([add])
+
+        await pydantic_ai.Agent(
+            FunctionModel(PydanticAI(Model())._respond),
+            name="shop",
+            toolsets=[DynamicToolset(create_toolset, id="cart")],
+            capabilities=[ZenmeshDurability()],
+        ).run(ADD)
+        await task.ask_async("Order?")
+        return cart
+
+    run = await run_worker_async(worker, answers=["yes"])
+    assert (run.result, run.warnings) == (["tea"], [])
 
 
 async def test_changes_inside_clients_and_marked_classes_are_not_reported(framework):
@@ -355,6 +406,46 @@ async def test_a_second_tip_stops_the_task_before_the_model_is_told_that_it_was_
 
     assert "`key`" in str((await run_worker_async(worker, allow=Failed)).error)
     assert [turn for _, _, turn in framework.model.requests] == [0, 1, 0]
+
+
+# approvals in a graph
+
+
+async def ask_until_done(node, **options):
+    """Run a graph of one node, and resume it by the ID of each interrupt, as the manual does."""
+    graph = StateGraph(MessagesState).add_node("review", node, **options).add_edge(START, "review")
+    graph, thread = graph.compile(InMemorySaver()), {"configurable": {"thread_id": "customer"}}
+    result, task, number = await graph.ainvoke({"messages": []}, thread), CURRENT_TASK.get(), 0
+    while requests := result.get("__interrupt__"):
+        number += 1
+        answer = await task.ask_async(requests[0].value, answer_type=bool, name=f"approval {number}")
+        result = await graph.ainvoke(Command(resume={requests[0].id: answer}), thread)
+
+
+async def test_a_graph_that_drafts_again_after_each_rejection_is_not_reported():
+    writer = GenericFakeChatModel(messages=(f"draft {number}" for number in itertools.count()))
+
+    async def review(state):
+        while not interrupt((await call_model(writer, "Draft.")).text):
+            pass
+
+    run = await run_worker_async(lambda task: ask_until_done(review), answers=[False, False, False, True])
+    assert (run.questions, run.warnings) == (["draft 0", "draft 1", "draft 2", "draft 3"], [])
+
+
+@pytest.mark.parametrize("is_repeatable", [False, True])
+async def test_a_node_without_a_step_stops_the_task_unless_it_is_repeatable(is_repeatable):
+    def review(state):
+        interrupt("Allow?")
+
+    @agent(on_warning="fail")
+    async def worker(task):
+        await ask_until_done(review, metadata={"zenmesh": {"repeatable": True}} if is_repeatable else None)
+        return await task.ask_async("Close?", answer_type=bool)
+
+    run = await run_worker_async(worker, answers=[True, True], allow=Failed)
+    assert (run.result, list_codes(run)) == ((True, []) if is_repeatable else (None, ["not_durable"]))
+    assert all('"repeatable"' in text for text in run.warnings)
 
 
 # once-only tools
