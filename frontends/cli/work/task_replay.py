@@ -135,12 +135,12 @@ def replay(
 def _read_pools(option: str | None, credentials: str | None) -> tuple[Sequence[Pool], Sandbox]:
     """Return the pools of a local node, and a sandbox that hides the node's secrets."""
     from bootstrap.daemon.pools import sandbox_of
-    from bootstrap.daemon.pools_file import with_declared
+    from bootstrap.daemon.pools_file import config_with_all_pools
     from lending.sandbox.sandbox import find_sandbox
 
     if credentials or not is_home(option):
         return (), find_sandbox(*([Path(credentials).resolve()] if credentials else []))
-    config = with_declared((home := home_of(option)).config())
+    config = config_with_all_pools(home := home_of(option))
     return config.agents, sandbox_of(home, config)
 
 

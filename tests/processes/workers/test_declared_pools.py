@@ -99,6 +99,8 @@ def test_rollout_broken_images_and_rollback(billing: Container, tmp_path: Path) 
         for task in tasks:
             task.wait_for_question(timeout=60)
 
+        assert "3 tasks" in billing.cli("task", "replay", "refund", "--open").out
+
         billing.restart("v2")
         first.answer(value="yes")
         assert first.result(60) == "v2"
