@@ -27,6 +27,7 @@ from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.borrower.records.attempt import Attempt
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import ENDED, Task
+from lending.protocol.borrower.sessions.superseded import erase_copies
 from lending.protocol.commands.task_commands import MAX_WAIT_S, Id, TaskRemove, TaskState
 from lending.protocol.copies.requests import HERE, DeletionRequests, Request
 from lending.protocol.copies.subject_tasks import find_removable
@@ -273,6 +274,7 @@ class Removals(Service):
             tasks = list({task.id: task for task in tasks}.values())
             self._keep_costs(tasks, now)
             keep_resolved(self._store, tasks, now)
+            removal.warnings += erase_copies(self._store, tasks, now, out)
             requests = list(self._requests_for(removal, tasks, now)) if tasks or damaged else []
         except StoreError as error:
             self._fail(removal, str(error), now, out)

@@ -52,6 +52,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     shows_error: bool = False  # the agent's own code raised the task's error, so a caller may read it
     owner: bytes = b""  # at the caller of a hosted agent: the ID of the swarm that has the task's current run
     has_superseded: bool = False  # not a setting: it has a record of `sessions/superseded.py`
+    superseded_by: str = ""  # not a setting: the ID of the first task whose record has a copy of its input
 
 
 NO_TERMS = Terms()

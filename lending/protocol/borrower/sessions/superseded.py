@@ -1,12 +1,13 @@
 """Passes the inputs of the tasks that `if_busy="cancel"` has cancelled to the task that replaced them.
 
 The inputs are copied to one record of the new task, together with those that the cancelled tasks had inherited. Like
-a step, that record is replicated, reused by a retry and erased with the task.
+a step, that record is replicated, reused by a retry and erased with the task. Removing a cancelled task also
+erases the records that contain its input.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Annotated
 
 from msgspec import Meta, Struct, json, msgpack
@@ -59,6 +60,38 @@ def write_superseded(store: TaskStore, task: Task, turns: Superseded, now: Insta
         turns = None
     task.terms = replace(task.terms, has_superseded=True)
     store.save(task, now)
+    for turn in turns or ():
+        known = store.with_key(turn.key)
+        if known is not None and not known.terms.superseded_by and (whole := store.whole(known)) is not None:
+            whole.terms = replace(whole.terms, superseded_by=task.id)
+            store.save(whole, now)
+    _save_record(store, task, turns, now, out)
+
+
+def erase_copies(store: TaskStore, removed: Sequence[Task], now: Instant, out: Outbox) -> list[str]:
+    """Erase the records that contain the inputs of these tasks, and return warnings. Raises StoreError.
+
+    An unfinished task keeps its record, because its next attempt must read the same inputs.
+    """
+    seen, warnings = {task.id for task in removed}, []
+    ids = [task.terms.superseded_by for task in removed]
+    for id_ in ids:  # the list grows, because each task passes its record on
+        if not id_ or id_ in seen or (task := store.get(id_)) is None:
+            continue
+        seen.add(id_)
+        latest = store.with_key(task.key) or task  # a retry shares the record
+        ids += (task.terms.superseded_by, latest.terms.superseded_by)
+        if not read_superseded(store, task):
+            continue
+        if latest.ended:
+            _save_record(store, task, None, now, out)
+        else:
+            why = f"task {latest.id[:8]} has superseded a removed task, and keeps a copy of its input"
+            warnings.append(f"{why}: remove it too when it has ended")
+    return warnings
+
+
+def _save_record(store: TaskStore, task: Task, turns: Superseded, now: Instant, out: Outbox) -> None:
     step = StoredStep(StepResult(msgpack.encode(turns), kind="session"), 0, 0)
     store.save_effect(Effect(task_key=task.key, key=_key(task), run="", number=0, done=True, step=step), now, out)
 

@@ -221,6 +221,26 @@ def test_a_task_reads_the_inputs_that_it_has_superseded_also_in_a_retry() -> Non
     assert (chat.follow(), chat.get(SUPERSEDED)) == ("next", b"[]")
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_removing_a_superseded_task_erases_the_copies_of_its_input(has_ended: bool) -> None:
+    chat = start(input=b'"secret"', user="ann")
+    replaced = chat.queue("replaced", input=b'"b"', if_busy="cancel")
+    last = chat.queue("last", if_busy="cancel")
+    assert chat.follow() == "last"
+    if has_ended:
+        chat.end(error="the model is down")
+    warnings = " ".join(ask(chat.sim, "alpha", TaskRemove(user="ann"))["warnings"])
+    assert (f"task {last['id'][:8]} has superseded" in warnings) is not has_ended
+    chat.sim.restart("alpha")
+    if has_ended:
+        ask(chat.sim, "alpha", TaskRetry(tasks=(last["id"],)))
+        assert chat.follow() == "last"
+    assert json.loads(chat.get(SUPERSEDED)) == (None if has_ended else ["secret", "b"])
+    chat.end(b"1")
+    ask(chat.sim, "alpha", TaskRetry(tasks=(replaced["id"],)))
+    assert (chat.follow(), chat.get(SUPERSEDED)) == ("replaced", b"null")
+
+
 @pytest.mark.parametrize("data", [b"\xff", b"x" * MAX_SUPERSEDED_BYTES], ids=["binary", "large"])
 def test_an_unavailable_superseded_input_makes_the_whole_list_unavailable(data: bytes) -> None:
     chat = start()
