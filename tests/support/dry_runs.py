@@ -11,7 +11,6 @@ from unittest import mock
 
 from zenmesh.agent import Agent
 from zenmesh.agent.dry_run.run import TaskReplay, dry_run
-from zenmesh.agent.dry_run.stored_task import StoredTask
 from zenmesh.testing import attempts
 from zenmesh.testing.reused_loop import reused_loop
 
@@ -55,14 +54,14 @@ def describe(execution: attempts.Execution, **fields: object) -> dict:
     ]
     id_, submission = execution.run.task_id, execution.submission
     task = {"id": id_, "state": "QUEUED", "key": submission.key, "idempotency_key": id_, "caller": "test"}
-    task |= dict.fromkeys(("user", "session", "session_state", "unavailable"))
+    task |= dict.fromkeys(("user", "session", "session_state", "superseded", "unavailable"))
     task |= dict.fromkeys(("is_request", "is_uncertain"), False)
     return {**task, "input": submission.input, "waits": [], "steps": steps, **fields}
 
 
 def predict(execution: attempts.Execution, worker: Agent, **fields: object) -> TaskReplay:
     with reused_loop() as loop:
-        return dry_run(worker, StoredTask(describe(execution, **fields), as_retry=True), loop, is_hosted=False)
+        return dry_run(worker, describe(execution, **fields), loop, as_retry=True, is_hosted=False)
 
 
 def deploy(execution: attempts.Execution, worker: Agent) -> RealAttempt:

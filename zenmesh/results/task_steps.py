@@ -54,6 +54,8 @@ class TaskSteps(TypedDict):
     """The name of the task's session; null if it has none."""
     session_state: str | None
     """The state that the task starts from, as JSON text; null without a session, and after the first page."""
+    superseded: str | None
+    """The value of `task.session.superseded`, as JSON text; null without a session, and after the first page."""
     input: str | None
     """The input, in base64; null if it must be read with `task/input`, and after the first page."""
     json: bool

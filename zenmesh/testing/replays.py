@@ -7,7 +7,6 @@ import asyncio
 from zenmesh.agent import Agent, agent
 from zenmesh.agent.common.waiting import running_trio
 from zenmesh.agent.dry_run.run import TaskReplay, dry_run
-from zenmesh.agent.dry_run.stored_task import StoredTask
 from zenmesh.client.stored_steps import read_stored_task
 from zenmesh.client.task import Task
 from zenmesh.errors import UsageError
@@ -40,6 +39,6 @@ def replay_task(worker: Worker, task: Task, *, retry: bool = False, hosted: bool
         worker = agent()(worker)
     elif not isinstance(worker, Agent):
         raise UsageError(f'expected a function, an Agent or "module:function", got {worker!r}')
-    stored = StoredTask(read_stored_task(task._session, task.id), as_retry=retry)
+    stored = read_stored_task(task._session, task.id)
     with as_on_a_node(None), reused_loop() as loop:
-        return dry_run(worker, stored, loop, is_hosted=hosted)
+        return dry_run(worker, stored, loop, as_retry=retry, is_hosted=hosted)

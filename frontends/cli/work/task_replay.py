@@ -201,7 +201,7 @@ def _describe(row: ReplayedTask) -> Iterator[str]:
     detail = row["reason"] or "; ".join(row["next"])
     yield f"{_HEADINGS[row['outcome']]}{': ' * bool(detail)}{detail}"
     yield from (f"  warning: {text}" for text in row["warnings"] if text not in row["reason"])
-    if row["unreached"]:
+    if row["unreached"] and row["outcome"] != "fails":
         names = ", ".join(map(repr, row["unreached"][:MAX_NAMED])) + ", ..." * bool(row["unreached"][MAX_NAMED:])
         yield f"  not reached: {names}. If the new code has renamed or removed them, the task may still fail"
 

@@ -24,6 +24,7 @@ def pay(path, key):
 
 async def order(task):
     given = task.idempotency_key("pay"), task.key, task.caller, task.user, task.session and task.session.state
+    assert not (task.session and task.session.superseded)
     await task.step_async("pay", pay, task.input, given, once=True)
     return 1 / await task.ask_async("How many?", answer_type=int)
 """

@@ -17,16 +17,19 @@ from zenmesh.agent.common.waiting import Changes, Runner
 from zenmesh.agent.dry_run.stored_task import StoredTask
 from zenmesh.agent.process.connection import encode_message
 from zenmesh.agent.task import Task
-from zenmesh.agent_contract import MESSAGE, SESSION_STATE, TIMER, is_reserved
+from zenmesh.agent_contract import MESSAGE, SESSION_STATE, SUPERSEDED, TIMER, is_reserved
 
 _LONGEST_SLEEP_S = 0.01
 _MAX_SLEEPS = 100  # between two requests. The function is then taken to be polling something
 
 
 class DryNode:
-    """Replaces a worker's connection to its node, for one attempt."""
+    """Replaces a worker's connection to its node, for one attempt.
 
-    def __init__(self, stored: StoredTask, directory: Path, *, is_hosted: bool) -> None:
+    With `tries_renames`, a new step receives the result of a stored step that the function has skipped so far.
+    """
+
+    def __init__(self, stored: StoredTask, directory: Path, *, is_hosted: bool, tries_renames: bool) -> None:
         self.changes = Changes()
         self.stored = stored
         # `changes` guards the fields below.
@@ -36,6 +39,8 @@ class DryNode:
         self.requests = 0
         self.awaited: set[str] = set()  # the questions, timers and messages that the function has looked for
         self.actions: list[str] = []  # the keys of the once-only actions that it has asked for
+        self.renamed: dict[str, str] = {}  # the new step that has received the result of each stored one
+        self._tries_renames = tries_renames
         self._answers: deque[Answer] = deque()
         data = stored.data
         message = {name: data[name] for name in ("key", "idempotency_key", "caller", "user", "session", "input")}
@@ -50,6 +55,13 @@ class DryNode:
     def is_waking(self) -> bool:
         """Whether one of the task's own waits is about to end."""
         return self.sleepers > 0 or any(signal._is_set for signal in list(self.task._attempt._signals))
+
+    def list_skipped(self) -> list[str]:
+        """Return the ordinary steps that preceded a question or a message, unless asked for or replaced."""
+        replay = self.task._context.replay
+        preceding = (name for names in replay.history.preceding.values() for name in names)
+        unasked = (name for name in preceding if name not in replay.checks.asked and name not in self.renamed)
+        return [name for name in unasked if (False, name) in self.stored.steps and not is_reserved(name)]
 
     def send(self, op: str, **members: object) -> None:
         """Handle a message of the JSON-lines contract."""
@@ -96,12 +108,16 @@ class DryNode:
 
     def _answer_step(self, op: str, message: dict[str, Any]) -> Answer | None:
         stored, name = self.stored, message["name"]
-        if name == SESSION_STATE:
-            value = json.loads(stored.data["session_state"] or "null")
+        if name in (SESSION_STATE, SUPERSEDED):
+            value = json.loads(stored.data["session_state" if name == SESSION_STATE else "superseded"] or "null")
             return {"found": True, "value": value, "index": stored.count, "count": stored.count}
         answer = stored.find(message.get("once", False), name)
         if answer.get("found") or "error" in answer:
             return answer
+        is_new_step = op == "get_step" and not (message.get("once") or is_reserved(name) or name in stored.waits)
+        if self._tries_renames and is_new_step and (skipped := self.list_skipped()):
+            self.renamed[skipped[0]] = name
+            return stored.find(False, skipped[0])
         if op == "put_step" and is_reserved(name):
             stored.put(name, message["value"], failed=message.get("failed", False))
         elif op == "call":

@@ -54,12 +54,45 @@ class TaskReplay:
     """The exception that would fail the task, with its traceback."""
 
 
-def dry_run(agent: Agent, stored: StoredTask, loop: asyncio.AbstractEventLoop, *, is_hosted: bool) -> TaskReplay:
-    """Replay a task. `loop` runs an async function, unless the agent uses trio."""
-    if reason := stored.data["unavailable"]:
+def dry_run(
+    agent: Agent, data: dict[str, Any], loop: asyncio.AbstractEventLoop, *, as_retry: bool, is_hosted: bool
+) -> TaskReplay:
+    """Replay a task. If a new step hides an answer's earlier steps, find out whether it was added or renamed."""
+    if reason := data["unavailable"]:
         return TaskReplay(outcome="unchecked", reason=reason)
+    found, node = _replay(agent, StoredTask(data, as_retry=as_retry), loop, is_hosted, tries_renames=False)
+    if found.outcome != "continues" or not (node.has_new_work and node.list_skipped()):
+        return found
+    second, node = _replay(agent, StoredTask(data, as_retry=as_retry), loop, is_hosted, tries_renames=True)
+    stale = (one for one in second.warnings if one.code == Code.STALE_ANSWER and one not in found.warnings)
+    if (warning := next(stale, None) or _predict_stale_answer(node)) is not None:
+        found.warnings.append(warning)
+        if (warnings := node.task._context.replay.warnings).are_fatal:
+            found.outcome, found.error = "fails", warnings.failure or Failed(warning, retry=False)
+            found.reason = str(found.error)
+    return found
+
+
+def _predict_stale_answer(node: DryNode) -> Coded | None:
+    """Return the warning for an open question that the function has reached without a step that it has replaced."""
+    replay = node.task._context.replay
+    for wait in sorted(node.awaited & node.stored.waits.keys()):
+        for old in replay.history.preceding.get(wait, ()):
+            if old in node.renamed and old not in replay.checks.asked:
+                text = (
+                    f"step {node.renamed[old]!r} has replaced step {old!r}, so the awaited answer or message may"
+                    " refer to other data. Keep the old name until the waiting tasks have ended"
+                )
+                return Coded(Code.STALE_ANSWER, text)
+    return None
+
+
+def _replay(
+    agent: Agent, stored: StoredTask, loop: asyncio.AbstractEventLoop, is_hosted: bool, *, tries_renames: bool
+) -> tuple[TaskReplay, DryNode]:
+    """Replay a task up to its first new step. `loop` runs an async function, unless the agent uses trio."""
     with tempfile.TemporaryDirectory(prefix="zenmesh-replay-") as directory:
-        node = DryNode(stored, Path(directory), is_hosted=is_hosted or agent.is_hosted)
+        node = DryNode(stored, Path(directory), is_hosted=is_hosted or agent.is_hosted, tries_renames=tries_renames)
         task, replay, found = node.task, node.task._context.replay, TaskReplay(outcome="finishes")
         ignored, ended = {one.ident or 0 for one in threading.enumerate()}, threading.Event()
         watcher = threading.Thread(target=_watch, args=(node, ignored - {threading.get_ident()}, ended), daemon=True)
@@ -84,7 +117,7 @@ def dry_run(agent: Agent, stored: StoredTask, loop: asyncio.AbstractEventLoop, *
     repeats = [*(str(one) for one in found.warnings if one.code in _REPEATING), *_find_replaced_action(node)]
     if repeats and found.outcome != "fails":
         found.outcome, found.reason = "repeats", repeats[0]
-    return found
+    return found, node
 
 
 def _call(task: Task, work: Callable[[Task], object], loop: asyncio.AbstractEventLoop | None) -> object:
@@ -161,7 +194,7 @@ def serve(agent: Agent) -> None:
     output.write(b'{"op": "ready"}\n')
     output.flush()
     for data in map(json.loads, lines):
-        found = dry_run(agent, StoredTask(data, as_retry=True), loop, is_hosted=data["is_hosted"])
+        found = dry_run(agent, data, loop, as_retry=True, is_hosted=data["is_hosted"])
         fields = {name: getattr(found, name) for name in ("outcome", "reason", "next", "unreached", "warnings")}
         fields["warning_codes"] = [one.code for one in found.warnings]
         output.write(encode_message("replayed", fields) + b"\n")

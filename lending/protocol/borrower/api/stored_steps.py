@@ -12,6 +12,7 @@ from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import HOSTED_CHOICE, Effect, Task
 from lending.protocol.borrower.sessions.records import SessionRecords
+from lending.protocol.borrower.sessions.superseded import superseded_inputs
 from lending.protocol.commands.task_commands import Id
 from lending.protocol.effects.agent_io import StepResult
 from lending.protocol.effects.archive_io import STEP_PREFIX
@@ -72,6 +73,7 @@ class StoredSteps(Service):
         caller, key = (SwarmId(terms.caller), terms.request.key) if terms.request else (own, task.key)
         namespace = self._fleet_namespace() if caller == FLEET_SWARM else caller
         state = self._read_state(task) if terms.session and is_first else b""
+        superseded = superseded_inputs(self._store, task) if terms.session and is_first else b""
         steps, cursor = self._read_page(task, asked.after or "")
         waits = [one for one in self._questions.of(task.id) if one.task == task.id]
         result: results.TaskSteps = {
@@ -83,6 +85,7 @@ class StoredSteps(Service):
             "user": terms.user or None,
             "session": terms.session or None,
             "session_state": state.decode(errors="replace") if state else None,
+            "superseded": superseded.decode(errors="replace") or None,
             "input": b64encode(task.input).decode() if is_first and not task.input_files else None,
             "json": not task.raw,
             "is_request": terms.request is not None,

@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from tests.support.dry_runs import check_agreement, predict, suspend
+from tests.support.dry_runs import check_agreement, deploy, predict, suspend
 from tests.support.generated_workers import (
     ANY_LOOP,
     ASYNCIO,
@@ -128,6 +128,28 @@ def test_a_renamed_step_before_an_open_question_is_listed() -> None:
 
     found = predict(suspend(build("draft")), build("write"), waits=[{"name": "send", "arguments": ""}])
     assert (found.next, found.unreached) == (["run step 'write'"], ["draft"])
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+@pytest.mark.parametrize("on_warning", ["warn", "fail"])
+@pytest.mark.parametrize("names", [["write"], ["check", "draft"], ["draft", "check"]], ids=" ".join)
+def test_a_renamed_step_is_told_from_an_added_one(names: list[str], on_warning: str, is_answered: bool) -> None:
+    def build(names: list[str], function):
+        def worker(task):
+            return [*(task.step(name, function) for name in names), task.ask("Send?", name="send")]
+
+        return agent(on_warning=on_warning)(worker)
+
+    execution = suspend(build(["draft"], str))
+    answer = execution.steps[False, "send"] if is_answered else execution.steps.pop((False, "send"))
+    waits = [] if is_answered else [{"name": "send", "arguments": answer["arguments"]}]
+    found = predict(execution, build(names, forbidden), waits=waits)
+    execution.steps[False, "send"] = answer
+    real, is_renamed = deploy(execution, build(names, str)), "draft" not in names
+    assert (
+        [one.code for one in found.warnings] == ["stale_answer"] * is_renamed == ["stale_answer"] * len(real.warnings)
+    )
+    assert (found.outcome == "fails") == (is_renamed and on_warning == "fail") == (real.error is not None)
 
 
 @pytest.mark.parametrize("once", [False, True])
