@@ -99,7 +99,7 @@ def test_rollout_broken_images_and_rollback(billing: Container, tmp_path: Path) 
         for task in tasks:
             task.wait_for_question(timeout=60)
 
-        assert "3 tasks" in billing.cli("task", "replay", "refund", "--open").out
+        assert billing.cli("task", "replay", "refund", "--open").out.count("continues") == len(tasks)
 
         billing.restart("v2")
         first.answer(value="yes")
