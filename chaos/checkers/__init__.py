@@ -3,8 +3,8 @@
     replication/   the replicated logs and published messages
     consensus/     PBFT and governance
     federation/    failover, fleets, rollouts, penalties and resource limits
-    tasks/         leases, tasks, moves, takeovers and hosted agents
-    workers/       steps, once-only actions, answers, messages, sessions and shared tasks
+    tasks/         leases, tasks, moves and takeovers
+    workers/       steps, once-only actions, answers, messages, sessions, shared tasks and hosted agents
     coding/        conversations, steering, change requests and reviews
 
 A checker inspects the nodes' state and output, never their status reports. `base` defines the hooks of a checker, and

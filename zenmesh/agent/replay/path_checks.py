@@ -33,6 +33,7 @@ class PathChecks:
         self._calls: dict[Scope, dict[str, dict[str, None]]] = {}  # the same for calls, by scope and group
         self._has_state = False
         self._saved = ""  # see `Entry.saved`
+        self._resumed_from = ""  # its first value in this attempt
         self._extended: set[str] = set()  # the groups in which the function has made a new call
         self._received: set[str] = set()
         self._cancelled: set[str] = set()
@@ -76,6 +77,7 @@ class PathChecks:
         if digest != self._saved and self._has_state:
             self._expect_calls(self._history.calls_by_save.get(digest, ()))
         self._saved = digest
+        self._resumed_from = self._resumed_from or digest
 
     def note_asked(self, key: Key, group: str) -> None:
         self.asked.add(name := key[-1][0])
@@ -169,6 +171,16 @@ class PathChecks:
         if not self._warnings.has_stopped:
             self._extended.add(group)
             self._store.note(Entry(history.CALLED, key, handling, group=group, after=self.last, saved=self._saved))
+
+    def check_number(self, name: str) -> None:
+        """Report an unnamed call that has the number of one before the save, since numbering has started again."""
+        is_resuming = self._has_state and self._saved and self._saved == self._resumed_from
+        if is_resuming and (call := self._history.calls.get(name)) is not None and call.saved != self._saved:
+            text = (
+                f"a {call.group} has received the result of an identical one from before the last `task.save`. Pass"
+                " `name=`, with a different name for each call that must run"
+            )
+            self._warn(Code.OUTCOME_CHANGED, text)
 
     def _report_call(self, group: str, replaced: str, *, is_lasting: bool = False) -> None:
         self._warn(Code.CALL_REPLACED, _describe_call(group, replaced), is_lasting=is_lasting)

@@ -90,6 +90,10 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
             stored = await context.replay.run(name, runner, work)
         except TaskFailed as error:  # the name stays reserved, so that the same call starts a new subtask
             failure = error
+    if call.name is None:
+        context.replay.checks.check_number(name)
+        if context.replay.warnings.has_stopped:
+            context.attempt.check()
     if failure is not None:
         raise failure
     check_same(name, stored, "call", arguments)

@@ -135,6 +135,15 @@ async def time_in_a_call_after_a_save(task, world):
         task.save(number + 1)
 
 
+async def identical_calls_with_saves(task, world):
+    for number in range(task.saved or 0, 2):
+        if number:
+            await task.ask_async("Pay again?")
+        await task.call("pay", "rent")
+        task.save(number + 1)
+    await world.act(task, "confirm")
+
+
 async def discount(task, world):
     await task.step_async("discount", lambda order: order.update(usd=90), order := {"usd": 100})
     await task.ask_async("Charge?")
@@ -199,6 +208,7 @@ MISTAKES = {
     time_in_a_call: (Code.CALL_REPLACED, ["pay", "pay"], ["pay"]),
     time_in_a_call_before_a_retry: (Code.CALL_REPLACED, ["pay", "pay"], ["pay"]),
     time_in_an_action_before_a_retry: (Code.ACTION_SKIPPED, ["pay", "pay"], ["pay"]),
+    identical_calls_with_saves: (Code.OUTCOME_CHANGED, ["pay", "confirm"], ["pay"]),
     new_draft: (Code.STALE_ANSWER, ["1"], []),
     rollback: (Code.FAILURE_RETRIED, ["book", "undo", "confirm"], ["book", "undo"]),
     rollback_after_a_task_group: (Code.FAILURE_RETRIED, ["book", "undo", "confirm"], ["book", "undo"]),
