@@ -13,7 +13,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from bootstrap.daemon.worker_code import FUNCTION_AGENT
 from bootstrap.home.config import Config, check_field, read_fields
 from bootstrap.home.home import Home
 from bootstrap.home.running_settings import running_setting
@@ -44,6 +43,8 @@ def read_pools_file(path: str) -> tuple[Pool, ...]:
 
 def _expand(table: dict[str, Any], directory: Path) -> dict[str, Any]:
     """Return a table with only the fields that config.toml accepts."""
+    from bootstrap.daemon.worker_code import FUNCTION_AGENT  # lazy import: it loads trio, which most commands avoid
+
     place, table = f"agents[{table.get('type', '')}]", dict(table)
     if table.get("type") == CHECKER:
         raise ConfigError("agents.type", CHECKER, "this pool runs your own checks: configure it in config.toml")
