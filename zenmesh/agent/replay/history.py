@@ -62,6 +62,7 @@ class Entry:
     is_concurrent: bool = False  # another step was in progress
     overtakes: bool = False  # it blocked the event loop, so it was delivered before the outcomes that were waiting
     group: str = ""  # describes the calls that can take each other's place, such as those to one agent type
+    arguments: str = ""  # a hash of a named call's input
     after: str = ""  # the step whose outcome preceded this call or once-only step
     saved: str = ""  # a hash of the saved value that the function had read or written last before this call
     warning: dict[str, Any] | None = None  # see `warnings.py`
@@ -131,6 +132,7 @@ class History:
         self.followers: dict[Place, str] = {}
         self.once_only: set[str] = set()  # a replay may skip their starts, together with an enclosing step
         self.calls: dict[str, Entry] = {}  # of all tries
+        self.call_arguments: dict[Key, str] = {}  # `Entry.arguments` of the current try's calls
         self.calls_by_save: dict[str, list[Entry]] = {}  # the same, by `Entry.saved`
         self.after: dict[str, str] = {}  # `Entry.after`, by step
         self.deferred: set[str] = set()  # the calls and once-only steps after a failure that a retry is meant to fix
@@ -205,6 +207,7 @@ class History:
     def _add_note(self, entry: Entry) -> None:
         if entry.kind == CALLED:
             self.calls[entry.name], self.after[entry.name] = entry, entry.after
+            self.call_arguments[entry.key] = entry.arguments
             self.calls_by_save.setdefault(entry.saved, []).append(entry)
             self._enter(entry)
         elif entry.kind == ASKED:
@@ -279,6 +282,8 @@ class History:
             forgotten = {one for one in entries if one.is_failure and one not in kept and one not in self._retired}
             forgotten.update(one for one in entries if one.kind == UNSTORED and one.name in end.raised)
             self._note_forgotten(entries, forgotten, end)
+        if not scope:
+            self.call_arguments.clear()
         if not scope and end.kind != RESUMED:
             self.failed_tries += 1
             self.completed_earlier |= self.started.keys() & _expected_again(entries, end)

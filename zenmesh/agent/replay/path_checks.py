@@ -161,16 +161,20 @@ class PathChecks:
             code = Code.CALL_REPLACED if replaced in self._history.calls else Code.ACTION_SKIPPED
             self._warn(code, f"{text}. {_DECIDE_IN_STEPS}")
 
-    def record_call(self, key: Key, group: str, handling: list[str]) -> None:
+    def record_call(self, key: Key, group: str, arguments: str, handling: list[str]) -> None:
         """Check and record a call that is about to start."""
         if key[-1][0] in self._history.calls:
+            if self._history.call_arguments.get(key, "") not in ("", arguments):  # it starts a second subtask
+                self._report_call(group, key[-1][0])
             return
         if (replaced := self.find_replaced(key, group)) is not None:
             del self._calls[scope_of(key)][group][replaced]
             self._report_call(group, replaced)
         if not self._warnings.has_stopped:
             self._extended.add(group)
-            self._store.note(Entry(history.CALLED, key, handling, group=group, after=self.last, saved=self._saved))
+            after, saved = self.last, self._saved
+            entry = Entry(history.CALLED, key, handling, group=group, arguments=arguments, after=after, saved=saved)
+            self._store.note(entry)
 
     def check_number(self, name: str) -> None:
         """Report an unnamed call that has the number of one before the save, since numbering has started again."""

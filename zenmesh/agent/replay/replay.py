@@ -58,6 +58,7 @@ class Work:
     answer: str = ""  # describes the answer or the message that it waits for
     group: str = ""  # see `Entry`
     paths: str = ""  # see `Entry`
+    arguments: str = ""  # see `Entry`
     # Describe and repeat what a failed step has left behind in its attempt, since a replay does not run it.
     describe_traces: Callable[[], dict[str, Any]] = dict
     restore_traces: Callable[[dict[str, Any]], None] = lambda traces: None
@@ -320,7 +321,7 @@ class Replay:
             if (work.group or start is not None) and not self._is_in_thread(turn):  # threads start in any order
                 checks.check_other_action(turn.key, work.group)
             if work.group and not turn.may_be_nested:
-                checks.record_call(turn.key, work.group, handling)
+                checks.record_call(turn.key, work.group, work.arguments, handling)
             if work.answer:
                 checks.record_wait(turn.key)
             self._attempt.check()

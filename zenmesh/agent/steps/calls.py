@@ -86,6 +86,7 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
         subtask = _Subtask(context, name, call.type, arguments, runner)
         perform, group = partial(subtask.run, details), f"{CALL_GROUP}{call.type!r}"
         work = Work(look_up=subtask.look_up, perform=perform, check=subtask.check, group=group)
+        work.arguments = arguments if call.name else ""  # a default name already depends on the input
         try:
             stored = await context.replay.run(name, runner, work)
         except TaskFailed as error:  # the name stays reserved, so that the same call starts a new subtask
