@@ -159,27 +159,44 @@ def _watch(node: DryNode, ignored: set[int], ended: threading.Event) -> None:
 
 
 def _list_unreached(node: DryNode) -> list[str]:
-    """Return the steps that cause a warning if the real attempt does not ask for them later."""
+    """Return the steps and actions that the real attempt must still ask for, unless a stored step contains them."""
     replay = node.task._context.replay
     preceding = (step for wait in node.stored.waits for step in replay.history.preceding.get(wait, ()))
     unasked = [step for step in preceding if step not in replay.checks.asked and not is_reserved(step)]
-    return list(dict.fromkeys([*replay.checks.unasked_actions, *unasked]))
+    actions = _list_skipped_actions(node) if node.has_new_work else []
+    return list(dict.fromkeys([*replay.checks.unasked_actions, *actions, *unasked]))
 
 
 def _find_replaced_action(node: DryNode) -> list[str]:
     """Detect the repetitions for which a real attempt gets no warning, such as a renamed `Task.once`."""
-    stored, history = node.stored, node.task._context.replay.history
+    stored = node.stored
     for name in node.next:
         if name in stored.actions and name not in node.actions and (False, name) not in stored.steps:
             return [f"step {name!r} would run again, because it is no longer once-only"]
         if name not in stored.actions and name in node.actions and (False, name) in stored.steps:
             return [f"step {name!r} would run again, because it has become once-only"]
     new = [key for key in node.actions if key not in stored.actions and key in node.next]
-    skipped = sorted(stored.actions.keys() - node.actions - history.once_only)
-    skipped = [key for key in skipped if (True, key) not in stored.steps]
-    if not (new and skipped and stored.waits and node.awaited.isdisjoint(stored.waits)):
+    if not (new and (skipped := _list_skipped_actions(node)) and _has_diverged(node)):
         return []
     return [f"it skips the once-only action {skipped[0]!r}, which an earlier attempt started, and starts {new[0]!r}"]
+
+
+def _list_skipped_actions(node: DryNode) -> list[str]:
+    """Return the stored keys of `Task.once` that the function has not asked for. The history does not have them."""
+    skipped = node.stored.actions.keys() - node.actions - node.task._context.replay.history.once_only
+    return sorted(key for key in skipped if (True, key) not in node.stored.steps)
+
+
+def _has_diverged(node: DryNode) -> bool:
+    """Return False if a skipped action may only be inside a step that the replay had no need to run."""
+    replay, waits = node.task._context.replay, node.stored.waits
+    calls = {name for name, call in replay.history.calls.items() if len(call.key) == 1}
+    steps = {name for name in replay.checks.asked if name not in node.actions or name in replay.history.once_only}
+    # A step is stored after those inside it, so no step that was found contains the last one.
+    stored = (name for once, name in node.stored.steps if not (once or is_reserved(name)))
+    last = sorted(stored, key=lambda name: node.stored.steps[False, name]["index"])[-1:]
+    has_missed_wait = bool(waits) and node.awaited.isdisjoint(waits)
+    return has_missed_wait or not steps or not replay.checks.asked.issuperset([*calls, *last])
 
 
 def _describe_error(error: BaseException, task: Task) -> str:

@@ -119,7 +119,7 @@ def test_an_edit_is_found_before_the_answer(mail: str, amount: int, text: str, o
 
 def test_a_new_step_hides_the_once_only_steps_after_it() -> None:
     found = predict(suspend(agent()(order)), agent()(lambda task: task.step("check", forbidden)))
-    assert (found.outcome, found.next, found.unreached) == ("continues", ["run step 'check'"], ["pay"])
+    assert (found.outcome, found.next, found.unreached) == ("continues", ["run step 'check'"], ["pay", "mail"])
 
 
 def test_a_renamed_step_before_an_open_question_is_listed() -> None:
@@ -175,7 +175,57 @@ def test_a_slow_branch_is_not_taken_for_a_skipped_one(delay) -> None:
             await delay(task)
             await task.step_async("pay", forbidden, 5, once=True)
 
+        await task.once_async("mail", forbidden)
         await asyncio.gather(task.step_async("log", forbidden, once=True), pay())
 
     found = predict(suspend(agent()(order)), agent()(edited))
     assert (found.outcome, found.next) == ("continues", ["start the once-only action 'log'"])
+
+
+def build_payer(key: str, *, before: bool = False, after=lambda task: None):
+    def worker(task):
+        if before:
+            task.step("check", str)
+        task.once(key, lambda: None)
+        after(task)
+        task.ask("Ship?", name="ship")
+
+    return agent()(worker)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "outcome", "unreached"),
+    [
+        (False, lambda task: None, "repeats", ["pay"]),
+        (True, lambda task: task.step("pack", str), "repeats", ["pay"]),
+        (True, lambda task: task.call_sync("other"), "repeats", ["pay"]),
+        (True, lambda task: None, "continues", ["pay"]),  # the step may have contained the action
+    ],
+    ids=["first", "step", "call", "last"],
+)
+def test_a_renamed_action_is_found_without_an_open_question(before: bool, after, outcome: str, unreached) -> None:
+    execution = suspend(build_payer("pay", before=before, after=after), agents={"other": lambda given: 1})
+    del execution.steps[False, "ship"]
+    found = predict(execution, build_payer("charge", before=before, after=after))
+    assert (found.outcome, found.unreached) == (outcome, unreached)
+
+
+def test_an_action_inside_a_stored_step_is_not_taken_for_a_renamed_one() -> None:
+    def worker(task):
+        task.step("order", lambda: task.once("mail", lambda: None))
+        task.ask("Pay?")
+        task.once("pay", forbidden)
+
+    assert predict(suspend(agent()(worker)), agent()(worker)).outcome == "continues"
+
+
+@pytest.mark.parametrize(("amount", "codes"), [(5, []), (6, ["call_replaced"])])
+def test_a_running_call_with_a_new_input_is_reported(amount: int, codes: list[str]) -> None:
+    def build(amount: int):
+        return agent()(lambda task: [task.call_sync("other", amount, name="pay"), task.ask("Ship?")])
+
+    execution = suspend(build(5), agents={"other": lambda given: 1})
+    del execution.steps[False, "pay"]  # as if its subtask were still running
+    found = check_agreement(execution, build(amount), list)
+    assert [one.code for one in found.warnings] == codes
+    assert found.outcome == ("repeats" if codes else "continues")
