@@ -40,6 +40,7 @@ class Code(StrEnum):
     NOT_SHAREABLE = auto()
     SHARED_UNAVAILABLE = auto()
     SESSION_BUSY = auto()
+    STEPS_AT_OWNER = auto()
     CONFLICT = auto()
     BRANCH_TAKEN = auto()
     TASK_ENDED = auto()

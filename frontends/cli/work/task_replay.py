@@ -178,6 +178,8 @@ def _read_task(session: Session, id_: str, *, is_named: bool) -> dict[str, Any]:
     try:
         return read_stored_task(session, id_)
     except Rejected as error:
+        if error.error_code != Code.STEPS_AT_OWNER:  # for example, the client lacks the `admin` scope
+            raise
         return {"id": id_, "unavailable": str(error)}
     except UsageError as error:
         if is_named or error.error_code != Code.UNKNOWN_TASK:

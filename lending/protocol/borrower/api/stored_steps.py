@@ -28,6 +28,7 @@ from wire.time import Instant
 from wire.types import MIB
 from zenmesh import results
 from zenmesh.agent_contract import HISTORY, MESSAGE
+from zenmesh.codes import Code, Coded
 
 PAGE_BYTES = 2 * MIB  # a page ends after the record that exceeds this
 PAGE_RECORDS = 1000
@@ -68,7 +69,8 @@ class StoredSteps(Service):
         task = self._answers.whole(self._answers.find(asked.task))
         terms, is_first = task.terms, asked.after is None
         if terms.owner or ((choice := self._store.effect(task.key, HOSTED_CHOICE)) is not None and choice.question):
-            raise Refused(FailureKind.REJECTED, "it is a request to a hosted agent, whose owner has its steps")
+            why = "it is a request to a hosted agent, whose owner has its steps"
+            raise Refused(FailureKind.REJECTED, Coded(Code.STEPS_AT_OWNER, why))
         own = FLEET_SWARM if self._store.is_shared else self._context.me.swarm
         caller, key = (SwarmId(terms.caller), terms.request.key) if terms.request else (own, task.key)
         namespace = self._fleet_namespace() if caller == FLEET_SWARM else caller
