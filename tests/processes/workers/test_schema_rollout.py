@@ -83,7 +83,8 @@ def test_a_deploy_is_checked_against_a_suspended_task(tmp_path, monkeypatch):
 
     def deploy(fields: str, docstring: str = "Refund an order.") -> list[str]:
         (tmp_path / "refunds.py").write_text(WORKER.format(fields=fields, docstring=docstring))
-        return list(node.lend("refund", "refunds:refund")["warnings"])
+        warnings = node.lend("refund", "refunds:refund")["warnings"]
+        return [text for text in warnings if "zenmesh task replay" not in text]  # every change of the code has that
 
     with zenmesh.LocalFederation("billing") as mesh:
         (node,) = mesh.nodes
