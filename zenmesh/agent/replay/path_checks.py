@@ -218,7 +218,7 @@ class PathChecks:
         elif self._expected and self._list_fresh(key):
             text = (
                 f"{what} is being used without step {min(self._expected)!r}, which preceded it, and after a new step"
-                f" instead, so it may refer to other data. {_DECIDE_IN_STEPS}, and do not put it in a step's name"
+                f" instead, so it may refer to other data. {_DECIDE_IN_STEPS}, and do not rename steps"
             )
             self._warn(Code.STALE_ANSWER, text)
 
