@@ -1075,6 +1075,8 @@ class _Package(SourceFileLoader):
 
     def exec_module(self, module: ModuleType) -> None:
         def find(name: str) -> object:
+            if name == "__all__":  # for `import *`
+                return [one for one in vars(import_module(MODULES[self.name])) if not one.startswith("_")]
             if name.startswith("__") or PathFinder.find_spec(name, module.__path__):
                 raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
             return getattr(import_module(MODULES[self.name]), name)

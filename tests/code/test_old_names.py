@@ -54,3 +54,8 @@ def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
 
 def test_a_stable_class_is_found_by_the_name_in_an_earlier_pickle():
     assert pickle.loads(b"czenmesh.conversation.conversation\nConversation\n.") is zenmesh.Conversation
+
+
+def test_a_star_import_of_a_module_that_became_a_package_has_its_names():
+    code = "from mesh.protocol.work.messages import *; print(TaskCancel.__name__)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == "TaskCancel"
