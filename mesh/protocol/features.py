@@ -6,12 +6,12 @@ lists its features in HELLO, and work that requires a feature is sent only to no
 
 from __future__ import annotations
 
-import re
 from collections.abc import Container, Iterable
 from enum import StrEnum
 from typing import Self
 
 from wire.types import MessageType
+from zenmesh.common.version import release_number as release_number
 
 _UNNUMBERED = "zenmesh/0.1"  # the `software` in HELLO of all releases before 0.6
 
@@ -158,12 +158,6 @@ NEEDS = {  # unsolicited messages, and the feature that the receiver must suppor
 # A task that sets one of these `AgentOptions` goes only to lenders with the feature. Older lenders silently ignore
 # options that are not listed here.
 OPTION_NEEDS: dict[str, Feature] = {}
-
-
-def release_number(version: str) -> tuple[int, ...]:
-    """Return a version's first two numbers, for comparison. An unparsable version sorts before every release."""
-    found = re.match(r"(\d{1,9})\.(\d{1,9})", version)
-    return tuple(map(int, found.groups())) if found else ()
 
 
 def first_release_with(features: Iterable[Feature]) -> str:

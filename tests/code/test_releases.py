@@ -9,7 +9,7 @@ from consensus.governance.state import RULES, RULES_SINCE
 from mesh.protocol.features import Feature, first_release_with, release_of
 from tests.code.sources import ROOT
 from tests.support.releases import COMMITS
-from zenmesh.common.version import VERSION
+from zenmesh.common.version import VERSION, release_number
 
 
 def assigned(commit: str, path: str) -> dict[str, str]:
@@ -33,7 +33,7 @@ def test_release_table_matches_the_released_code(release: str) -> None:
 
 
 def test_nothing_needs_a_later_release_than_the_next_one() -> None:
-    major, minor, _ = map(int, VERSION.split("."))
+    major, minor = release_number(VERSION)
     assert list(RULES_SINCE) == list(range(1, RULES + 1))
     for needed in (first_release_with(Feature), RULES_SINCE[RULES]):
         assert [*map(int, needed.split("."))] <= [major, minor + 1]

@@ -140,7 +140,7 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
     Once approved, nodes and relays that do not support them must be upgraded.
     """
     from consensus.governance.state import RULES, RULES_SINCE
-    from mesh.protocol.features import release_number
+    from zenmesh.common.version import release_number
 
     node, needed = node_of(home, credentials), RULES_SINCE[RULES]
 

@@ -18,8 +18,8 @@ from consensus.governance.actions import SetProtocolVersion, read_details
 from consensus.governance.proposals import ProposalBody
 from consensus.governance.state import BOUND_INVITATIONS, RULES_SINCE, unknown_rules
 from mesh.protocol.core.context import Context
-from mesh.protocol.features import release_number
 from wire.ids import PeerId
+from zenmesh.common.version import release_number
 
 
 def outdated(context: Context) -> str:

@@ -42,6 +42,7 @@ from mesh.protocol.peers.relaying import carrier_of
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import MIB
+from zenmesh.common.version import VERSION, release_number
 
 CLOCK_SAMPLES = 8
 _GRACE = 4  # after a pong, wait a period and 1/4 for the peer's ping
@@ -252,6 +253,19 @@ class Links:
 
     def is_established(self, peer: PeerId) -> bool:
         return peer in self._established
+
+    def runs_previous_release(self, peer: PeerId) -> bool:
+        """Whether `peer` is connected and runs the previous release, so that it must be sent nothing new.
+
+        This is false for this node itself, and for a disconnected peer, which may come back with any release. A
+        message to a disconnected peer is not delivered, so ask again when sending it.
+
+        Another implementation of the protocol counts as the previous release.
+        """
+        link = self._links.get(peer)
+        if link is None or link.hello is None:
+            return False
+        return release_number(link.hello.software.removeprefix("zenmesh/")) < release_number(VERSION)
 
     def of_swarm(self, swarm: SwarmId) -> Link | None:
         """Return the established link to a swarm's queen, if any."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from lending.protocol.config import NodeConfig
@@ -248,3 +249,18 @@ def test_flapping_backups_do_not_keep_a_node_in_the_linking_state() -> None:
         assert links.linking(now) == (now == 0)
         for link in links.all():
             links.down(link.peer)
+
+
+@pytest.mark.parametrize(
+    ("software", "expected"),
+    [("zenmesh/0.11.0", True), ("zenmesh/0.12.0.dev0", False), ("zenmesh/1.0.0", False), ("another-peer/1", True)],
+)
+def test_only_a_connected_peer_counts_as_running_the_previous_release(software, expected):
+    links = Links(CONFIG)
+    link = greeted(links)
+    links.heard(link, msgspec.structs.replace(link.hello, software=software))
+    assert links.runs_previous_release(link.peer) == expected
+    links.down(link.peer)
+    assert not links.runs_previous_release(link.peer)
+    links.up(link.peer, "/ip4/127.0.0.1/tcp/1", inbound=True, now=0)
+    assert not links.runs_previous_release(link.peer)
