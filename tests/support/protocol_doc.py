@@ -58,7 +58,6 @@ from mesh.protocol.members.fleet import messages as fleet_messages
 from mesh.protocol.members.pairing import exchange
 from mesh.protocol.peers import relay_credentials
 from mesh.protocol.shared_log import messages as log_messages
-from tests.support import releases
 from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details
 from tests.support.protocol_examples import ABOUT, EXAMPLES
@@ -70,7 +69,7 @@ from zenmesh.common import manifest
 ROOT = Path(__file__).parents[2]
 CHAPTERS = ROOT / "docs" / "protocol"
 EXAMPLE = CHAPTERS / "example.json"
-TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details, "releases": releases.table}
+TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details}
 
 _SPOKEN = (
     relay_credentials,
