@@ -21,8 +21,8 @@ from unittest import mock
 
 from benchmarks.lending import AS_LENT
 from benchmarks.report import Figure, lacks, left_out
-from bootstrap.client.legacy import Client
 from bootstrap.home.socket_path import find_socket
+from tests.support.api_client import Client
 from tests.support.processes import Federation, Home
 from tests.support.trees import sh, write
 from zenmesh import files

@@ -2,5 +2,3 @@
 
 This package is internal. docs/reference/stability.md lists the names that are stable.
 """
-
-import zenmesh  # noqa: F401  it keeps the imports of earlier releases working

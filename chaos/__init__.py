@@ -17,5 +17,3 @@ A simulated run is deterministic: the same scenario produces the same trace dige
 
 This package is internal. docs/reference/stability.md lists the names that are stable.
 """
-
-import zenmesh  # noqa: F401  it keeps the imports of earlier releases working

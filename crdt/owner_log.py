@@ -43,7 +43,6 @@ class Limits:
     retained_bytes: int = 2 * 1024 * 1024  # the memory for the recent batches of all logs together
     owners: int = 4096  # logs, of all swarms together
     terms: int = 64  # logs that each swarm may have even when `owners` is reached
-    future_ms: int = 5_000  # ignored; accepted for backward compatibility
 
 
 Undo = Mapping[bytes, bytes | None]  # by path, the previous entry

@@ -162,8 +162,8 @@ class Replica(Namespace):
 
     # receiving
 
-    def receive(self, raw: bytes, wall_ms: int = 0) -> Receipt:
-        """Verify a batch and apply it if it is next in its log. `wall_ms` is ignored, for backward compatibility.
+    def receive(self, raw: bytes) -> Receipt:
+        """Verify a batch and apply it if it is next in its log.
 
         Raises RemoteError, without changing anything, if the batch is forged, malformed or invalid for its log.
         """

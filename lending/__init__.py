@@ -14,12 +14,9 @@ The other folders do the I/O that those rules request:
     storage/            stores files and the archive of tasks
     common/             helpers for the folders above
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the names that are stable.
 """
 
-import zenmesh._renamed  # noqa: F401  it keeps the imports of earlier releases working
 from zenmesh.common.shadowed import import_shadowed
-
-IS_ZENMESH = True  # tells `zenmesh._renamed` that this is not a user's package of the same name
 
 import_shadowed(__name__)

@@ -23,7 +23,6 @@ Names are imported lazily, because every node and every command imports this pac
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from zenmesh import _renamed  # noqa: F401  imports of earlier releases keep working
 from zenmesh.errors import (
     Busy,
     MessagesMissed,

@@ -137,8 +137,8 @@ class SyncSession:
             return pack(Bye(nonce=self._nonce))
         return message
 
-    def receive_message(self, code: int, payload: bytes, wall_ms: int = 0) -> list[SyncEvent]:
-        """Handle a peer's message, and return the events to persist. `wall_ms` is ignored; older releases used it.
+    def receive_message(self, code: int, payload: bytes) -> list[SyncEvent]:
+        """Handle a peer's message, and return the events to persist.
 
         Raises:
             RemoteError: the peer lied or broke the protocol. The replica holds nothing unverified; drop the session.

@@ -1,8 +1,7 @@
 """Replicated data types with many writers: any actor can change them, and copies merge without coordination.
 
 A node uses only `counters` from this package, along with its helpers `dots` and `codec`. The node's shared values and
-sets are implemented in `crdt.shared`, and an owner log has a single writer, so it needs no merging. The remaining
-modules are kept for programs that import them.
+sets are implemented in `crdt.shared`, and an owner log has a single writer, so it needs no merging.
 
 Each type is an immutable value in a join semilattice: `join` is commutative, associative and idempotent. So copies
 that saw the same changes are equal, even if the changes were reordered or duplicated.

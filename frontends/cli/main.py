@@ -196,16 +196,6 @@ COMMANDS = _Commands(
     }
 )
 
-# Command names from earlier releases, mapped to their current names. They still work, but are hidden from help.
-FORMER_NAMES = {
-    "expel": "federation expel",
-    "reinstate": "federation reinstate",
-    "memory ls": "memory list",
-    "plan status": "plan show",
-    "lent stop": "lent cancel",
-    "backup remove": "backup rm",
-}
-
 GROUPS = {
     "access": "Manage access to this node for programs on other hosts.",
     "a2a-token": "Manage the bearer tokens of A2A clients.",
@@ -275,15 +265,6 @@ def _asked(given: Sequence[str]) -> str | None:
     return next((path for path in (" ".join(given[:2]), *given[:1]) if path in COMMANDS), None)
 
 
-def renamed(given: Sequence[str]) -> list[str]:
-    """Return the command-line arguments, with a deprecated command name replaced by its current name."""
-    for former, name in FORMER_NAMES.items():
-        words = former.split()
-        if list(given[: len(words)]) == words:
-            return [*name.split(), *given[len(words) :]]
-    return list(given)
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return the exit code. Reports every error, and never raises."""
     keep_open()
@@ -304,7 +285,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(given: list[str]) -> int:
     while given[:1] == ["help"]:  # also `help help`
         given = [*given[1:], "--help"]
-    given = renamed(given)
     if given[:1] == ["--version"]:  # people try this spelling first
         given[0] = "version"
     if given[:1] in (["demo"], ["chaos"]):  # other commands do this when they parse --home

@@ -57,11 +57,6 @@ def test_a_release_copies_the_users_lending_package(tmp_path: Path, setup: str) 
     assert [one["locations"] for one in packages if one["name"] == "lending"] == [[str(tmp_path / "lending")]]
 
 
-def test_old_names_work_next_to_a_users_lending_package(tmp_path: Path, setup: str) -> None:
-    found = run(tmp_path, setup, "import mesh.protocol.work.check_io as module; print(module.__name__)")
-    assert found == "lending.protocol.effects.check_io"
-
-
 def test_the_launcher_ignores_installed_packages_with_its_names(tmp_path: Path) -> None:
     for name in PACKAGES:
         (tmp_path / f"{name}.py").write_text("raise SystemExit('imported a module of the user')")

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.client.legacy import CallFailed
 from chaos.live.relays import free_port
 from lending.sandbox.remedies import sandbox_remedy
 from tests.support.agents import bubblewrap
+from tests.support.api_client import CallFailed
 from tests.support.processes import Federation
 
 pytestmark = pytest.mark.processes

@@ -64,8 +64,8 @@ def test_backup_takes_over_and_the_old_queen_returns_as_a_backup(tmp_path: Path)
         assert gamma.status()["lifecycle"] == "RECOVERING"
         assert gamma.cli("memory", "put", "plan", '"d"', check=False).code == int(FailureKind.REJECTED)
         offline = str(gamma.directory.with_name("gamma.root"))
-        removed = spare.cli("backup", "remove", gamma.status()["peer_id"], "--root-key", offline).json
-        conforms(removed, "backup-remove")
+        removed = spare.cli("backup", "rm", gamma.status()["peer_id"], "--root-key", offline).json
+        conforms(removed, "backup-rm")
         assert removed["backups"] == []
         spare.stop()
         spare.run()

@@ -124,7 +124,7 @@ def test_missing_sandbox_tool_is_reported_and_attempts_are_rechecked(cli, shop, 
     assert first.code == 6
     assert first.err.splitlines()[0].endswith("zenmesh lend zenmesh-check --tool judge"), "before the attempts"
     assert "zenmesh lend zenmesh-check --tool NAME" in first.err
-    before = cli.json("task", "show", cli.json("plan", "status", "tool")["steps"][0]["task"])
+    before = cli.json("task", "show", cli.json("plan", "show", "tool")["steps"][0]["task"])
     cli.json("lend", "zenmesh-check", "--tool", str(tool))
     again = cli.json("task", "show", cli.json("plan", "run", str(file), "--wait")["steps"][0]["task"])
     assert again["comparison"]["winner"] == before["comparison"]["candidates"][1]["task"]

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from bootstrap.client.legacy import CallFailed
+from tests.support.api_client import CallFailed
 from tests.support.processes import Federation, Home, agree
 from wire.errors import NotRunning
 

@@ -180,12 +180,12 @@ def test_member_is_expelled_reinstated_and_leaves(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")
         alpha, delta = homes[0], homes[3]
-        expelled = alpha.cli("expel", "delta", "--reason", "it lies", "--wait")
-        conforms(expelled.json, "expel")
+        expelled = alpha.cli("federation", "expel", "delta", "--reason", "it lies", "--wait")
+        conforms(expelled.json, "federation-expel")
         assert (expelled.json["status"], alpha.states()["delta"]) == ("APPROVED", "EXPELLED")
         delta.wait_until(lambda status: "have expelled this swarm" in str(status["read_only"]), "to know it")
         assert delta.cli("memory", "put", "k", "1", check=False).code == FailureKind.REJECTED
-        alpha.cli("reinstate", "delta", "--reason", "it was a mistake", "--wait")
+        alpha.cli("federation", "reinstate", "delta", "--reason", "it was a mistake", "--wait")
         alpha.wait_until(lambda _: alpha.states()["delta"] == "ACTIVE", "delta's reinstatement")
         delta.wait_until(lambda status: not status["read_only"] and status["consensus"]["voting"], "its vote")
         assert delta.propose("--wait").json["tally"]["total"] == 4

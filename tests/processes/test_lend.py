@@ -89,7 +89,7 @@ def test_lender_can_inspect_and_stop_a_running_task(swarms, model):
             lambda _: alice.cli("lent", "list", "--type", "seen").json["runs"] and model.requests, "the request"
         )
         alice.wait_until(lambda _: alice.cli("lent", "show", task["id"]).json["runs"][0]["cost"], "its cost")
-    assert "notifying bob" in typed(alice, "lent", "stop", task["id"][:8], "--reason", "enough").out
+    assert "notifying bob" in typed(alice, "lent", "cancel", task["id"][:8], "--reason", "enough").out
     bob.wait_until(lambda _: bob.cli("task", "show", task["id"]).json["state"] == "FAILED", "the end")
     assert bob.cli("task", "show", task["id"]).json["error"] == "the lender stopped the task: enough"
     cost = f"${(INPUT_TOKENS + OUTPUT_TOKENS) / 1000:.2f}"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.live.conditions import CLEAR, CUT, Way
+from chaos.live.conditions import CLEAR, CUT, LinkConditions
 from lending.protocol.migration.source import Step
 from tests.support.moving import scene
 from tests.support.processes import patiently
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.processes
 
 KILLS = {("source", Step.RELEASE)}  # `make soak` runs the others, and test_steps_of_moves.py simulates them
 CUTS = {("silent", Step.RELEASE)}
-BROKEN = {"silent": CUT, "closed": Way(loss=1.0)}  # drop all traffic, or answer it with a reset
+BROKEN = {"silent": CUT, "closed": LinkConditions(loss=1.0)}  # drop all traffic, or answer it with a reset
 AWAY_S = 5.0
 
 

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from chaos.live import netns
-from chaos.live.conditions import Way
+from chaos.live.conditions import LinkConditions
 from chaos.live.lans import Lans
 from tests.support.processes import patiently
 
@@ -82,11 +82,11 @@ def test_network_can_use_a_single_address_family() -> None:
 
 def test_total_packet_loss_acts_as_a_partition_until_healed() -> None:
     with netns.Lan(3) as lan:
-        lan.worsen([(0, 1)], Way(loss=1.0))
+        lan.worsen([(0, 1)], LinkConditions(loss=1.0))
         assert not reaches(lan, 0, lan.ipv4(1))
         assert not reaches(lan, 1, lan.ipv6(0))
         assert reaches(lan, 0, lan.ipv4(2))
-        lan.worsen([(0, 1)], Way(bytes_per_s=1_000))
+        lan.worsen([(0, 1)], LinkConditions(bytes_per_s=1_000))
         assert comes_to_reach(lan, 0, lan.ipv4(1))
         lan.heal()
         assert comes_to_reach(lan, 1, lan.ipv6(0))
@@ -128,7 +128,7 @@ def test_lans_are_joined_by_a_router_and_an_uplink_can_be_cut() -> None:
 
 def test_packet_loss_applies_across_lans() -> None:
     with lans() as net:
-        net.worsen([0], Way(loss=1.0))
+        net.worsen([0], LinkConditions(loss=1.0))
         assert part(net, 0, 1)
         assert part(net, 2, 0)
         assert meet(net, 2, 1)

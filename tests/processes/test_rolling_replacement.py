@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.client.legacy import Client
 from bootstrap.home.socket_path import find_socket
+from tests.support.api_client import Client
 from tests.support.fleets import Fleet, fleet, one_federation
 from tests.support.processes import Home, agree
 from wire.errors import ZenmeshError

@@ -80,10 +80,10 @@ def test_parallel_steps_merge_into_one_branch_and_an_agent_resolves_conflicts(cl
     file.write_text(STEP.format("one", "echo 1 >> a") + STEP.format("two", "echo 2 >> b"))
     order = cli("plan", "run", str(file), "--dry-run").out
     first = cli.json("plan", "run", str(file), "--wait")
-    advice = cli("plan", "status", "both").err
+    advice = cli("plan", "show", "both").err
     file.write_text(STEP.format("one", "echo 1 >> a") + STEP.format("two", "echo 2 >> a"))
     second = cli("plan", "run", str(file), "--wait")
-    steps = cli.json("plan", "status", "both")["steps"]
+    steps = cli.json("plan", "show", "both")["steps"]
     (listed,) = cli.json("plan", "list")["plans"]
     assert "merge-1  shell  one, two  runs only if the merge has a conflict or fails its check" in order
     assert [(step["name"], step["swarm"]) for step in first["steps"]][-1] == ("merge-1", None)
@@ -138,7 +138,7 @@ def test_new_ignore_rule_warns_about_open_steps_that_contain_the_file(cli, tmp_p
     steps = STEP.format("one", "sleep 600") + STEP.format("two", "true") + 'needs = ["one"]\n'
     (file := tmp_path / "slow.toml").write_text(steps)
     ids = [step["task"][:8] for step in cli.json("plan", "run", str(file))["steps"]]
-    status = "plan", "status", "slow"
+    status = "plan", "show", "slow"
     submit = "task", "submit", "--type", "shell", "--repo", str(repo), "--text", "true"
     before = cli(*status).err
     write(repo, {".zenmeshignore": "salaries\n"})

@@ -10,10 +10,10 @@ import sys
 import pytest
 
 import zenmesh
-from bootstrap.client.directories import download
-from bootstrap.client.legacy import Client
 from bootstrap.home.socket_path import find_socket
+from tests.support.api_client import Client
 from tests.support.commands import conforms
+from tests.support.directories import download
 from tests.support.processes import ZENMESH, Federation
 from tests.support.trees import LINES, exactly, repository, scramble, sh, write
 from wire.types import MIB

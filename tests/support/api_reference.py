@@ -13,7 +13,6 @@ import lending.protocol.application  # noqa: F401  registers the operations of l
 from frontends.cli.lending.blocking import Blocked
 from frontends.cli.lending.lend_change import Lent
 from frontends.cli.lending.update_steps import Updated
-from frontends.cli.main import FORMER_NAMES
 from frontends.cli.programs.hive import Attached
 from frontends.cli.work.pull_feedback import NothingToFix, PullStatus
 from frontends.cli.work.task_replay import Replayed
@@ -313,9 +312,7 @@ def generated() -> dict[Path, str]:
     files = {PAGE: PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(reference(descriptions)) + "\n"}
     files[SETTINGS_PAGE] = SETTINGS_PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(tables()) + "\n"
     local = {name: (kind,) for name, kind in (LOCAL_RESULTS | {"error": Failed}).items()}
-    commands = COMMANDS | local
-    commands |= {former: commands[name] for former, name in FORMER_NAMES.items()}  # scripts may still use these
-    for command, kinds in commands.items():
+    for command, kinds in (COMMANDS | local).items():
         schema = {"$schema": "https://json-schema.org/draft/2020-12/schema", **schema_of(*kinds)}
         path = ROOT / "bootstrap" / "schemas" / f"{command.replace(' ', '-')}.json"
         title = "The error that any command prints with --json." if command == "error" else f"zenmesh {command}"

@@ -73,6 +73,8 @@ class Earlier:
 
     def launch(self, command: list[str], **options: Any) -> subprocess.Popen[Any]:
         """Start the earlier version like `Popen`, from a command written for the current one."""
+        if not (self.packages / "frontends").is_dir():
+            command = ["bootstrap.cli" if word == "frontends.cli" else word for word in command]
         env = {**(options.pop("env", None) or os.environ), "PYTHONPATH": str(self.packages)}
         if "PYTEST_VERSION" in os.environ:  # benchmarks start new processes
             return forking.forked(command, **options, packages=str(self.packages), cwd=self.place, env=env)
@@ -80,7 +82,7 @@ class Earlier:
 
     def zenmesh(self, *arguments: str) -> None:
         """Run a command of the earlier version, and assert that it succeeds."""
-        command = [sys.executable, "-m", "bootstrap.cli", *arguments]
+        command = [sys.executable, "-m", "frontends.cli", *arguments]
         with self.launch(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
             output, _ = process.communicate()
         assert process.returncode == 0, f"zenmesh {' '.join(arguments)}: {output}"

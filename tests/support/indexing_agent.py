@@ -1,4 +1,4 @@
-"""The demo's indexer (`frontends.demo.agent`), which records each file that it reads as one effect.
+"""A JSON-lines agent that indexes text files, and records each file that it reads as one effect.
 
     python indexing_agent.py DIRECTORY
 
@@ -10,12 +10,62 @@ It does not answer while a test locks `DIRECTORY/end`.
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import json
+import re
 import sys
+from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from frontends.demo.agent import index
+_WORD = re.compile(r"[^\W\d_]{2,}")
+_LONG = 12  # minimum length for the list of common long words
+
+Lines = list[list[str]]  # the words of each line of a file
+
+
+def index(directory: Path, tell: Callable[[float, str], None], kept: Path | None = None) -> dict[str, object]:
+    """Index all files under `directory`.
+
+    The `tell` callback receives progress updates. `kept` is a directory for caching the words found in each file.
+    """
+    files = sorted(path for path in directory.rglob("*") if path.is_file())
+    places: dict[str, list[tuple[str, int]]] = {}
+    counts: Counter[str] = Counter()
+    lines = 0
+    for number, path in enumerate(files):
+        name = path.relative_to(directory).as_posix()
+        for line, words in enumerate(_words_of(path, None if kept is None else kept / f"{number}.json"), 1):
+            lines += 1
+            for word in words:
+                counts[word] += 1
+                places.setdefault(word, []).append((name, line))
+        tell((number + 1) / len(files), f"{number + 1} of {len(files)} files")
+    digest = hashlib.sha256()
+    for word in sorted(places):
+        digest.update(json.dumps([word, places[word]]).encode())
+    common = [word for word, _ in counts.most_common() if len(word) >= _LONG][:3]
+    return {
+        "files": len(files),
+        "lines": lines,
+        "words": sum(counts.values()),
+        "longest_common": common,
+        "index": digest.hexdigest(),
+    }
+
+
+def _words_of(path: Path, kept: Path | None) -> Lines:
+    """Return the words of each line of a file. `kept` is a cache file, which an earlier process may have written."""
+    if kept is not None and kept.exists():
+        found: Lines = json.loads(kept.read_text())
+        return found
+    lines = [_WORD.findall(text.lower()) for text in path.read_text(errors="replace").splitlines()]
+    if kept is not None:
+        half = kept.with_suffix(".half")
+        half.write_text(json.dumps(lines))
+        half.replace(kept)  # atomic
+    return lines
 
 
 def say(**message: object) -> None:

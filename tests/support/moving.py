@@ -10,18 +10,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bootstrap.client.directories import upload
-from bootstrap.client.legacy import Client
 from bootstrap.home.socket_path import find_socket
-from chaos.live.conditions import CLEAR, Network, Way
+from chaos.live.conditions import CLEAR, LinkConditions, Network
 from chaos.live.relays import NODE_HOST, Relays, free_port
-from frontends.demo.agent import index
 from lending.protocol.migration.source import Step
 from tests.support import indexing_agent
+from tests.support.api_client import Client
+from tests.support.directories import upload
+from tests.support.indexing_agent import index
 from tests.support.processes import QUICK, Federation, Home, Launch, Process, agree, patiently
 
 SHARE = 0.2  # of the work that is done when the agent begins to move
-SLOW = Way(delay_ms=50)  # between source and destination, so that each step lasts long enough to be seen
+SLOW = LinkConditions(delay_ms=50)  # between source and destination, so that each step lasts long enough to be seen
 NAMES = ("office", "laptop", "tower")
 PATIENCE_S = 60.0
 
@@ -30,7 +30,7 @@ PATIENCE_S = 60.0
 class Pair(Network):
     """A network in which only the link between the two nodes in `worse` is degraded."""
 
-    def between(self, one: int, other: int) -> Way:
+    def between(self, one: int, other: int) -> LinkConditions:
         return self.way if self.worse == {one, other} else CLEAR
 
 
@@ -41,7 +41,7 @@ class Lines(Relays):
         super().__init__(len(NAMES))
         self._node_ports = [free_port(NODE_HOST) for _ in NAMES]  # a node that starts again needs the same one
 
-    def change(self, pair: frozenset[int], way: Way) -> None:
+    def change(self, pair: frozenset[int], way: LinkConditions) -> None:
         self._board.show(Pair(worse=pair, way=way))
 
 
@@ -91,7 +91,7 @@ class Scene:
     def run(self, home: Home) -> None:
         home.run(listen=(self.lines.listen(self.homes.index(home)),))
 
-    def change(self, way: Way) -> None:
+    def change(self, way: LinkConditions) -> None:
         """Set the conditions of the link between source and destination."""
         self.lines.change(frozenset((1, 2)), way)
 

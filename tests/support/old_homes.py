@@ -28,7 +28,7 @@ from typing import Any
 
 from tests.support.archives import extract
 from tests.support.forking import AVAILABLE, forked
-from tests.support.processes import QUICK, Federation, Home, Launch, agree
+from tests.support.processes import QUICK, ZENMESH, Federation, Home, Launch, agree
 
 COMMIT = "9f93632"
 NAMES = ("alpha", "beta", "gamma")
@@ -87,7 +87,8 @@ def make() -> None:
         subprocess.run(["git", "worktree", "add", "--quiet", "--detach", str(code), COMMIT], check=True)
         try:
             os.environ["PYTHONPATH"] = _clock(place / "clock", _BEGAN_S)
-            os.chdir(code)  # here `python -m bootstrap.cli` runs the old version
+            os.chdir(code)
+            ZENMESH[-1] = "bootstrap.cli"  # the command of the old version, which is in this directory
             _live(place / "homes")
         finally:
             os.chdir(_PLACE)

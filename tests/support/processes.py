@@ -32,15 +32,15 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any
 
-from bootstrap.client.legacy import CallFailed, Client
 from bootstrap.home.config import render_config
 from bootstrap.home.socket_path import find_socket
 from chaos.live.relays import free_port
 from chaos.live.swarm import INVITES
 from tests.support import forking
+from tests.support.api_client import CallFailed, Client
 from wire.errors import NotRunning
 
-ZENMESH = [sys.executable, "-m", "bootstrap.cli"]  # every release knows this name
+ZENMESH = [sys.executable, "-m", "frontends.cli"]
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
 
 _COMMAND_S = 60.0

@@ -22,9 +22,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from bootstrap.client.legacy import CallFailed, Client
 from bootstrap.home.socket_path import find_socket
 from chaos.live.netns import Lan
+from tests.support.api_client import CallFailed, Client
 from tests.support.documents import Command
 from tests.support.forking import forked
 from tests.support.processes import ZENMESH

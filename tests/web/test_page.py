@@ -182,7 +182,7 @@ def test_filters_and_pagination_lead_to_a_queued_task_with_its_reason(scene: Sce
 
 
 def test_user_can_vote_on_a_proposal(scene: Scene) -> None:
-    proposal = scene.bob.cli("expel", "carol", "--reason", MARKUP, "--deadline", "10m").json["proposal"]
+    proposal = scene.bob.cli("federation", "expel", "carol", "--reason", MARKUP, "--deadline", "10m").json["proposal"]
     scene.open("")
     scene.card("Waiting for you").get_by_role("link", name="expel").click()
     expect(scene.page.locator("#nav a")).to_have_count(6)

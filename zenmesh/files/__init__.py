@@ -14,16 +14,11 @@ This package is internal, except for the types and errors that docs/reference/st
 lazily, because a command or a node needs only some of them.
 """
 
-import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 from zenmesh.files.borrower.preview import Preview, preview
 from zenmesh.files.trees.errors import Conflict, DirectoryError, Tell
-
-Skip = Tell  # the name that `pack` uses for this callback type
-# Register the module's old name now. Importing it later would shadow the function `preview` in this package.
-sys.modules[f"{__name__}.preview"] = sys.modules[preview.__module__]
 
 __all__ = [
     "Baseline",
@@ -36,7 +31,6 @@ __all__ = [
     "NodeChunks",
     "Preview",
     "Progress",
-    "Skip",
     "Tell",
     "add_git",
     "apply",

@@ -15,7 +15,6 @@ from lending.protocol.costs.usage import Ledger
 from lending.protocol.effects.agent_io import LimitRun, Pool, RunUsage
 from lending.protocol.lender.availability import Availability, Pause
 from lending.protocol.lender.roster import Run
-from mesh.protocol.core.context import Context
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
@@ -46,8 +45,7 @@ class _Meter:
 class Metering:
     """Tracks the spending of each run until the runtime has finished with it."""
 
-    def __init__(self, context: Context, ledger: Ledger, availability: Availability) -> None:
-        del context  # programs that were written for an earlier release pass it
+    def __init__(self, ledger: Ledger, availability: Availability) -> None:
         self._ledger = ledger
         self._availability = availability
         self._meters: dict[str, _Meter] = {}

@@ -69,7 +69,6 @@ class Agent:
     worked: bool = False  # it has started a run since it last became ready
     retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
-    # Its lease; this name is kept for compatibility with earlier releases, also as a parameter.
     lent: LentLease | None = None
     counter: int = 0  # the number of leases granted on it
     # (borrower, conversation ID) of its last run, whose process may still be warm.

@@ -1,4 +1,4 @@
-"""Handles `zenmesh lent stop`, and remembers the stopped tasks so that their next attempts are refused."""
+"""Handles `zenmesh lent cancel`, and remembers the stopped tasks so that their next attempts are refused."""
 
 from __future__ import annotations
 

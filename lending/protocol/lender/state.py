@@ -37,7 +37,7 @@ class LenderState:
         self.calendar = Calendar(context, self.roster, self.entitlement, self.availability)
         self.offers = OwnOffers(context, direct, self.roster, self.entitlement, self.availability)
         self.history = History(context, self.roster)
-        self.metering = Metering(context, ledger, self.availability)
+        self.metering = Metering(ledger, self.availability)
         self.keys = Keys(context)
         self.results = Results(context, to_borrowers, files)
         self.conversations = Conversations(context, to_borrowers, self.roster, files)

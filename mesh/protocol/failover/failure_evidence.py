@@ -42,8 +42,6 @@ class Case:
     said: Words = field(default_factory=dict)
     accused_at: Instant | None = None  # when this node last accused the voter
     failed_at: Instant | None = None
-    handed_in_at: Instant | None = None  # this and the next field are ignored; accepted for backward compatibility
-    proven_at: Instant | None = None
     forwarded_at: Instant | None = None  # when this node, as the collector, last forwarded the accusations
 
     def reopen(self) -> None:

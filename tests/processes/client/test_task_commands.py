@@ -206,8 +206,8 @@ def test_batch_resumes_after_ctrl_c_and_a_finished_batch_reruns(cli: Machine, al
 def test_keys_are_listed_in_pages(cli: Machine) -> None:
     for key in ("page a", "page b"):
         cli.json("memory", "put", key, "1")
-    assert "--after 'page a'" in cli("memory", "ls", "page", "--limit", "1").err
-    assert cli.json("memory", "ls", "page", "--after", "page a")["keys"]["alpha"] == ["page b"]
+    assert "--after 'page a'" in cli("memory", "list", "page", "--limit", "1").err
+    assert cli.json("memory", "list", "page", "--after", "page a")["keys"]["alpha"] == ["page b"]
 
 
 @pytest.mark.parametrize(

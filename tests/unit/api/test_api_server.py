@@ -19,12 +19,12 @@ import pytest
 import trio
 
 import lending.protocol.application  # noqa: F401  registers the operations of lending
-from bootstrap.client.legacy import CallFailed, Client
 from lending.protocol.commands.task_commands import TaskShow
 from mesh.api import sockets
 from mesh.api.server import Limits, serve
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.parsing import Shared
+from tests.support.api_client import CallFailed, Client
 from tests.support.fakecontrol import FakeControl, serving
 from tests.support.outcomes import raises
 from wire.errors import Busy, ConfigError, NotRunning, ZenmeshError

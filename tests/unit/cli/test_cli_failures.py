@@ -176,7 +176,7 @@ def test_exception_group_never_shows_a_traceback(alpha: Machine, monkeypatch: py
         raise AssertionError("seq went back")
 
     monkeypatch.setattr("zenmesh.Client.call", broken)
-    ran = alpha("memory", "ls")
+    ran = alpha("memory", "list")
     assert "Traceback" not in ran.error(1)
     assert "AssertionError: seq went back" in ran.err
     assert DEBUG in ran.err

@@ -120,7 +120,7 @@ def test_rejected_proposal_exits_with_6(alpha: Machine) -> None:
 
 
 def test_approved_proposal_without_effect_exits_with_6_and_says_why(alpha: Machine, beta: Machine) -> None:
-    ran = alpha("reinstate", swarm_of(beta), "--reason", "it is fine", "--wait")
+    ran = alpha("federation", "reinstate", swarm_of(beta), "--reason", "it is fine", "--wait")
     assert ran.code == FailureKind.REJECTED
     assert mentions(ran.out, "void", "no effect", "suspended, quarantined or expelled")
 
@@ -167,7 +167,7 @@ def test_decisions_are_listed_from_a_given_height(alpha: Machine, beta: Machine)
 def test_terminal_truncates_ids_and_long_values(
     sim: SimFederation, alpha: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    long = alpha.json("expel", "gamma", "--reason", "x" * 400, "--deadline", "1s", "--wait")["proposal"]
+    long = alpha.json("federation", "expel", "gamma", "--reason", "x" * 400, "--deadline", "1s", "--wait")["proposal"]
     proposal = weigh(sim, alpha)
     for module in ("console", "governance.governing"):
         monkeypatch.setattr(f"frontends.cli.{module}.on_terminal", lambda: True)
@@ -229,9 +229,9 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
             ("federation", "admit", "dan"),
             "no request from 'dan' is waiting for this swarm's vote; pending requests: none",
         ),
-        (("expel", "dan", "--reason", "r"), "swarm 'dan' not found"),
+        (("federation", "expel", "dan", "--reason", "r"), "swarm 'dan' not found"),
         (
-            ("reinstate", "beta", "--reason", "r"),
+            ("federation", "reinstate", "beta", "--reason", "r"),
             "beta is ACTIVE, but this command requires a member that is SUSPENDED or QUARANTINED or EXP",
         ),
     ],
@@ -250,7 +250,12 @@ def test_missing_quorum_exits_with_5_and_suggests_a_fix(tmp_path: Path) -> None:
     sim.world.partition([sim["alpha"], sim["beta"]], [sim["gamma"]])
     sim.world.run(10_000_000)
     with serving_sim(sim, tmp_path, "gamma") as (gamma,):
-        for arguments in (PRIORITY, ("expel", "alpha", "--reason", "gone"), ("leave",), ("vote", "0a", "approve")):
+        for arguments in (
+            PRIORITY,
+            ("federation", "expel", "alpha", "--reason", "gone"),
+            ("leave",),
+            ("vote", "0a", "approve"),
+        ):
             ran = gamma(*arguments)
             assert (ran.code, ran.out) == (FailureKind.NO_QUORUM, "")
             assert mentions(ran.err, "1 of 3", "requires 2", "waiting for")
@@ -358,7 +363,7 @@ def test_members_can_be_listed_expelled_and_reinstated(tmp_path: Path) -> None:
             True,
         )
         swarm = swarm_hex(sim, "delta")
-        assert alpha.json("expel", "delta", "--reason", "it lies", "--wait")["details"] == {
+        assert alpha.json("federation", "expel", "delta", "--reason", "it lies", "--wait")["details"] == {
             "swarm": swarm,
             "reason": "it lies",
         }
@@ -373,13 +378,13 @@ def test_members_can_be_listed_expelled_and_reinstated(tmp_path: Path) -> None:
         assert "  two-thirds: tolerates up to 0 crashed and 0 Byzantine member(s)\n" in shown
         assert delta("memory", "put", "k", "1").code == FailureKind.REJECTED
         assert "expelled this swarm" in delta("status").out
-        assert alpha("reinstate", "delta", "--reason", "mended", "--wait").code == 0
+        assert alpha("federation", "reinstate", "delta", "--reason", "mended", "--wait").code == 0
         sim.world.run_until(lambda: "ACTIVE" in states(alpha)["delta"])
         sim.world.run_until(lambda: delta.json("status")["quorum"]["state"] == "QUORATE")
         left = delta.json("leave")
         assert (left["swarm"], left["state"]) == ("delta", "LEFT")
         assert states(alpha)["delta"] == "LEFT"
-        ran = alpha("reinstate", "delta", "--reason", "mended")
+        ran = alpha("federation", "reinstate", "delta", "--reason", "mended")
         assert (ran.code, mentions(ran.err, "delta is LEFT", "requires")) == (2, True)
 
 

@@ -193,7 +193,7 @@ def test_directory_that_is_not_a_home_is_reported(tmp_path: Path, arguments: tup
 
 @pytest.mark.parametrize(
     "arguments",
-    [("status",), ("peers",), ("invite",), ("memory", "get", "k"), ("memory", "ls"), ("federation", "admit", "b")],
+    [("status",), ("peers",), ("invite",), ("memory", "get", "k"), ("memory", "list"), ("federation", "admit", "b")],
     ids=" ".join,
 )
 def test_stopped_node_exits_with_3(alpha: Machine, arguments: tuple[str, ...]) -> None:

@@ -15,7 +15,7 @@ import pytest
 from typer.main import get_command
 
 from bootstrap.version import VERSION
-from frontends.cli.main import COMMANDS, FORMER_NAMES, GROUPS, build
+from frontends.cli.main import COMMANDS, GROUPS, build
 from frontends.cli.option_groups import OPTION_GROUPS
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.lifecycle import Lifecycle
@@ -126,26 +126,9 @@ def test_arguments_are_shown_by_their_names() -> None:
     assert "Usage: zenmesh takeover submit [OPTIONS] SIGNED…\n" in told["takeover submit"]
 
 
-@pytest.mark.parametrize(
-    ("former", "name"),
-    [
-        ("expel", "federation expel"),
-        ("reinstate", "federation reinstate"),
-        ("memory ls", "memory list"),
-        ("plan status", "plan show"),
-        ("lent stop", "lent cancel"),
-        ("backup remove", "backup rm"),
-    ],
-)
-def test_former_command_name_works_but_is_hidden_from_help(former: str, name: str) -> None:
-    assert command("help", *former.split()).out.startswith(f"Usage: zenmesh {name} ")
-    *group, verb = former.split()
-    assert f"\n  {verb} " not in command("help", *group, "--all").out
-
-
 def test_every_schema_belongs_to_a_command() -> None:
     names = {path.name.removesuffix(".json") for path in SCHEMAS.iterdir()}
-    assert names == {path.replace(" ", "-") for path in (*COMMANDS, *FORMER_NAMES)} | {"error"}
+    assert names == {path.replace(" ", "-") for path in COMMANDS} | {"error"}
 
 
 def test_rows_of_peers_are_published_once() -> None:
@@ -175,7 +158,7 @@ def test_only_the_run_command_imports_libp2p(tmp_path: Path) -> None:
         ["peers", *home],
         ["memory", "put", "k", "1", *home],
         ["memory", "get", "k", *home],
-        ["memory", "ls", *home],
+        ["memory", "list", *home],
         ["memory", "rm", "k", *home],
         ["members", *home],
         ["propose", "PRIORITY_CHANGE", "--action", "set_priority", "--details", "{}", *home],
@@ -184,8 +167,8 @@ def test_only_the_run_command_imports_libp2p(tmp_path: Path) -> None:
         ["decisions", *home],
         ["decisions", "--id", "0a", *home],
         ["verify", archive, "--genesis", str(Path(home[1]) / "genesis")],
-        ["expel", "beta", "--reason", "r", *home],
-        ["reinstate", "beta", "--reason", "r", *home],
+        ["federation", "expel", "beta", "--reason", "r", *home],
+        ["federation", "reinstate", "beta", "--reason", "r", *home],
         ["leave", *home],
         ["recover", "--new-term", *home],
         ["home", "export", archive, *home],

@@ -49,13 +49,13 @@ def test_get_of_one_swarm_prints_the_value_alone(alpha: Machine) -> None:
 
 
 def test_ls_prints_keys_by_swarm(alpha: Machine) -> None:
-    assert alpha.json("memory", "ls") == {
+    assert alpha.json("memory", "list") == {
         "prefix": "",
         "keys": {"alpha": ["shared"], "beta": ["beta/only", "shared"]},
     }
-    assert alpha.json("memory", "ls", "beta/")["keys"] == {"alpha": [], "beta": ["beta/only"]}
-    assert alpha.json("memory", "ls", "--swarm", "alpha")["keys"] == {"alpha": ["shared"]}
-    assert alpha("memory", "ls").out.splitlines() == [
+    assert alpha.json("memory", "list", "beta/")["keys"] == {"alpha": [], "beta": ["beta/only"]}
+    assert alpha.json("memory", "list", "--swarm", "alpha")["keys"] == {"alpha": ["shared"]}
+    assert alpha("memory", "list").out.splitlines() == [
         "swarm  key",
         "alpha  shared",
         "beta   beta/only",

@@ -42,8 +42,8 @@ def test_shared_set_and_counter_merge_across_swarms(members: tuple[Machine, Mach
     assert beta("memory", "incr", "done", "41", "--once", "job 7").out == "42\n"
     assert beta.json("memory", "incr", "done", "41", "--once", "job 7")["value"] == 42
     assert alpha("memory", "incr", "done", "-2").out == "40\n"
-    assert alpha.json("memory", "ls", "--shared")["keys"] == {"count": ["done"], "set": ["found"], "value": []}
-    assert alpha("memory", "ls", "f", "--shared").out.splitlines() == ["kind  key", "set   found"]
+    assert alpha.json("memory", "list", "--shared")["keys"] == {"count": ["done"], "set": ["found"], "value": []}
+    assert alpha("memory", "list", "f", "--shared").out.splitlines() == ["kind  key", "set   found"]
     assert alpha("memory", "incr", "done", "0").out == "40\n"
 
 

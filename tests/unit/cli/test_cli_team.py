@@ -130,19 +130,19 @@ def test_a_member_gets_a_vote_only_if_it_always_runs(tmp_path: Path, type_: Type
 def test_the_only_voter_expels_and_reinstates_with_one_command(tmp_path: Path, type_: Type) -> None:
     sim = team()
     with serving_sim(sim, tmp_path, "server") as (server,):
-        assert server("expel", "ana", "--reason", "lost", "--yes").out.startswith("Expelled ana.")
+        assert server("federation", "expel", "ana", "--reason", "lost", "--yes").out.startswith("Expelled ana.")
         assert sim.node("server").context.chain.member_by_name("ana") is None
         type_("")
-        assert server("reinstate", "ana", "--reason", "found").out == "Reinstated ana.\n"
+        assert server("federation", "reinstate", "ana", "--reason", "found").out == "Reinstated ana.\n"
 
 
 def test_a_script_of_the_only_voter_proposes_an_expulsion_and_then_votes(tmp_path: Path) -> None:
     sim = team()
     with serving_sim(sim, tmp_path, "server") as (server,):
-        assert server("expel", "ana", "--reason", "perhaps").out.startswith("proposed ")
+        assert server("federation", "expel", "ana", "--reason", "perhaps").out.startswith("proposed ")
         (spared,) = server.json("proposals")["proposals"]
         assert server("vote", spared["proposal"], "reject").code == 0
-        opened = server.json("expel", "ben", "--reason", "gone")
+        opened = server.json("federation", "expel", "ben", "--reason", "gone")
         assert opened["status"] == "OPEN"
         assert server("vote", opened["proposal"], "approve").code == 0
     assert {row["swarm"] for row in status(sim, "server")["members"]} == {"server", "ana"}
@@ -150,9 +150,14 @@ def test_a_script_of_the_only_voter_proposes_an_expulsion_and_then_votes(tmp_pat
 
 def test_a_repeated_expulsion_refers_to_the_open_proposal(tmp_path: Path) -> None:
     with serving_sim(team(), tmp_path, "server") as (server,):
-        first = server.json("expel", "ana", "--reason", "lost")["proposal"]
-        assert server("expel", "ana", "--reason", "stolen").out.startswith(f"already proposed as {first}")
-        others = [server.json("expel", *whom, "--reason", "lost") for whom in (["ben"], ["ana", "--with-invited"])]
+        first = server.json("federation", "expel", "ana", "--reason", "lost")["proposal"]
+        assert server("federation", "expel", "ana", "--reason", "stolen").out.startswith(
+            f"already proposed as {first}"
+        )
+        others = [
+            server.json("federation", "expel", *whom, "--reason", "lost")
+            for whom in (["ben"], ["ana", "--with-invited"])
+        ]
         assert len({first, *(one["proposal"] for one in others)}) == 3
 
 
@@ -163,9 +168,9 @@ def test_an_expulsion_asks_before_it_deletes_a_waiting_change(tmp_path: Path, ty
     submit(sim, "ana", type=MAINTAINER.type, data=b"add a field", wait_s=30)
     with serving_sim(sim, tmp_path, "server") as (server,):
         type_("\ny\n")
-        ran = server("expel", "ana", "--reason", "gone")
+        ran = server("federation", "expel", "ana", "--reason", "gone")
         assert (ran.code, mentions(ran.out, "delete 1 change", "ana"), proposals(sim, "server")) == (6, True, [])
-        assert "Expelled ana" in server("expel", "ana", "--reason", "gone").out
+        assert "Expelled ana" in server("federation", "expel", "ana", "--reason", "gone").out
 
 
 def test_laptop_reports_that_the_server_is_offline(tmp_path: Path) -> None:

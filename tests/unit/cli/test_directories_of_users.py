@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.client.directories import check_out, download, upload
-from bootstrap.client.legacy import CallFailed, Client
 from lending.storage.chunks import ChunkStore
 from mesh.protocol.commands import FailureKind
+from tests.support.api_client import CallFailed, Client
+from tests.support.directories import check_out, download, upload
 from tests.support.fakecontrol import FakeControl, serving_in_thread
 from wire.manifest import CHUNK
 from zenmesh.files import DirectoryError

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from consensus.genesis import Params
-from consensus.governance import standing as bounds
+from consensus.governance import state as bounds
 from consensus.governance.proposals import Choice, Proposal, ProposalBody, Subject
 from consensus.governance.state import Directive, GovernanceState, OpenProposal, Outcome, Policy
 from consensus.governance.tally import Status, Tally

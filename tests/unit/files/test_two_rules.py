@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-from importlib import import_module
 
 import pytest
 
@@ -150,10 +149,6 @@ def test_ignore_rules_end_at_a_submodule(loan, tmp_path):
     loan.turn("cd .venv/module; touch new.pyc new.o ../other")
     assert loan.apply() == [files.Change(".venv/module/new.pyc", "added")]
     assert loan.told == ["new files that git ignores (.venv/other, .venv/module/new.o): left out"]
-
-
-def test_the_old_module_preview_does_not_replace_the_function():
-    assert import_module("zenmesh.files.preview").preview is files.preview
 
 
 def test_a_preview_lists_the_files_and_stores_nothing(loan):

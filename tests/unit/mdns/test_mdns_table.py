@@ -79,7 +79,7 @@ def test_another_peer_cannot_take_over_an_entry() -> None:
     known = PeerTable()
     known.heard(says(FIRST), ETH4, 0.0)
     assert known.heard(says(SECOND, peer=OTHER_PEER), ETH4, 1.0) is None
-    assert [event.addresses for event in known.told()] == [(FIRST,)]
+    assert [event.addresses for event in known.take_events()] == [(FIRST,)]
     assert known.refused == 1
 
 

@@ -18,7 +18,7 @@ from zenmesh.coding.conversation.pulls.forges.forge import all_pages
 from zenmesh.coding.conversation.pulls.status import PullRequestStatus
 from zenmesh.coding.handover.masking import Secrets
 from zenmesh.files.borrower.own_merge import start_merge
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 
 OPEN = {"number": 1, "url": "http://forge/1", "state": "open", "base": "main", "title": "", "body": ""}
 # Like older custom commands, it would treat any other action as `save`.
@@ -413,7 +413,7 @@ def test_a_pull_request_cannot_unignore_the_users_files(repo):
     sh(repo, "echo notes > .gitignore; git add -A; git commit -qm Ignore; git push -q; echo private > notes")
     push_as_teammate(repo, "rm .gitignore")
     status(repo).checkout.run()
-    assert Survey(repo, repo=True).rules.held == ("notes",)
+    assert DirectoryScan(repo, repo=True).rules.held == ("notes",)
 
 
 @pytest.mark.long

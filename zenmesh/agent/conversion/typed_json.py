@@ -14,17 +14,12 @@ from typing import Any
 
 from zenmesh.agent.conversion.round_trip import find_change, find_masked_secret, use_validation_names
 from zenmesh.agent.conversion.timestamps import find_timestamp, has_digit_string, needs_strict_mode
+from zenmesh.agent.values import InvalidValue
 
 __all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "read_answer", "to_json"]
 
 _MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
 _OBJECTS = ("model", "model-fields", "dataclass", "dataclass-args", "typed-dict", "definition-ref")  # core schemas
-
-
-class InvalidValue(ValueError):
-    """A value does not match its type. The message names the invalid fields, but does not quote their values."""
-
-    __module__ = "zenmesh.agent.values"  # the name in stored histories, which workers of other versions replay too
 
 
 def to_json(value: object, annotation: Any = Any, *, exact: bool = True, allow_masks: bool = True) -> Any:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from hashlib import sha256
 from itertools import groupby
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -277,10 +277,3 @@ class _NotingStore:
 
 
 prepare(_Cache)
-
-
-def pack_repository(
-    directory: Path, top: int, chosen: Iterable[Found], store: Chunks, report: Report, checkout: Checkout, **more: Any
-) -> bytes:
-    """Like `pack_walk`, but takes the entries of a finished walk. Kept for programs written for earlier releases."""
-    return pack_walk(directory, top, lambda _: chosen, store, report, checkout, **more)

@@ -75,7 +75,7 @@ class Reports(Service):
         ledger: Ledger,
         store: TaskStore,
         tasks: Tasks,
-        missed: MissedGrants | None = None,  # optional only for programs that were written against 0.4
+        missed: MissedGrants,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -88,7 +88,7 @@ class Reports(Service):
         self._waits = Waits(store, tasks.queue, tasks.questions)
         self.outcomes = Outcomes(context, direct, store, tasks)
         self.streams = Streams(context, direct, store, tasks)
-        self._grants = Grants(context, direct, store, tasks, missed or MissedGrants(context, store, tasks))
+        self._grants = Grants(context, direct, store, tasks, missed)
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {UnresolvedFound: self._resolutions.on_found}

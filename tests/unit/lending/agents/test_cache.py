@@ -13,10 +13,8 @@ from lending.agents.context import Host
 from lending.protocol.effects.agent_io import DeleteKept, Pool
 from lending.storage.chunks import ChunkStore
 from lending.workspaces.cache import Entry
-from lending.workspaces.interrupted import Interrupted
 from lending.workspaces.kept_trees import KeptTrees
-from lending.workspaces.kept_workspaces import EntryInfo, KeptWorkspaces, Key
-from tests.support.agents import eventually
+from lending.workspaces.kept_workspaces import EntryInfo, Key
 
 POOL = Pool(type="test", command=("sh",), keep_mib=4)  # three MiB for the cache
 ATTEMPT = "0" * 32
@@ -122,22 +120,3 @@ async def test_an_attempt_of_an_old_home_names_no_borrower_and_is_resumed(tmp_pa
     assert await lender.left() == {"old"}
     assert lender.host.interrupted.take(ATTEMPT, tmp_path / "taken")
     assert (tmp_path / "taken/state/old.file").exists()
-
-
-async def test_deprecated_methods_delegate_to_the_cache(lender, tmp_path):
-    attempts = Interrupted(tmp_path / "attempts", lender.host.trash)
-    attempts.keep("test-1", ATTEMPT, [lender.filled("attempt")])
-    attempts.expire()
-    assert attempts.find(ATTEMPT)
-    attempts.expire(everything=True)
-    assert not attempts.find(ATTEMPT)
-    workspaces = KeptWorkspaces(tmp_path / "workspaces", lender.host.trash)
-    workspaces.configure([POOL])
-    for name in "1234":
-        workspaces.keep(Key.of("bob", "test", name), lender.filled(name), EntryInfo())
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(workspaces.serve)
-        await eventually(lambda: len(os.listdir(tmp_path / "workspaces/test.bob")) == 3)
-        nursery.cancel_scope.cancel()
-    workspaces.clear()
-    assert not os.listdir(tmp_path / "workspaces/test.bob")

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from frontends.cli.lending.lend_tools import environment_warnings, find_tools, read_warnings
+from frontends.cli.lending.lend_tools import environment_warnings, read_warnings
 from lending.coding.acp import background
 from lending.sandbox import consent, system
+from lending.sandbox.tool_search import find_tools
 from lending.sandbox.tools import needs_of
 from tests.support.agents import bubblewrap, python, shell, working
 from tests.support.outcomes import mentions

@@ -1,4 +1,4 @@
-"""The legacy API client, which raises `CallFailed` for every rejected call. New code uses `zenmesh.Client`.
+"""A minimal client of a node's API, which raises `CallFailed` for every rejected call.
 
 Client(home / "control.sock").call("memory/put", {"key": "plan", "value": {"step": 1}})
 """

@@ -1,11 +1,11 @@
-"""Uploads and downloads directories through a `bootstrap.client.legacy.Client`. Omitted files are logged."""
+"""Uploads and downloads directories through a `tests.support.api_client.Client`. Omitted files are logged."""
 
 from __future__ import annotations
 
 import logging
 from pathlib import Path
 
-from bootstrap.client.legacy import Client
+from tests.support.api_client import Client
 from zenmesh import files
 from zenmesh.files import Progress, check_out
 
