@@ -51,7 +51,7 @@ def test_shared_set_and_counter_merge_across_swarms(members: tuple[Machine, Mach
     ("line", "said"),
     [
         (["get", "k", "--shared", "--swarm", "beta"], "--shared cannot be used with --swarm"),
-        (["ls", "--shared", "--swarm", "beta"], "--shared cannot be used with --swarm"),
+        (["list", "--shared", "--swarm", "beta"], "--shared cannot be used with --swarm"),
         (["add", "k", "--replicate"], "no such option: --replicate; to pass a string that starts with a dash"),
         (["incr", "k", "1000000000000000000"], "by: Expected `int` <= 1000000000000000"),
         (["incr", "k", "many"], "N: must be a whole number"),
