@@ -19,7 +19,7 @@ NO_AGENTS = re.compile(
 OF_MODELS = {
     "lending/gateway": "gemini",
     "lending/gateway/named_prices.py": "claude",
-    "frontends/cli/lending/model_trial.py": "gemini",
+    "frontends/coding/cli/model_trial.py": "gemini",
     "frontends/cli/lending/lend.py": "openai or gemini",
 }
 

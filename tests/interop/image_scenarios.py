@@ -13,7 +13,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from frontends.cli.project.proposal import propose
+from frontends.coding.cli.project.proposal import propose
 from lending.protocol.effects.agent_io import Mode, Pool, Project, RunOutput, RunProgress
 from tests.interop.test_coding_agents import MODELS
 from tests.support import small_acp_agent

@@ -8,7 +8,7 @@ import pytest
 
 from bootstrap.home.home import Home
 from bootstrap.system.agents import installation_of
-from frontends.cli.lending.model_trial import try_agent
+from frontends.coding.cli.model_trial import try_agent
 from tests.support import npm
 from tests.support.cases import in_soak
 from tests.support.coding import KEY, lend, submit, typed, wait_idle, without_trial

@@ -14,8 +14,8 @@ from frontends.cli.lending.blocking import Blocked
 from frontends.cli.lending.lend_change import Lent
 from frontends.cli.lending.update_steps import Updated
 from frontends.cli.programs.hive import Attached
-from frontends.cli.work.pull_feedback import NothingToFix, PullStatus
 from frontends.cli.work.task_replay import Replayed
+from frontends.coding.cli.pull_feedback import NothingToFix, PullStatus
 from frontends.web.logins import Token
 from frontends.web.own_operations import OWN_OPERATIONS
 from mesh.api.routes import OPERATIONS

@@ -43,8 +43,8 @@ _MOST_BYTES = 200_000  # the largest request that a Unix socket takes as one mes
 _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of <sys/prctl.h>
 _ON_INTERRUPT = signal.getsignal(signal.SIGINT)  # the handler at start; a script's background jobs ignore SIGINT
 # Few forks need these. They would double the server's start, and make each fork larger.
-_RARE = ("frontends.acp.", "frontends.chat.", "frontends.mcp.", "lending.coding.acp.", "lending.ray.")
-_RARE += ("frontends.a2a.",)
+_RARE = ("frontends.coding.acp.", "frontends.coding.chat.", "frontends.mcp.", "lending.coding.acp.", "lending.ray.")
+_RARE += ("frontends.a2a.", "frontends.acp.", "frontends.chat.")  # the last two are in 0.11
 _RARE += ("bootstrap.acp.", "bootstrap.chat.", "bootstrap.mcp.", "mesh.agents.acp.", "mesh.agents.ray.")  # old paths
 _LATE = ("multiaddr.codecs.cid", "multiaddr.codecs.ip4", "libp2p.network.connection.swarm_connection")  # on first use
 _OPTIONS = inspect.signature(subprocess.Popen._execute_child)

@@ -17,7 +17,7 @@ import lending.protocol.application  # noqa: F401  registers the operations of l
 import zenmesh
 from frontends.cli.failures import tell
 from frontends.cli.lending import lend_change
-from frontends.cli.work.task_branches import make_branch
+from frontends.coding.cli.task_branches import make_branch
 from frontends.text.complaints import failure_report
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.task_commands import TaskState

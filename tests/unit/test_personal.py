@@ -6,7 +6,7 @@ from pathlib import PurePosixPath
 
 import pytest
 
-from frontends.cli.work.user_settings import offer_personal
+from frontends.coding.cli.user_settings import offer_personal
 from lending.storage.chunks import ChunkStore
 from tests.support.outcomes import mentions
 from zenmesh import UsageError, files

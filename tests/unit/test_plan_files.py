@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from frontends.cli.work.plans import _show_order
+from frontends.coding.cli.plans import _show_order
 from tests.support.outcomes import mentions, raises
 from tests.support.trees import repository, sh
 from zenmesh import UsageError

@@ -7,10 +7,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from frontends.acp.options import Options
-from frontends.cli.first_steps.chat import chat
 from frontends.cli.work.task_batches import map_
 from frontends.cli.work.tasks import submit
+from frontends.coding.acp.options import Options
+from frontends.coding.cli.chat import chat
 from frontends.hive import requests
 from frontends.mcp.tools import Tools
 from lending.protocol.borrower.api.derivation import derive, get_setting, set_setting

@@ -1,1 +1,1 @@
-"""Commands for getting started: `up`, `down`, `demo`, `chat` and `web`."""
+"""Commands for getting started: `up`, `down`, `demo` and `web`."""

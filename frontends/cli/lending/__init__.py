@@ -1,1 +1,1 @@
-"""Commands for lending agents, reviewing their changes and migrating their work."""
+"""Commands for lending agents and migrating their work."""

@@ -352,7 +352,7 @@ def _try_hard_work(home: Home, pool: Pool, lent: Lent) -> str:
 
     Returns an error message, or "" if the test passed or was not needed.
     """
-    from frontends.cli.lending.model_trial import model_for_hard_work, try_model
+    from frontends.coding.cli.model_trial import model_for_hard_work, try_model
 
     if not model_for_hard_work(pool):
         return ""
@@ -362,7 +362,7 @@ def _try_hard_work(home: Home, pool: Pool, lent: Lent) -> str:
 
 
 def _offer_trial(home: Home, pool: Pool) -> None:
-    from frontends.cli.lending.model_trial import try_model
+    from frontends.coding.cli.model_trial import try_model
 
     if not (sys.stdin.isatty() and console.on_terminal()):
         return

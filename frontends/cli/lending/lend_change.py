@@ -26,10 +26,10 @@ from frontends.cli.lending.borrowers import Members, access_warnings, edited, lo
 from frontends.cli.lending.lend_function import function_command, names_function, shell_python
 from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
-from frontends.cli.lending.lend_project import knows_warnings, name_warnings, project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, default_quota_notice, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.reloading import describe_waiting, reload_pools
+from frontends.coding.cli.lend_project import knows_warnings, name_warnings, project_fields, project_warnings
 from lending.gateway.addresses import is_loopback
 from lending.gateway.apis import APIS
 from lending.gateway.control import has_open_gateway, key_problem, open_gateway_warning
@@ -322,7 +322,7 @@ def _check_models(pool: Pool, names: Iterable[str]) -> None:
 
 
 def _trial(home: Home, config: Config, pool: Pool) -> str:
-    from frontends.cli.lending.model_trial import try_model
+    from frontends.coding.cli.model_trial import try_model
 
     if not pool.model_api:
         raise UsageError(f"--try: agents of type {pool.type} do not use a model")

@@ -13,7 +13,7 @@ from bootstrap.system import agents
 from frontends.cli.asking import warn
 from frontends.cli.lending.lend_change import save_and_reload
 from frontends.cli.lending.lend_program import find_command
-from frontends.cli.lending.model_trial import try_agent
+from frontends.coding.cli.model_trial import try_agent
 from lending.gateway.named_prices import named_price
 from lending.gateway.price_table import PACKAGE, Rates, rates_in, version_in
 from lending.protocol.effects.agent_io import Engine, Pool

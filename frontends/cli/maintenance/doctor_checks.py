@@ -31,7 +31,6 @@ from bootstrap.home.keyfiles import ROOT, has_key
 from bootstrap.home.ownership import inaccessible_files, make_private
 from bootstrap.identity.identity import Outsider, load_membership
 from frontends.cli.asking import client_of
-from frontends.cli.lending.model_trial import try_model
 from frontends.cli.maintenance.doctor_hosts import host_findings
 from frontends.cli.maintenance.doctor_lending import lending_findings
 from frontends.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
@@ -39,6 +38,7 @@ from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
 from frontends.cli.node.health_text import quorum_remedy
 from frontends.cli.node.status_text import MAX_NAMED, other_version
 from frontends.cli.work.agents import has_failed
+from frontends.coding.cli.model_trial import try_model
 from lending.gateway.control import key_problem
 from lending.gateway.mirrors.names import mirror_problem
 from lending.gateway.private.tokens import token_problem

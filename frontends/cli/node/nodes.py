@@ -25,7 +25,7 @@ from frontends.cli.options import (
     MetricsOption,
     NodeOption,
 )
-from frontends.cli.work.waiting import open_requests_at, request_lines, waiting_at
+from frontends.coding.cli.waiting import open_requests_at, request_lines, waiting_at
 from frontends.text.times import duration_text
 from wire.errors import ZenmeshError
 

@@ -18,7 +18,7 @@ from frontends.cli.node.health_text import (
     shared_tasks_text,
     tolerance_text,
 )
-from frontends.cli.work.waiting import waiting_lines
+from frontends.coding.cli.waiting import waiting_lines
 from frontends.text.offers import free_text
 from frontends.text.task_states import cleanup_text, is_resting
 from frontends.text.times import duration_text

@@ -1,1 +1,1 @@
-"""Commands that connect other programs to a node: `access`, `acp`, `hive` and `mcp`."""
+"""Commands that connect other programs to a node: `access`, `a2a`, `hive` and `mcp`."""

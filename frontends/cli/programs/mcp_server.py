@@ -12,7 +12,7 @@ from frontends.cli.asking import warn
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.programs.extras import missing_extra
 from frontends.cli.work.task_options import option
-from frontends.cli.work.user_settings import NoSettingsOption
+from frontends.coding.cli.user_settings import NoSettingsOption
 from wire.errors import UsageError
 
 REQUIREMENT = "mcp>=2.4,<3"  # the extra `mcp` of pyproject.toml

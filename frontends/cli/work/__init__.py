@@ -1,1 +1,1 @@
-"""Commands for tasks, plans, conversations, agents and shared memory."""
+"""Commands for tasks, sessions, agents and shared memory."""

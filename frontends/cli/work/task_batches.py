@@ -24,7 +24,7 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.memories import parsed
 from frontends.cli.work.task_progress import Bar
-from frontends.cli.work.user_settings import NoSettingsOption
+from frontends.coding.cli.user_settings import NoSettingsOption
 from wire.errors import FailureKind
 from wire.text import saved_text
 from zenmesh import TaskFailed, TaskOptions, UsageError

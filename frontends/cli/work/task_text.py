@@ -12,9 +12,9 @@ from functools import partial
 
 from frontends.cli.asking import Result, print_json, warn
 from frontends.cli.console import facts, say, show_text, table
-from frontends.cli.work.task_comparison import show_comparison
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_tree import show_tree
+from frontends.coding.cli.task_comparison import show_comparison
 from frontends.text.costs import cost_text
 from frontends.text.task_states import cleanup_label, cleanup_text, reason_text
 from frontends.text.times import duration_text

@@ -15,22 +15,22 @@ from bootstrap import streams
 from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import can_ask, confirm, on_terminal, say, show_text
 from frontends.cli.options import BeforeOption, CredentialsOption, JsonOption, NodeOption, between
-from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
 from frontends.cli.work import task_text
-from frontends.cli.work.conversations import show_removed
 from frontends.cli.work.memories import PIPED, parsed
 from frontends.cli.work.shared_hint import suggest_shared
-from frontends.cli.work.task_branches import check_branch, make_branch, show_branch
-from frontends.cli.work.task_changes import apply_changes, has_changes, show_changes, show_preview
-from frontends.cli.work.task_comparison import show_comparison
 from frontends.cli.work.task_options import PRIORITIES as PRIORITIES
 from frontends.cli.work.task_progress import Bar, follow, has_live_output, show_events
 from frontends.cli.work.task_questions import how_to_answer
-from frontends.cli.work.task_reviews import check_own_files, print_review_status
 from frontends.cli.work.task_tree import with_tree
-from frontends.cli.work.user_settings import NoSettingsOption
+from frontends.coding.cli import pull_requests as pulls
+from frontends.coding.cli.conversations import show_removed
+from frontends.coding.cli.task_branches import check_branch, make_branch, show_branch
+from frontends.coding.cli.task_changes import apply_changes, has_changes, show_changes, show_preview
+from frontends.coding.cli.task_comparison import show_comparison
+from frontends.coding.cli.task_reviews import check_own_files, print_review_status
+from frontends.coding.cli.user_settings import NoSettingsOption
 from frontends.text.costs import cost_text
 from frontends.text.task_states import cleanup_text
 from frontends.text.turns import answered_text
@@ -189,7 +189,7 @@ def submit(
         remember_submission(task.id)
         bar.hide()
         if task.info.get("comparison") and options["repo"]:
-            from frontends.cli.work.checker import warn_of_checker
+            from frontends.coding.cli.checker import warn_of_checker
 
             warn_of_checker(home, [(Path(options["repo"]).expanduser(), options)])
         if wait:
@@ -234,7 +234,7 @@ def wait(
         if (apply or out is not None) and not found.info.get("want_files", True):
             raise UsageError("this task was not set up to return files: submit it with --files or --repo")
         if publisher:
-            from frontends.cli.work.fix_publisher import publisher_for
+            from frontends.coding.cli.fix_publisher import publisher_for
 
             to = publisher.check_task(found, None)
             delivery = replace(delivery, publisher=publisher_for(node, found, to, publisher))

@@ -19,7 +19,7 @@ import trio
 
 import zenmesh
 from bootstrap.home.home import Home as HomeOnDisk
-from frontends.chat.history import PromptHistory
+from frontends.coding.chat.history import PromptHistory
 from frontends.mcp.tools import Tools
 from frontends.web.app import App
 from frontends.web.readers import Peeking

@@ -22,7 +22,7 @@ from zenmesh.coding.presets import PRESETS
 pytestmark = pytest.mark.long
 
 SOURCES = (
-    *("frontends/cli/project/*.py", "frontends/cli/lending/lend*.py", "frontends/cli/maintenance/doctor*.py"),
+    *("frontends/coding/cli/project/*.py", "frontends/cli/lending/lend*.py", "frontends/cli/maintenance/doctor*.py"),
     *("lending/sandbox/**/*.py", "lending/gateway/*.py", "zenmesh/coding/images/*.py", "bootstrap/daemon/pools.py"),
 )
 ADVICE = re.compile(r"`zenmesh ([^`]+)`")

@@ -12,16 +12,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontends.chat.drawing import Canvas
-from frontends.chat.follower import Follower
-from frontends.chat.history import KEPT, PromptHistory
-from frontends.chat.markdown import MAX_LINES, Markdown
-from frontends.chat.patches import show_patch
-from frontends.chat.slash import escape_as_message, is_slash_command
-from frontends.chat.status import above, wait_parts
-from frontends.chat.transcript import Transcript
-from frontends.chat.view import View
-from frontends.chat.waits import wait_of_turn
+from frontends.coding.chat.drawing import Canvas
+from frontends.coding.chat.follower import Follower
+from frontends.coding.chat.history import KEPT, PromptHistory
+from frontends.coding.chat.markdown import MAX_LINES, Markdown
+from frontends.coding.chat.patches import show_patch
+from frontends.coding.chat.slash import escape_as_message, is_slash_command
+from frontends.coding.chat.status import above, wait_parts
+from frontends.coding.chat.transcript import Transcript
+from frontends.coding.chat.view import View
+from frontends.coding.chat.waits import wait_of_turn
 from lending.gateway.failures import BAD_KEY
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")

@@ -9,7 +9,7 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
-from frontends.chat.completions import Completions
+from frontends.coding.chat.completions import Completions
 from tests.support.coding import repository
 from zenmesh import Client, Conversation
 from zenmesh.coding.conversation.mentions import file_named, include_instructions, missing_files, named_files

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from frontends.chat.view import View
+from frontends.coding.chat.view import View
 from zenmesh.codes import Code, Coded, Serious
 
 COMMAND = None

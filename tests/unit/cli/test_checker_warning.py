@@ -2,7 +2,7 @@
 
 import pytest
 
-from frontends.cli.work.checker import lacks_of
+from frontends.coding.cli.checker import lacks_of
 from lending.protocol.effects.agent_io import Pool
 
 

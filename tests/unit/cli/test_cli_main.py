@@ -213,7 +213,7 @@ def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_chat_imports_only_what_its_prompt_needs() -> None:
-    watch = "import sys, frontends.cli.first_steps.chat, frontends.chat.app; print(*sys.modules)"
+    watch = "import sys, frontends.coding.cli.chat, frontends.coding.chat.app; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", watch], capture_output=True, text=True, check=True).stdout.split()
     assert {*modules}.isdisjoint({"markdown_it", "mesh.protocol", "zenmesh.results", "zenmesh.files.borrower.patch"})
 

@@ -10,7 +10,7 @@ import pytest
 
 from bootstrap.system.service_variables import save_variables
 from frontends.cli import console
-from frontends.cli.lending import model_trial
+from frontends.coding.cli import model_trial
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
 from tests.support.outcomes import mentions

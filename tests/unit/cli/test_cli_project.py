@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from frontends.cli.project import commands
-from frontends.cli.project.proposal import propose
+from frontends.coding.cli.project import commands
+from frontends.coding.cli.project.proposal import propose
 from lending.gateway.mirrors.names import NPM
 from tests.support.commands import command, conforms
 from zenmesh.coding.project.project_file import FILE, settings_in

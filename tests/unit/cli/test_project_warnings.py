@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontends.cli.lending.lend_project import name_warnings, project_warnings
+from frontends.coding.cli.lend_project import name_warnings, project_warnings
 from lending.protocol.effects.agent_io import Pool
 from tests.support.outcomes import mentions
 from tests.support.trees import repository, sh, write

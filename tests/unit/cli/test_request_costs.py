@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontends.chat.follower import Follower
+from frontends.coding.chat.follower import Follower
 from frontends.text.change_requests import request_line
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from frontends.acp.markdown import Message, block, code, document, label
+from frontends.coding.acp.markdown import Message, block, code, document, label
 from tests.support.editors import active
 
 PIECES = [

@@ -11,13 +11,13 @@ from unittest.mock import Mock
 import acp
 import pytest
 
-from frontends.acp import prompts, questions, session
-from frontends.acp.commands import command_of
-from frontends.acp.editor import Editor
-from frontends.acp.events import TurnView
-from frontends.acp.options import Options
-from frontends.acp.paths import local_path
-from frontends.acp.turns import Turns
+from frontends.coding.acp import prompts, questions, session
+from frontends.coding.acp.commands import command_of
+from frontends.coding.acp.editor import Editor
+from frontends.coding.acp.events import TurnView
+from frontends.coding.acp.options import Options
+from frontends.coding.acp.paths import local_path
+from frontends.coding.acp.turns import Turns
 from lending.protocol.common import task_events as kinds
 from tests.support.coding import repository
 from tests.support.editors import Screen, active, embedded, image, link, plain, words
@@ -314,7 +314,7 @@ def test_models_and_efforts_follow_the_lender():
 
 
 def test_an_editor_names_the_policy_that_forbids_all_coding_agents(monkeypatch):
-    monkeypatch.setattr("frontends.acp.options.coding_offers", lambda *_: [])
+    monkeypatch.setattr("frontends.coding.acp.options.coding_offers", lambda *_: [])
     options = Options({})
     options.look(SimpleNamespace(agents=lambda: {"allowed_types": ["indexer"]}))
     assert mentions(options.problem(), "policy", "only indexer")

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from frontends.acp.patches import review_of
+from frontends.coding.acp.patches import review_of
 from tests.support.trees import LINES, LentDirectory, as_git_sees, repository, sh, write
 from zenmesh import files
 from zenmesh.files.borrower.combining import Part, combine

@@ -7,7 +7,7 @@ import tracemalloc
 
 import pytest
 
-from frontends.acp.patches import _diff
+from frontends.coding.acp.patches import _diff
 from frontends.mcp.tools import _page_of
 from tests.support.outcomes import mentions
 from tests.support.trees import as_git_sees, sh

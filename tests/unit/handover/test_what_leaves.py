@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontends.cli.first_steps import handover
+from frontends.coding.cli import handover
 from tests.support.coding import repository
 from tests.support.outcomes import raises
 from tests.support.transcripts import ID, OTHER, claude_file, codex_file, item, said

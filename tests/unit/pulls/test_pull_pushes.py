@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontends.cli.work.pull_requests import Publisher, explained
+from frontends.coding.cli.pull_requests import Publisher, explained
 from tests.support.git_talk import Talk
 from tests.support.outcomes import raises
 from tests.support.trees import repository, sh

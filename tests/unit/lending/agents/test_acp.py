@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from frontends.chat.slash import as_sent
+from frontends.coding.chat.slash import as_sent
 from lending.coding.acp.record import RECORD
 from lending.coding.acp.turn import UNKNOWN_OUTCOME
 from lending.protocol.effects.agent_io import Mode, Pool

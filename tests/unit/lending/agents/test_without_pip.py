@@ -24,7 +24,7 @@ def other_pip(tmp_path, monkeypatch):
 
 @pytest.mark.long
 def test_node_and_cli_load_without_pip(tmp_path):
-    modules = "bootstrap.daemon.daemon, lending.agents.pool, frontends.cli.project.managers"
+    modules = "bootstrap.daemon.daemon, lending.agents.pool, frontends.coding.cli.project.managers"
     program = f"import sys; sys.path.insert(0, sys.argv[1]); import {modules}"
     subprocess.run([sys.executable, "-c", program, tmp_path], check=True)
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from consensus.governance.proposals import Choice
-from frontends.chat.waits import wait_of_turn
+from frontends.coding.chat.waits import wait_of_turn
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import (
     BookAgents,

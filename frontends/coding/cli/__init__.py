@@ -1,0 +1,1 @@
+"""The commands for coding agents, and the parts of `task`, `lend` and `status` that only they need."""
