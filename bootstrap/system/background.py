@@ -78,7 +78,8 @@ def _node_of(home: Path) -> int | None:
 def _reported_pid(home: Path) -> int | None:
     """Return the PID that the home's node has in its own namespace, or None if no node responds."""
     from zenmesh import Client
+    from zenmesh.client.session import session_of
 
     with suppress(ZenmeshError), Client(home) as node:
-        return int(node.call("status")["pid"])
+        return int(session_of(node).unchecked_status()["pid"])
     return None

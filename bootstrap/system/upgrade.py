@@ -17,6 +17,7 @@ from bootstrap.system.managers import service_class
 from bootstrap.system.processes import Running, running_from
 from wire.errors import ZenmeshError
 from zenmesh import Client
+from zenmesh.client.session import session_of
 
 TURNS_S = 600.0  # maximum wait for a node's agents, after which they are stopped as by `zenmesh down`
 START_S = 90.0
@@ -142,5 +143,5 @@ def _name(running: Running) -> str:
 def _busy_agents(home: Path) -> int | None:
     """Return the number of busy agents on a node, or None if the node does not respond."""
     with suppress(ZenmeshError), Client(home) as node:
-        return int(node.call("status").get("work", {}).get("agents_busy", 0))
+        return int(session_of(node).unchecked_status().get("work", {}).get("agents_busy", 0))
     return None

@@ -43,8 +43,8 @@ from zenmesh import Client
 from zenmesh.client.restrictions import restricted_request
 from zenmesh.client.session import session_of
 from zenmesh.client.task import check_next_turn
-from zenmesh.codes import Code
 from zenmesh.common.settings import offered_by
+from zenmesh.common.version import client_refusal
 from zenmesh.errors import UsageError, ZenmeshError, code_of
 
 T = TypeVar("T")
@@ -129,6 +129,8 @@ class App:
         try:
             self._check_site(request)
             self._authorize(request)
+            if why := client_refusal(request.headers.get("user-agent", "")):
+                raise HTTPException(400, why)
             await self._router(connection, receive, send_with_headers)
         except (HTTPException, ZenmeshError) as error:
             refusal = _refusal(request, error)
@@ -214,10 +216,7 @@ def _answer_as(send: Callable[[bytes], tuple[int, bytes]], body: bytes, grant: s
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return send(body)  # the node reports the invalid request
     given = fields.pop("user", None)
-    status, reply = send(msgspec.json.encode({**fields, "user": grant or given or login_name()}))
-    if status != 200 and json.loads(reply)["error"].get("error_code") in (Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD):
-        return send(msgspec.json.encode(fields))  # an older node records no name; any other error recurs
-    return status, reply
+    return send(msgspec.json.encode({**fields, "user": grant or given or login_name()}))
 
 
 def _check_next_turn(node: Client, body: bytes) -> None:

@@ -35,7 +35,7 @@ from wire.errors import ConfigError, ZenmeshError, no_listening
 from zenmesh.codes import Code, code_in, plain
 from zenmesh.common import frames
 from zenmesh.common.shared_tasks import SUBMISSIONS, is_shareable
-from zenmesh.common.version import VERSION
+from zenmesh.common.version import VERSION, VERSION_PATH, client_refusal
 
 READY = "OPERATIONAL"
 _PROBES = _METRICS, _HEALTH, _READINESS, _POOLS = "/metrics", "/healthz", "/readyz", "/readyz/pools"
@@ -316,6 +316,8 @@ class Api:
             if method not in _TO_READ:
                 return _wrong_method(method, path, _TO_READ)
             return self._metrics() if path == _METRICS else await self._health(path)
+        if self._operations and path == VERSION_PATH and method in _TO_READ:
+            return _encoded(*routes.answer(Success(result={"version": VERSION})))
         if self._operations and path.startswith(routes.PREFIX):
             return await self._operation(method, path.removeprefix(routes.PREFIX), body)
         served = [f"{routes.PREFIX}status"] if self._operations else []
@@ -568,6 +570,8 @@ class _Listener:
             )
         assert request is not None, "h11 emits Request before EndOfMessage"
         client.idle_since = None
+        if why := client_refusal(dict(request.headers).get(b"user-agent", b"").decode("latin-1")):
+            return refusal(400, why)
         if self._multiplexer and request.target == frames.TARGET and (b"upgrade", frames.PROTOCOL) in request.headers:
             return _UPGRADE
         method, target = request.method.decode("ascii"), request.target.decode("ascii")

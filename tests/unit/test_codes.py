@@ -35,9 +35,6 @@ from zenmesh.files import DirectoryError
 ROOT = Path(__file__).parents[2]
 # What version 0.6.0 wrote, word for word. No later wording belongs here.
 OLD = [
-    ("message", "no operation 'task/say'; there are: status, peers", "unknown_operation"),
-    ("message", "review/accept has no field 'inert'; its fields: 'review', 'branch'", "unknown_field"),
-    ("message", "agents[coder].images = ['*']: no such field; did you mean image?", "unknown_setting"),
     (
         "error",
         "another node took over as queen, and goes on with this task if she has a copy: ask there",
@@ -123,7 +120,7 @@ def test_old_sentences_are_recognized_and_can_be_regenerated():
 def test_a_quoted_sentence_or_one_from_another_place_is_not_recognised():
     assert recognise("error", "exit status 1: its parent has ended") == ""
     assert recognise("error", "moved to carol") == ""
-    assert recognise("message", " has no field '" * 50_000) == ""  # backtracking would take hours
+    assert recognise("warning", "the pool " * 50_000) == ""  # backtracking would take hours
 
 
 def test_rows_code_takes_precedence_over_its_message():
@@ -166,16 +163,9 @@ def test_lend_warns_only_of_its_own_pool(monkeypatch):
     )
 
 
-def test_an_older_node_without_the_operation_is_too_old():
-    error = {"kind": "usage", "code": 2, "message": OLD[0][1], "retry_after_s": None}
-    with pytest.raises(zenmesh.UsageError) as raised:
-        zenmesh.Client(Node(404, {"ok": False, "error": error})).call("task/say")
-    assert raised.value.error_code == "node_too_old"
-
-
 def test_a_task_of_an_old_home_has_codes():
     old = Task(id="1", number=1, key="", type="coder", input=b"", submitted_ms=0, state=TaskState.CANCELLED)
-    old.error, old.warning = OLD[3][1], next(text for _, text, code in OLD if code == "no_history")
+    old.error, old.warning = OLD[0][1], next(text for _, text, code in OLD if code == "no_history")
     fields = msgspec.to_builtins(old, builtin_types=(bytes,))[: Task.__struct_fields__.index("error_code")]
     task = msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=Task)
     assert task.code == "queen_replaced"

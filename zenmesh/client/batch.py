@@ -20,7 +20,7 @@ from zenmesh.client.task import Task
 from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.waiting import Deadline, finishing, run_foreign
-from zenmesh.errors import Rejected, UsageError, ZenmeshError
+from zenmesh.errors import Rejected, ZenmeshError
 
 AHEAD = 2000  # maximum number of tasks submitted but not yet yielded; enough to keep 1,000 slots busy
 MAX_KEY = 128  # the node stores this many characters of a batch key
@@ -88,11 +88,6 @@ class Batch:
                 if not self._pending:
                     self._warn_once(f"waiting to submit the batch: {error}")
                     self._deadline.pause(error.retry_after_s)
-            except UsageError as error:
-                # Older nodes reject the `batch` field, so retry without it.
-                if error.error_code != Code.UNKNOWN_FIELD or not self._common.pop("batch", None):
-                    raise
-                continue
             else:
                 break
             for _ in range(min(len(group), len(self._pending))):

@@ -18,7 +18,7 @@ from zenmesh.client.last_task import find_last_task
 from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Subscription, publish
 from zenmesh.client.packing_ahead import PackingAhead
-from zenmesh.client.projects import at_project, find_project, projects_in
+from zenmesh.client.projects import at_project, find_project
 from zenmesh.client.questions import open_questions, wait_for_question
 from zenmesh.client.restrictions import restricted
 from zenmesh.client.session import RECONNECT_S, Restrictions, Session, without_none
@@ -190,8 +190,7 @@ class Client:
             )
         fields = new_key_fields() if key is None else without_none(key=key)
         fields |= without_none(continues=last_turn and last_turn["id"])
-        # Older nodes do not report or inherit limits.
-        if keep_limits and last_turn is not None and "limits" in last_turn:
+        if keep_limits and last_turn is not None:
             fields["keep_limits"] = True
         fields |= type_fields(type) | without_none(settings_of=settings_of, charge_to=charge_to)
         fields |= key_fields(shared, rerun)
@@ -681,7 +680,7 @@ class Client:
 
     def projects(self) -> list[results.OfferedProject]:
         """List the projects that this swarm can send requests to, including those whose owners are offline."""
-        return projects_in(self.agents())
+        return self.agents()["projects"]
 
     def project(self, name: str) -> results.OfferedProject:
         """Return the project with the given name, such as "api" or "alice/api".
@@ -718,11 +717,11 @@ class Client:
         served in order of `priority`, which is also the default priority of tasks that you submit to the lease.
         """
         fields = without_none(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to, context=context)
-        fields |= {} if priority == "normal" else {"priority": priority}  # older nodes reject these two fields
+        fields["priority"] = priority
         deadline = Deadline(wait_s, "no agent became available")
         while True:
             poll_s = math.ceil(min(_LEASE_POLL_S, deadline.left_s))
-            request = partial(self.call, "lease/request", fields | without_none(wait_s=poll_s or None))
+            request = partial(self.call, "lease/request", fields | {"wait_s": poll_s})
             try:
                 return list(undo_if_cancelled(request, self._release_granted)["leases"])
             except Rejected as error:

@@ -78,10 +78,9 @@ def retry(session: Session, ids: Sequence[str], *, dry_run: bool = False, accept
 
 
 def _retry_page(session: Session, ids: Sequence[str], dry_run: bool, accept_warnings: bool) -> list[RetriedTask]:
-    options = {"accept_warnings": True} if accept_warnings else {}  # an older node refuses this field
-
     def send(tasks: Sequence[str], dry_run: bool) -> list[RetriedTask]:
-        return list(session.retry("task/retry", {"tasks": tasks, "dry_run": dry_run, **options})["tasks"])
+        fields = {"tasks": tasks, "dry_run": dry_run, "accept_warnings": accept_warnings}
+        return list(session.retry("task/retry", fields)["tasks"])
 
     try:
         return send(ids, dry_run)

@@ -78,7 +78,7 @@ def turn_to_continue(session: Session, name: str, directory: StrPath | None, key
     loaded.
     """
     id_ = last_in(session, directory)["last_turn"]["id"] if name == LAST else name
-    with suppress(UsageError, Rejected):  # an older node, a task socket, or a task outside any conversation
+    with suppress(UsageError, Rejected):  # a task socket, or a task outside any conversation
         found = show(session, id_, results=False)
         good = [turn for turn in found["turns"] if turn["state"] not in ("FAILED", "CANCELLED")]
         stays = found["turns"][0]["id"] == found["id"] and all(turn["id"] == found["id"] for turn in good)
@@ -92,12 +92,9 @@ def turn_to_continue(session: Session, name: str, directory: StrPath | None, key
 
 
 def show(session: Session, id_: str, **fields: object) -> dict[str, Any]:
-    """Send a `conversation/show` request, and return the response.
-
-    Newer nodes also list the features that they support in the response. That list is moved to `session.features`.
-    """
+    """Send a `conversation/show` request, and return the conversation."""
     found = session.retry("conversation/show", without_none(conversation=id_, **fields))
-    session.features = found.pop("features", ())
+    found.pop("features", None)  # they describe the node
     return found
 
 

@@ -52,7 +52,7 @@ class Memory:
 
         The node pushes each change. If a key changes again before you read it, you get only its latest value. Raises
         `WaitTimeout` once `timeout` seconds have passed since the watch started. `interval_s` is the polling
-        interval for connections that cannot push changes, such as an older node or a task's socket.
+        interval on a task's socket, which cannot push changes.
         """
         start = key if prefix is None else prefix
         if start is None or None not in (key, prefix):
@@ -112,7 +112,7 @@ class Memory:
         Each batch comes with a flag that is True if the batch contains every matching key.
         """
         fields = without_none(prefix=prefix, exact=exact, swarm=swarm)
-        with suppress(UsageError):  # the operation is unavailable; polling raises any other error again
+        with suppress(UsageError):  # a task's socket lacks the operation; polling raises any other error again
             for page in self._session.follow("memory/watch", fields, deadline, _has_changes):
                 omitted = self._get_many(page["omitted"], swarm, deadline)
                 yield page["values"] | omitted | dict.fromkeys(page["removed"], _MISSING), page["complete"]
@@ -124,15 +124,12 @@ class Memory:
     def _get_many(self, keys: list[str], swarm: str | None, deadline: Deadline) -> dict[str, Any]:
         """Return the values of `keys`, with `_MISSING` for those that do not exist."""
         values = dict.fromkeys(keys, _MISSING)
-        try:
-            for start in range(0, len(keys), _KEYS_PER_REQUEST):
-                wanted = keys[start : start + _KEYS_PER_REQUEST]
-                while wanted:
-                    page = self._session.retry("memory/watch", without_none(keys=wanted, swarm=swarm), deadline)
-                    values |= page["values"]
-                    wanted = page["omitted"]
-        except UsageError:  # older nodes reject the field; any other error recurs
-            return {key: self._get(key, _MISSING, swarm, deadline) for key in keys}
+        for start in range(0, len(keys), _KEYS_PER_REQUEST):
+            wanted = keys[start : start + _KEYS_PER_REQUEST]
+            while wanted:
+                page = self._session.retry("memory/watch", without_none(keys=wanted, swarm=swarm), deadline)
+                values |= page["values"]
+                wanted = page["omitted"]
         return values
 
     def _get(self, key: str, default: Any, swarm: str | None, deadline: Deadline) -> Any:

@@ -8,7 +8,6 @@ from typing import Any, NamedTuple, Self
 
 from zenmesh.client.session import POLL_S, Session, encode, without_none
 from zenmesh.common.message_limits import MAX_MESSAGE, MAX_REQUEST, too_large
-from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, call_back
 from zenmesh.errors import MessagesMissed, UsageError
 
@@ -34,8 +33,6 @@ class Message(_MessageFields):
     @property
     def id(self) -> str:
         """The message's unique ID, which is the same on every node. Use it as the `key` of a task."""
-        if not self._id:
-            raise node_too_old("message IDs")
         return self._id
 
 
@@ -125,7 +122,7 @@ class Subscription:
         self._cursor = item["cursor"]
         if item["kind"] == "message":
             message = Message(item["topic"], item["value"], item["swarm"], item["cursor"])
-            message._id = item.get("id", "")
+            message._id = item["id"]
             return message
         return MessagesMissed(item["swarm"], item["missed"], item["cursor"])
 

@@ -64,8 +64,8 @@ class PackingAhead:
         def call(operation: str, body: bytes) -> bytes:
             """Send one request to the node, without retrying.
 
-            A failure is expected if the node has stopped, or is too old to support packing in advance. Retrying would
-            only show the user a needless reconnection warning.
+            A failure is expected if the node has stopped. Retrying would only show the user a needless reconnection
+            warning.
             """
             pause()
             return bytes_of(*self._session.transport.request("POST", f"/v1/{AHEAD.get(operation, operation)}", body))

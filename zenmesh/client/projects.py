@@ -8,19 +8,11 @@ from typing import TYPE_CHECKING
 from zenmesh.client.submission import as_list
 from zenmesh.common.option_names import for_python
 from zenmesh.common.project_names import full_name
-from zenmesh.common.version import node_too_old
 from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:
     from zenmesh.common.settings import TaskOptions
-    from zenmesh.results import Agents, OfferedProject
-
-
-def projects_in(agents: Agents) -> list[OfferedProject]:
-    """Return the projects in an `agents` response. Raises an error if the node is too old to list them."""
-    if "projects" not in agents:
-        raise node_too_old("projects")
-    return agents["projects"]
+    from zenmesh.results import OfferedProject
 
 
 def find_project(name: str, projects: Sequence[OfferedProject]) -> OfferedProject:

@@ -11,6 +11,7 @@ import httpx
 
 from zenmesh.client.async_https import AsyncHttps
 from zenmesh.client.slots import Slots
+from zenmesh.common.version import USER_AGENT
 from zenmesh.common.waiting import Deadline, caller_deadline, current_call
 from zenmesh.errors import NotRunning, Rejected, UsageError, ZenmeshError
 
@@ -24,6 +25,7 @@ class RemoteTransport:
     """Sends requests to `url`, authenticating with a file from `zenmesh access grant`. Thread-safe."""
 
     _suspends = True  # an `AsyncClient` may call it in the event loop
+    _version_paths = ("/v1/status",)  # see `Session._check_version`
 
     def __init__(self, url: str, credentials: Path) -> None:
         """Load the credentials without connecting. Raises UsageError if the URL or the file is invalid."""
@@ -68,7 +70,7 @@ class RemoteTransport:
             return self._token
 
     def _send(self, method: str, target: str, body: bytes = b"", token: str = "") -> httpx.Response:
-        headers = {"Authorization": f"Bearer {token}"} if token else {}
+        headers = {"User-Agent": USER_AGENT} | ({"Authorization": f"Bearer {token}"} if token else {})
         seconds = min(_TIMEOUT_S, caller_deadline.get(Deadline()).left_s + _LATE_S)
         timeout = httpx.Timeout(seconds, connect=_CONNECT_S, pool=None)
         try:

@@ -7,7 +7,7 @@ import math
 import os
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
@@ -15,13 +15,12 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 from zenmesh.client.connection_errors import NoMultiplexing
 from zenmesh.client.slots import Slots
 from zenmesh.client.tracing import SUBMISSIONS, submit_traced
-from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
+from zenmesh.client.transport import LONG_POLLS, SocketTransport, TaskSocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.coded_rows import warnings_in
-from zenmesh.common.old_sentences import gaps_in, recognise
 from zenmesh.common.option_names import for_python
 from zenmesh.common.shared_tasks import is_shareable
-from zenmesh.common.version import node_too_old
+from zenmesh.common.version import OLDEST_SUPPORTED, VERSION, is_supported, node_too_old, release_number, unsupported_node
 from zenmesh.common.waiting import Deadline, begin_sending, call_back, current_call, run_foreign
 from zenmesh.errors import BY_CODE, Busy, NoQuorum, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
 
@@ -32,6 +31,7 @@ RECONNECT_S = 60.0
 POLL_S = 20  # maximum duration of one long poll
 _OWN_CONNECTIONS = 8  # a synchronous client starts to multiplex once it has this many long polls
 _RETRY_S = 0.2
+_CHECK_QUEUE_S = 1.0  # how long a call waits for another call's version check before it makes its own
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 _MAX_DIGITS = 4300  # Python's limit for parsing an integer
 _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the final second is polled at this interval
@@ -43,15 +43,6 @@ _KEPT_BY_SWITCH = (
     "review/",
 )  # their data survives a switch of federations
 _TASK_IDS = ("task", "tasks", "parent")
-_NEWER_FIELDS = {
-    "delay_s": "--delay",
-    "session": "sessions",
-    "session_prefix": "sessions",
-    "strict_key": "--strict-key",
-    "shared": "shared tasks",
-    "rerun": "--no-rerun",
-    "waiting": "--waiting (waiting=True in Python)",
-}
 
 T = TypeVar("T")
 Fields = Mapping[str, object]
@@ -76,7 +67,8 @@ class Session:
         self._on_warning = warn
         self._reconnect_s = reconnect_s
         self._on_transfer = on_transfer
-        self.features: Sequence[str] = ()  # as last reported by the node
+        self._node_version = ""  # empty until the node has passed the check
+        self._checking = Slots(1, lend_when_suspended=True)
         self._reached = False
         self._long_polls = Slots(transport.long_polls if isinstance(transport, SocketTransport) else LONG_POLLS)
         self._warned = Deadline(0)  # until then, the outage is not reported again
@@ -92,6 +84,7 @@ class Session:
     def _call_idempotent(self, operation: str, fields: Fields) -> dict[str, Any]:
         if operation != "task/submit" or (transport := self._multiplexing_transport()) is None:
             return self.call(operation, fields)
+        self._check_version()
         answer = transport.request_idempotent(f"/v1/{operation}", encode(self._with_shared(operation, fields)))
         self._reached = True
         return self._result(operation, answer)
@@ -114,6 +107,7 @@ class Session:
     def call_waiting(self, operation: str, fields: Fields) -> dict[str, Any]:
         """Like `call`, but on the connection that this process's waits share, which is cheaper for each request."""
         if isinstance(self.transport, SocketTransport):
+            self._check_version()
             with suppress(NoMultiplexing):
                 body = encode(self._with_shared(operation, fields))
                 if (answer := self.transport.request_multiplexed(f"/v1/{operation}", body, math.inf)) is not None:
@@ -133,7 +127,45 @@ class Session:
         return {**fields, "shared": shared} if shared else {name: fields[name] for name in fields if name != "shared"}
 
     def request(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
-        """Send an HTTP request. A custom transport may block, so `AsyncClient` calls it in a thread."""
+        """Send an HTTP request. Raises UsageError if the node's release is not supported."""
+        self._check_version()
+        return self._send(method, target, body)
+
+    def _check_version(self) -> None:
+        """Refuse an unsupported node before it receives an operation, which it might execute incorrectly.
+
+        The node is asked once, and again after an outage. The transport lists the paths to try, cheapest first: 0.11
+        reports its version only in `status`. A custom transport lists none, since it need not lead to a whole node.
+        """
+        if self._node_version or not (paths := getattr(self.transport, "_version_paths", ())):
+            return
+        with self._checking.acquire(_CHECK_QUEUE_S):
+            if self._node_version:
+                return
+            for path in paths:
+                if (answer := self._send("GET", path, b""))[0] != 404:
+                    break
+            version = str(result_of(*answer).get("version", "0.5 or older"))
+            if not is_supported(version):
+                raise unsupported_node(version)
+            self._node_version = version
+
+    def node_runs_previous_release(self) -> bool:
+        """Return True if the node runs `OLDEST_SUPPORTED`, and so lacks what this release has added.
+
+        A node of another version is asked each time, since it may have been upgraded.
+        """
+        self._reconnecting(self._check_version, Deadline())
+        if self._node_version == VERSION or isinstance(self.transport, TaskSocketTransport):
+            return False
+        return release_number(self.retry("status")["version"]) == release_number(OLDEST_SUPPORTED)
+
+    def unchecked_status(self) -> dict[str, Any]:
+        """Return the status of a node of any release, for the commands that stop or upgrade it."""
+        return result_of(*self._send("POST", "/v1/status", b"{}"))
+
+    def _send(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
+        """A custom transport may block, so `AsyncClient` calls it in a thread."""
         send = partial(self.transport.request, method, target, body)
         if getattr(self.transport, "_suspends", False):
             return send()
@@ -149,11 +181,8 @@ class Session:
 
         def submit(fields: Fields) -> dict[str, Any]:
             if fields.get("rerun", True):
-                try:  # the ID keeps a retry from rerunning a task that was accepted, and has failed since
-                    return send({"submission_id": os.urandom(16).hex(), **fields})
-                except UsageError as error:  # an older node or leader rejects the field; any other error recurs
-                    if error.error_code not in (Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD):
-                        raise
+                # The ID keeps a retry from rerunning a task that was accepted, and has failed since.
+                return send({"submission_id": os.urandom(16).hex(), **fields})
             return send({name: value for name, value in fields.items() if name != "submission_id"})
 
         return submit_traced(submit, fields or {}) if operation in SUBMISSIONS else send(fields or {})
@@ -226,6 +255,7 @@ class Session:
         second, it does not wait.
         """
         if (transport := self._multiplexing_transport()) is not None:
+            self._check_version()
             with suppress(NoMultiplexing):
                 seconds, answer = math.ceil(wait_s()), None
                 while answer is None:  # at the deadline, the request is replaced by one that does not wait
@@ -238,15 +268,6 @@ class Session:
                 return _operation_result(operation, *answer)
         with self._long_polls.acquire(min(1.0, deadline.left_s)) as acquired:
             return self.call(operation, {**fields, "wait_s": convert(wait_s() if acquired else 0)})
-
-    def has(self, feature: str) -> bool:
-        """Return True if the node supports a feature.
-
-        If the feature is not in the cached feature list, the node is queried again, since it may have been upgraded.
-        """
-        if feature not in self.features:
-            self.features = self.retry("status").get("features", ())
-        return feature in self.features
 
     def chunks(self, deadline: Deadline | None = None) -> NodeChunks:
         """Return the node's chunk store. During an outage, its requests are retried only until `deadline`."""
@@ -278,6 +299,8 @@ class Session:
             try:
                 return deadline.run(attempt)
             except (NotRunning, Busy, NoQuorum) as error:
+                if isinstance(error, NotRunning):  # it may restart with another release
+                    self._node_version = ""
                 is_patient = is_wait or outage is not None or operation == "task/submit-many"
                 if isinstance(error, NoQuorum) and not (is_patient and error.error_code == Code.SHARED_UNAVAILABLE):
                     raise
@@ -316,7 +339,7 @@ def session_of(owner: _HasSession) -> Session:
 
 
 def without_none(**fields: object) -> dict[str, object]:
-    """Drop the fields that are None, because older nodes reject an unknown field even if its value is null."""
+    """Drop the fields that are None, so that the node applies their defaults."""
     return {name: value for name, value in fields.items() if value is not None}
 
 
@@ -340,10 +363,6 @@ def _operation_result(operation: str, status: int, body: bytes) -> dict[str, Any
     except UsageError as error:
         if error.error_code == Code.UNKNOWN_OPERATION and _is_operation(operation):
             raise node_too_old() from None
-        if error.error_code == Code.UNKNOWN_FIELD and is_shareable(operation):
-            gaps = gaps_in("message", Code.UNKNOWN_FIELD, str(error))  # only an older node lacks these fields
-            if gaps and gaps[1] in _NEWER_FIELDS:
-                raise node_too_old(for_python(_NEWER_FIELDS[gaps[1]])) from None
         raise
 
 
@@ -375,7 +394,7 @@ def bytes_of(status: int, body: bytes) -> bytes:
     try:
         reported = json.loads(body)["error"]
         message = str(reported["message"])
-        code = reported.get("error_code") or recognise("message", message)
+        code = reported.get("error_code") or ""
         failure = BY_CODE.get(reported["code"], OperationFailed)(for_python(Coded(code, message)))
         failure.retry_after_s, failure.faults = reported["retry_after_s"], reported.get("faults")
     except (ValueError, KeyError, TypeError) as error:
@@ -386,7 +405,7 @@ def bytes_of(status: int, body: bytes) -> bytes:
 def _loads(body: bytes) -> Any:
     """Parse JSON, returning integers that exceed Python's digit limit as strings.
 
-    Older nodes stored results from lenders without limiting the length of integers.
+    A result that an earlier release stored may contain such an integer.
     """
     try:
         return json.loads(body)

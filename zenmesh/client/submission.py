@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.target import StrPath
+from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.client.typed_values import dump_input
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.command_text import check_commands
@@ -20,7 +21,6 @@ from zenmesh.common.keys import RANDOM_BYTES, default_key
 from zenmesh.common.option_names import rewording_errors
 from zenmesh.common.settings import SETTINGS
 from zenmesh.common.settings import TaskOptions as TaskOptions
-from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import blocking, run_foreign
 from zenmesh.errors import Rejected, UsageError
 
@@ -71,10 +71,7 @@ def send_task(session: Session, fields: dict[str, object]) -> dict[str, Any]:
         return session.retry("task/submit", fields)
     from zenmesh.files.borrower import origins
 
-    try:
-        task = session.retry("task/submit", fields | place_fields(directory))
-    except UsageError:  # older nodes reject the fields; any other error recurs
-        task = session.retry("task/submit", fields)
+    task = session.retry("task/submit", fields | place_fields(directory))
     origins.note_branch(task["id"], bytes.fromhex(str(root)))
     return task
 
@@ -138,10 +135,7 @@ def blocked_swarms(session: Session) -> list[str]:
 
 
 def _blocked(session: Session) -> list[str] | None:
-    """Fetch the list of blocked members.
-
-    Return None if the list is unavailable, as on an older node or a task socket.
-    """
+    """Fetch the list of blocked members. Return None on a task socket, which does not provide it."""
     with suppress(Rejected):
         blocked: list[str] | None = session.retry("status").get("blocked")
         return blocked
@@ -151,7 +145,7 @@ def _blocked(session: Session) -> list[str] | None:
 def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | None:
     """Return the `despite_block` request field: the swarms that may run the task even if they are blocked.
 
-    Return None if the `despite_block` or `to` option is not set, or if the node does not support blocking.
+    Return None if the `despite_block` or `to` option is not set, or on a task socket.
     """
     passed = options.get("despite_block")
     if passed is None or not options.get("to") or _blocked(session) is None:
@@ -160,11 +154,8 @@ def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | No
 
 
 def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, files: str) -> dict[str, object]:
-    """Return the request fields that apply only to chat turns, such as when to run the check.
-
-    The result is empty if the node is too old to support these fields. Such a node runs the check after every turn.
-    """
-    if not (options.get("checks") and session.has("chats")):
+    """Return the request fields that apply only to chat turns, such as when to run the check."""
+    if not options.get("checks"):
         return {}
     fields = without_none(checks=options.get("checks"), start_in=options.get("start_in"))
     if last and (check := last.get("check")) and check["status"] == "passed" and (sent := last.get("sent_files")):
@@ -233,16 +224,12 @@ def _personal(session: Session, options: TaskOptions) -> str | None:
         session.warn(Serious(Code.SETTINGS_NOTE, f"{remarks[0]}{more}"))
     if not personal.files:
         return None
-    if not session.has("personal"):
-        raise node_too_old("personal files")
     return personal.pack(session.chunks()).hex()
 
 
 def can_steer(session: Session) -> bool:
-    """Return True if the node supports steering messages. Older nodes and task sockets do not."""
-    with suppress(Rejected):
-        return session.has("steering")
-    return False
+    """Return True unless the session uses a task socket, which does not accept steering messages."""
+    return not isinstance(session.transport, TaskSocketTransport)
 
 
 def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | None) -> Preview:
@@ -333,7 +320,7 @@ def file_fields(
             root = send_next_turn(
                 bytes.fromhex(sent), result, chunks(), session.warn, *chosen, own.append, last_turn["id"]
             )
-            made = without_none(made_from=own[0].hex() if own != [root] and session.has("made-from") else None)
+            made = without_none(made_from=own[0].hex() if own != [root] else None)
             if last_turn["repo"]:
                 return made | _repository_fields(
                     session, chunks(), root, path, options, (bytes.fromhex(sent), result)
@@ -383,10 +370,6 @@ def _repository_fields(
 ) -> dict[str, object]:
     from zenmesh.files import add_git, has_history
 
-    if not session.has("history"):  # older nodes do not forward git data
-        if options.get("history"):
-            raise node_too_old("--history")
-        return {"files": root.hex(), "repo": True, "want_files": True}
     history = options.get("history", False) or (last is not None and has_history(last[0], store))
     root = add_git(
         root, store, session.warn, path, history=history, last_turn=last, on_branch=bool(options.get("checks"))

@@ -24,7 +24,6 @@ from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.consent import CONSENT, DURABLE
 from zenmesh.common.old_sentences import note_in
 from zenmesh.common.option_names import reword
-from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, blocking, call_back, pause
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
 
@@ -175,14 +174,13 @@ class Task:
     ) -> Generator[TaskEvent]:
         """Yield structured events until the task finishes.
 
-        Events describe output lines, tool calls, diffs, to-do lists, waits and cost. Older nodes provide only output
-        lines. With `follow=False`, yield only the events recorded so far. `timeout`, `after` and `on_change` are the
-        same as for `events`.
+        Events describe output lines, tool calls, diffs, to-do lists, waits and cost. With `follow=False`, yield only
+        the events recorded so far. `timeout`, `after` and `on_change` are the same as for `events`.
 
         With `attached=True`, the agent may ask questions and wait for you to call `answer`. The task remains attached
         until 30 seconds after you close the generator.
         """
-        with self._attached() if attached and "question" in self.info else nullcontext():
+        with self._attached() if attached else nullcontext():
             yield from self._typed_events(self._deadline(timeout), after, follow, on_change)
 
     @contextmanager
@@ -212,10 +210,7 @@ class Task:
         self, deadline: Deadline, after: int, follow: bool, on_change: Callable[[TaskInfo], None] | None
     ) -> Generator[TaskEvent]:
         fields: dict[str, object] = {"typed": True}
-        try:
-            first = self._session.retry("task/events", {"task": self.id, "after": after, **fields}, deadline)
-        except UsageError:  # older nodes reject the field; any other error recurs below
-            first, fields = self._session.retry("task/events", {"task": self.id, "after": after}, deadline), {}
+        first = self._session.retry("task/events", {"task": self.id, "after": after, **fields}, deadline)
         if first["task"]["state"] not in ENDED:
             self._update(first["task"], deadline)
         if on_change:
@@ -289,14 +284,7 @@ class Task:
         by_field = answers and {name: as_list(one) for name, one in answers.items()}
         fields = without_none(id=id, answers=by_field, text=text, approve=approve, key=key or new_key())
         fields |= {} if value is NO_VALUE else {"value": json_answer(value)}
-        try:
-            return self._steer("task/answer", fields | without_none(user=user))
-        except UsageError as error:
-            if user is None or error.error_code not in (Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD):
-                raise
-        turn = self._steer("task/answer", fields)
-        self._session.warn(Coded(Code.NODE_TOO_OLD, "the node is too old to record who answered"))
-        return turn
+        return self._steer("task/answer", fields | without_none(user=user))
 
     def send(self, name: str, value: object = None, *, key: str | None = None) -> None:
         """Store a message for this task, which its worker takes with `task.receive(name)`, now or later.
@@ -339,8 +327,6 @@ class Task:
         return self.info.get("question")
 
     def _steer(self, operation: str, fields: dict[str, object]) -> Task:
-        if "question" not in self.info:
-            raise node_too_old()
         self._check_next_turn()
         row = self._session.retry(operation, {"task": self.id, **fields})
         if row["state"] in ENDED:  # the response omits the result of a finished task

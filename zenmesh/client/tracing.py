@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from zenmesh.codes import Code
-from zenmesh.errors import UsageError
 from zenmesh.tracing.spans import current_headers, span
 
 SUBMISSIONS = ("task/submit", "task/submit-many")
@@ -20,12 +18,7 @@ def submit_traced(send: Callable[[Fields], dict[str, Any]], fields: Fields) -> d
     with span(f"submit {type_}".rstrip(), {"zenmesh.task.type": type_}, "PRODUCER") as submission:
         if not (headers := current_headers()):
             return send(fields)
-        try:
-            result = send({**headers, **fields})
-        except UsageError as error:
-            if error.error_code != Code.UNKNOWN_FIELD:
-                raise
-            result = send(fields)  # older nodes reject the headers; any other unknown field fails again
+        result = send({**headers, **fields})
         if "tasks" in result:
             submission.set_attribute("zenmesh.task.count", len(result["tasks"]))
         else:

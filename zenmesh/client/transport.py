@@ -18,6 +18,7 @@ from zenmesh.client.connection_errors import MAX_ANSWER, NoMultiplexing, check_n
 from zenmesh.client.multiplexing import MultiplexedConnection, connection_to, existing_connection
 from zenmesh.client.slots import Slots
 from zenmesh.common import sockets
+from zenmesh.common.version import USER_AGENT, VERSION_PATH
 from zenmesh.common.waiting import (
     Deadline,
     async_call,
@@ -93,6 +94,7 @@ class SocketTransport:
     """
 
     _suspends = True  # an `AsyncClient` may call it in the event loop
+    _version_paths: tuple[str, ...] = (VERSION_PATH, "/v1/status")  # see `Session._check_version`
     long_polls = LONG_POLLS
     _connections = CONNECTIONS
 
@@ -149,7 +151,7 @@ class SocketTransport:
         return self._slots.acquire(_QUEUE_S, check=caller_deadline.get(_NO_DEADLINE).pause)
 
     def _request(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
-        head = f"{method} {target} HTTP/1.1\r\nHost: zenmesh\r\n"
+        head = f"{method} {target} HTTP/1.1\r\nHost: zenmesh\r\nUser-Agent: {USER_AGENT}\r\n"
         head += "" if self._keep_alive else "Connection: close\r\n"
         head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
         waited_s, pause_s = 0.0, _FULL_PAUSE_S
@@ -243,6 +245,7 @@ class TaskSocketTransport(SocketTransport):
     Raises WaitTimeout if the caller's own timeout expires first.
     """
 
+    _version_paths = ()  # the node supplies the library that a task uses
     long_polls = 12  # the borrower executes 16 calls of a task concurrently
     _connections = 16
 

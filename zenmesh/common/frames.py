@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from zenmesh.common.version import USER_AGENT
+
 TARGET = b"/v1/multiplex"
 PROTOCOL = b"zenmesh-multiplex"
 _UPGRADE = b"Connection: Upgrade\r\nUpgrade: " + PROTOCOL + b"\r\n\r\n"
-UPGRADE = b"GET " + TARGET + b" HTTP/1.1\r\nHost: zenmesh\r\n" + _UPGRADE
+UPGRADE = b"GET " + TARGET + b" HTTP/1.1\r\nHost: zenmesh\r\nUser-Agent: " + USER_AGENT.encode() + b"\r\n" + _UPGRADE
 UPGRADED = b"HTTP/1.1 101 Switching Protocols\r\n" + _UPGRADE
 CANCEL = "cancel"
 _MAX_LINE = 256

@@ -2,7 +2,6 @@
 
 The client generates a key so that it can safely retry a submission whose response was lost. A generated key ends with
 a checksum, which distinguishes it from a key that the user chose. The node uses a generated key as the task's ID.
-Older nodes treat it as an ordinary key.
 """
 
 from __future__ import annotations

@@ -14,11 +14,6 @@ from zenmesh.codes import Code, Coded
 
 # By the place in which a sentence appears. `{}` stands for any text. The first row that fits decides.
 SENTENCES: Mapping[str, tuple[tuple[Code, str], ...]] = {
-    "message": (  # of a failed request
-        (Code.UNKNOWN_OPERATION, "no operation {}"),
-        (Code.UNKNOWN_FIELD, "{} has no field '{}'; its fields: {}"),
-        (Code.UNKNOWN_SETTING, "{}: no such field; {}"),
-    ),
     "error": (  # of a task
         (
             Code.QUEEN_REPLACED,

@@ -8,12 +8,12 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
-from zenmesh.client.projects import find_project, projects_in
+from zenmesh.client.projects import find_project
 from zenmesh.client.restrictions import has_coding_agent, within
 from zenmesh.client.session import Session
 from zenmesh.client.submission import TaskOptions, as_list, file_fields, place_fields, type_fields
 from zenmesh.coding.images.choosing import with_image
-from zenmesh.coding.project.project_file import known_to_node, project_fields
+from zenmesh.coding.project.project_file import project_fields
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.policy import allowed_text
 from zenmesh.common.settings import SETTINGS, Derived, inherit, offered_by
@@ -156,7 +156,7 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
 def _at_project(file: PlanFile, step: Step, agents: Agents) -> Step:
     """Return a copy of a step that specifies a `project`, with that project's agent type and swarm filled in."""
     try:
-        project = find_project(step.fields["project"], projects_in(agents))
+        project = find_project(step.fields["project"], agents["projects"])
     except (Rejected, UsageError) as error:
         file.fault(("steps", step.name, "project"), str(error))
         return step
@@ -226,7 +226,7 @@ def _send(session: Session, repo: Path, steps: Sequence[Step], bases: Bases | No
     files |= {"exclude": first.get("exclude", ()), "include": first.get("include", ())}
     own_checks = all("check" in step.fields or isinstance(step, Merge) for step in steps)
     agents = [(one, step.fields.get("swarm", ())) for step in steps for one in as_list(step.fields.get("type"))]
-    fields = known_to_node(project_fields(repo, session.warn, own_checks), session)
+    fields = project_fields(repo, session.warn, own_checks)
     fields = with_image(session, fields, repo, agents) | place_fields(repo)
     fields |= file_fields(session, files, None, session.chunks)
     chosen = bases.choose(repo, str(fields["origin"]), str(fields["files"]), names) if bases else {}

@@ -54,20 +54,18 @@ def test_conversation_is_continued_by_id_or_as_the_last_in_the_directory(
     assert (cli.json("task", "rm", "last")["removed"], node.task("last").id) == (1, third["id"])
 
 
-@pytest.mark.parametrize(("is_old", "asked"), [(False, []), (True, ["/v1/status"])])
 def test_later_turn_queries_the_node_once_before_submitting(
-    alpha: Home, node: zenmesh.Client, repo: Path, monkeypatch: pytest.MonkeyPatch, is_old: bool, asked: list[str]
+    alpha: Home, node: zenmesh.Client, repo: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, request, targets = node.submit("coder", text="one", repo=repo).wait(), SocketTransport.request, []
 
     def noting(self: SocketTransport, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
         targets.extend([target] * ("/files/" not in target))
-        status, answer = request(self, method, target, body)
-        return status, answer.replace(b'"features"', b'"other"') if is_old and "conversation" in target else answer
+        return request(self, method, target, body)
 
     monkeypatch.setattr(SocketTransport, "request", noting)
     Machine(HomeOnDisk(alpha.directory)).json("task", "submit", "--continue", first["id"], "--text", "x", "--apply")
-    assert targets[: targets.index("/v1/task/submit")] == ["/v1/conversation/show", *asked]
+    assert targets[: targets.index("/v1/task/submit")] == ["/version", "/v1/conversation/show"]
 
 
 def test_pagination_lists_each_conversation_once_during_archiving(node: zenmesh.Client, repo: Path) -> None:

@@ -181,7 +181,7 @@ def test_concurrent_submissions_share_a_connection_and_their_writes(run, node, m
         async with anyio.create_task_group() as group:
             group.start_soon(release)
             assert await submit_all(client, [{}] * 50) == [f"echo {number}" for number in range(50)]
-        assert connect.call_count == 1
+        assert connect.call_count == 2  # the first was for the version check
         assert sum(b"task/submit" in data for data in writes) < 10
 
     run(test)

@@ -243,7 +243,7 @@ def test_a_timeout_covers_every_request_of_a_watch_or_an_event_stream() -> None:
         if name == "task/show":
             return {"id": fields["task"], "state": "RUNNING"}
         assert not caller_deadline.get().left_s, f"{name} would wait for an offline borrower"
-        if name == "memory/watch" or "typed" in fields:
+        if name == "memory/watch":
             return Failure(kind=FailureKind.USAGE, message="unsupported")
         if name == "shared/get":
             return Failure(kind=FailureKind.FAILED, message="missing")
@@ -322,22 +322,17 @@ def test_a_subtask_is_reported_as_cancelled_if_only_the_repeated_call_is_rejecte
     assert subtask.cancel() is cancelled
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_watch_fetches_omitted_values_in_pages(is_old: bool) -> None:
+def test_a_watch_fetches_omitted_values_in_pages() -> None:
     values, asked = {f"key/{number}": number for number in range(12)}, []
 
     def answer(name: str, fields: dict[str, Any]) -> Any:
         asked.append(name)
-        if name == "shared/get":
-            return {"value": values[fields["key"]]}
-        if is_old and "keys" in fields:
-            return Failure(kind=FailureKind.USAGE, message="unknown field")
         keys = fields.get("keys", list(values))
         page = {key: values[key] for key in keys[:4]}
         return {"values": page, "omitted": keys[4:], "removed": [], "complete": True, "cursor": "1"}
 
     assert dict(itertools.islice(zenmesh.Client(Scripted(answer)).memory.watch(prefix="key/"), 12)) == values
-    assert len(asked) == (2 + 8 if is_old else 3)
+    assert len(asked) == 3
 
 
 async def test_callers_beyond_the_limit_of_connections_wait_their_turn(tmp_path: Path) -> None:
@@ -384,8 +379,8 @@ class OldNode:
     """A transport to a node that knows no operation."""
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        error = {"code": code_of(zenmesh.UsageError()), "message": "no operation 'x'", "retry_after_s": None}
-        return 404, json.dumps({"error": error}).encode()
+        failure = Failure(kind=FailureKind.USAGE, message=routes.no_operation("x"))
+        return 404, json.dumps(routes.answer(failure)[1]).encode()
 
 
 def test_operation_missing_from_the_running_node_prompts_a_restart() -> None:

@@ -55,35 +55,11 @@ def test_a_wait_outlasts_a_lost_majority_but_a_submission_reports_it():
         client.submit("a", shared=True)
 
 
-@pytest.mark.parametrize("options", [{"shared": True}, {"rerun": False}])
-def test_an_older_node_is_named_as_the_problem(options):
-    message = Coded(Code.UNKNOWN_FIELD, f"task/submit has no field {next(iter(options))!r}; its fields: 'type'")
-    with pytest.raises(zenmesh.UsageError) as raised:
-        zenmesh.connect(Node(Failure(kind=FailureKind.USAGE, message=message))).submit("a", **options)
-    assert raised.value.error_code == "node_too_old"
-
-
-@pytest.mark.parametrize("code", [Code.UNKNOWN_FIELD, Code.NODE_TOO_OLD])
-def test_a_submission_is_sent_without_its_id_if_the_node_or_the_leader_rejects_that(code):
-    node = Node(Failure(kind=FailureKind.USAGE, message=Coded(code, "no field 'submission_id'")), ROW)
-    assert zenmesh.connect(node).submit("a", key="k", shared=True).id == "ab"
-    assert [one.operation.submission_id is None for one in node.asked] == [False, True]
-
-
-def test_a_generated_key_is_sent_without_the_id_to_an_older_node():
-    node = Node(Failure(kind=FailureKind.USAGE, message=Coded(Code.UNKNOWN_FIELD, "no field 'submission_id'")), ROW)
-    zenmesh.connect(node).submit("a")
-    first, second = node.asked
-    assert (second.key, second.submission_id) == (first.submission_id, None)
-
-
-def test_a_message_still_has_four_items_and_no_id_from_an_older_node():
+def test_a_message_has_four_items_and_an_id():
     item = {"kind": "message", "topic": "t", "value": 1, "swarm": "a", "cursor": "c"}
-    messages = zenmesh.connect(Node({"items": [{**item, "id": "m1"}, item], "start": "", "cursor": "c"})).subscribe()
-    first, old = next(messages), next(messages)
+    messages = zenmesh.connect(Node({"items": [{**item, "id": "m1"}], "start": "", "cursor": "c"})).subscribe()
+    first = next(messages)
     assert (first, first.id) == (("t", 1, "a", "c"), "m1")
-    with pytest.raises(zenmesh.UsageError, match="too old"):
-        _ = old.id
 
 
 @pytest.mark.parametrize(

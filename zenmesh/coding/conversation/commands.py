@@ -14,7 +14,6 @@ from zenmesh.coding.conversation.offers import coding_offers
 from zenmesh.coding.conversation.user import User, waiting
 from zenmesh.coding.conversation.words import UserMessage
 from zenmesh.common.text import counted, shortened
-from zenmesh.common.version import node_too_old
 from zenmesh.errors import OperationFailed, UsageError, ZenmeshError
 from zenmesh.files import Conflict
 
@@ -86,8 +85,6 @@ async def _rewind(user: User, conversation: Conversation, line: str) -> None:
 async def _check(user: User, conversation: Conversation, line: str) -> UserMessage | None:
     def require() -> None:
         client = conversation._client
-        if not client._session.has("chats"):
-            raise node_too_old("/check")
         if not any(offer.preset and not offer.works_on for offer in coding_offers(client, conversation.type)):
             raise UsageError("/check requires a coding agent that works on your own files")
         if conversation.id is not None and not line:

@@ -422,7 +422,7 @@ class Conversation:
             options["repo" if last.get("repo") else "dir"] = self._directory or origin.directory
             if last.get("repo") and has_history(bytes.fromhex(sent), self._client._session.chunks()):
                 options["history"] = True
-        self._replaced = last["id"] if "limits" in last else None  # older nodes do not store a turn's settings
+        self._replaced = last["id"]
         self.id = self.task = None
 
     def _check_ended(self, why: str) -> None:

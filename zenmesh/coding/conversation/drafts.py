@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 
@@ -22,7 +22,7 @@ from zenmesh.coding.conversation.conversation import next_turn
 from zenmesh.coding.handover.masking import Secrets
 from zenmesh.common.draft_jobs import COMMIT, PULL_REQUEST
 from zenmesh.common.text import clean, shortened
-from zenmesh.errors import UsageError, ZenmeshError
+from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import Conversation as SentFiles
 from zenmesh.files.git import git
@@ -143,11 +143,7 @@ class Drafts:
     def _ask(self, prompt: str) -> str:
         client, info = Client(self._task._session.transport, on_warning=lambda _: None), self._task.info
         options: TaskOptions = {"to": info["swarm"] or (), "despite_block": (), "deadline_s": DRAFT_S}
-        submit = partial(next_turn, client, None, prompt, options, info["type"], info["id"])
-        try:
-            asked = submit(charge_to=info["id"])
-        except UsageError:  # older nodes reject the field; any other error recurs
-            asked = submit()
+        asked = next_turn(client, None, prompt, options, info["type"], info["id"], charge_to=info["id"])
         self.asked.append(asked)
         try:
             return str(asked.result())

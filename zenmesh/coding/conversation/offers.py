@@ -18,7 +18,7 @@ STARTING_S = 10  # a node may still be receiving offers for this long after it s
 _LOOK_S = 0.2
 _RECENT = 20  # conversations
 _NAMED = 5  # maximum number of members listed in one message
-_MAY_LEND = ("ACTIVE", "LEARNER", "SUSPENDED")  # older nodes suspend a member that stays offline
+_MAY_LEND = ("ACTIVE", "LEARNER", "SUSPENDED")  # under the first rules, a member that stays offline is suspended
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class Offer:
 
     type: str
     swarm: str
-    preset: str  # empty if this is not a coding agent, or the lender is too old to report it
+    preset: str  # empty if this is not a coding agent
     abilities: tuple[str, ...]
     models: tuple[str, ...]
     efforts: tuple[str, ...]

@@ -13,10 +13,9 @@ from zenmesh.client.session import Session
 from zenmesh.client.submission import as_list
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.coding.images.choosing import with_image
-from zenmesh.coding.project.project_file import FILE, known_to_node, project_fields
+from zenmesh.coding.project.project_file import FILE, project_fields
 from zenmesh.common.settings import TaskOptions
 from zenmesh.common.text import clean
-from zenmesh.common.version import node_too_old
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
 
@@ -73,9 +72,6 @@ class Project:
         fields = {name: value for name, value in wanted.items() if name not in note.named}
         if parent and today.get("check") != note.project.get("check"):
             self._tell_of_check(str(today.get("check", "")), is_followed="check" not in (*note.named, *self._named))
-        if "services" in fields and not session.has("services"):
-            raise node_too_old("[services]")
-        fields = known_to_node(fields, session)
         agents = [(one, as_list(options.get("to"))) for one in types or as_list(parent["type"] if parent else None)]
         self.fields, note.project = with_image(session, fields, directory, agents, parent), today
 

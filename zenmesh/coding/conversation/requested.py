@@ -18,8 +18,8 @@ def current_requests(client: Client) -> list[ChangeRequest]:
     """Return the change requests that this node has sent or received, and that are still current.
 
     A request is current while it is open, or while its outcome is in the node's inbox. Sent and received requests are
-    fetched with separate API calls. If one call fails, for example because the node is too old or the client lacks
-    permission, only the other call's requests are returned.
+    fetched with separate API calls. If one call fails, for example because the client lacks permission, only the
+    other call's requests are returned.
     """
     rows: list[ChangeRequest] = []
     for operation in ("request/sent", "request/received"):

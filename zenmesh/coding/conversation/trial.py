@@ -7,10 +7,8 @@ from zenmesh.client.session import Session
 from zenmesh.client.submission import data_fields, new_key_fields, option_fields, send_task
 from zenmesh.client.task import Task
 from zenmesh.coding.conversation.project import Project
-from zenmesh.coding.project.project_file import NEEDS
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import TaskOptions
-from zenmesh.common.version import node_too_old
 
 
 def submit_trial(session: Session, type_: str, title: str, options: TaskOptions) -> Task:
@@ -22,9 +20,7 @@ def submit_trial(session: Session, type_: str, title: str, options: TaskOptions)
     options = restricted(session, [type_], options)
     if type_ == CHECKER:
         options.pop("to", None)  # the settings file may list trusted lenders, but this runs locally
-    elif session.has(NEEDS):
-        fields["trial"] = True
     else:
-        raise node_too_old("running a check on a lender")
+        fields["trial"] = True
     fields |= Project(session, [type_], options).fields | option_fields(session, options)
     return Task(session, send_task(session, fields))

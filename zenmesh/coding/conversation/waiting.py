@@ -50,7 +50,7 @@ def _question_items(client: Client, *, shared: bool) -> Iterator[Waiting]:
         if shared and not client.call("status").get("shared_tasks", {}).get("leader"):
             return  # the fleet has never had a shared task, and a request would start an election
         page = client.call("question/list", {"limit": QUESTIONS + 1, "shared": shared})
-    except ZenmeshError:  # an older node has no such list, and shared tasks may be unavailable
+    except ZenmeshError:  # shared tasks may be unavailable
         return
     for position, row in enumerate(page["questions"]):
         text = f'{row["type"]} asks "{_brief(row["text"])}"'
@@ -73,7 +73,7 @@ def _question_items(client: Client, *, shared: bool) -> Iterator[Waiting]:
 def _sent_requests(client: Client) -> list[ChangeRequest]:
     try:
         return list(client.call("request/sent")["requests"])
-    except ZenmeshError:  # an older node has no such list
+    except ZenmeshError:  # the client may lack permission
         return []
 
 

@@ -15,13 +15,11 @@ from typing import TYPE_CHECKING, Any
 from zenmesh.coding.images import devcontainer
 from zenmesh.coding.images.names import allows, parse
 from zenmesh.common.checker import CHECKER
-from zenmesh.common.version import node_too_old
 from zenmesh.errors import Rejected, UsageError
 
 if TYPE_CHECKING:
     from zenmesh.client.session import Session
 
-FEATURE = "root-images"
 Read = Callable[[str], bytes]  # returns a file of the project, or nothing if it is missing
 
 _DOCKERFILE = re.compile(r"(.*[/.])?(Docker|Container)file(\.\w+)?|\.(/.*)?")
@@ -104,8 +102,6 @@ def with_image(
     setting, last = rest.pop("image", None), (last_turn or {}).get("image") or ""
     if not setting and last_turn is not None and not last:  # never switch images mid-conversation unless asked
         return rest
-    if setting and not last and not session.has(FEATURE):
-        raise node_too_old("container images")
 
     def may_use(name: str) -> bool:
         if last and parse(last).tagged == parse(name).tagged:

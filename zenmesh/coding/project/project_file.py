@@ -22,15 +22,13 @@ from zenmesh.coding.project.needs import HOST, MAX_NEEDS, TOOL, are_names, are_v
 from zenmesh.coding.project.services import services_in
 from zenmesh.common.command_text import check_commands
 from zenmesh.common.toml_files import decode_text, parse_toml, read_start
-from zenmesh.common.version import node_too_old
 from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:
-    from zenmesh.client.session import Session
+    pass
 
 FILE = ".zenmesh.toml"
 MAX_BYTES = 64 * 1024
-NEEDS = "project-needs"  # the name of the node feature
 
 _MISNAMED = re.compile(r"[._]?zen[_-]?mesh(rc|( ?\(\d+\))?([ ._-]+(to?ml|ya?ml|json|ini|cfg|conf(ig)?|txt))+)\.?")
 _SETTINGS: dict[str, tuple[str, Callable[[object], bool]]] = {
@@ -141,19 +139,6 @@ def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> d
             raise UsageError(f"{path}: {inner} has no effect inside the table 'env': move it to the top of the file")
         settings["env"] = entries_of(settings["env"])
     return {name: value for name, value in settings.items() if name in _SETTINGS}
-
-
-def known_to_node(fields: dict[str, object], session: Session) -> dict[str, object]:
-    """Remove the sandbox requirements from a request's `fields` if the node is too old to accept them.
-
-    Raises UsageError if the node is too old and `env` is set.
-    """
-    rest = {name: value for name, value in fields.items() if name not in ("hosts", "tools", "env")}
-    if rest == fields or session.has(NEEDS):
-        return fields
-    if fields.get("env"):
-        raise node_too_old("`env`")
-    return rest
 
 
 def _settings_below(table: object) -> Iterator[str]:

@@ -103,21 +103,19 @@ def test_a_subtask_inherits_the_context_unless_it_has_its_own(options, expected)
     assert agents.runs[1].order.trace.traceparent == expected
 
 
-def test_the_client_omits_the_context_for_a_node_that_rejects_it():
+def test_the_client_sends_the_current_context():
     from opentelemetry import trace  # a dependency of the MCP SDK
 
     sent = []
 
     def send(fields):
         sent.append(fields.get("traceparent"))
-        if "traceparent" in fields:
-            raise UsageError(Coded(Code.UNKNOWN_FIELD, "task/submit has no field 'traceparent'"))
         return {"id": "1"}
 
     caller = trace.SpanContext(0x4BF92F3577B34DA6A3CE929D0E0E4736, 0x00F067AA0BA902B7, True, trace.TraceFlags(1))
     with trace.use_span(trace.NonRecordingSpan(caller)):
         assert submit_traced(send, {"type": "indexer"}) == {"id": "1"}
-    assert sent == [PARENT, None]
+    assert sent == [PARENT]
 
 
 @pytest.mark.long
