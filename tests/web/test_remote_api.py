@@ -44,6 +44,7 @@ from tests.support.commands import Machine, command, machine
 from tests.support.needs import SOAK
 from tests.support.processes import Federation, Home, patiently
 from tests.support.web import Site, site
+from zenmesh.common.version import VERSION
 from zenmesh.errors import Rejected, UsageError
 
 pytestmark = pytest.mark.processes
@@ -451,3 +452,11 @@ def test_a_reader_leaves_results_unfetched(server: Server, tmp_path: Path) -> No
     assert server.node.call("task/rm", {"tasks": [submitted], "fetched": True})["removed"] == 0
     server.node.call("task/show", {"task": submitted})
     assert server.node.call("task/rm", {"tasks": [submitted], "fetched": True})["removed"] == 1
+
+
+def test_a_client_that_declares_an_unsupported_version_is_refused(server: Server) -> None:
+    file = server.grant("old-client")
+    with client(server.site.api, file) as caller:
+        answer = caller.post(TOKEN, headers={"User-Agent": "zenmesh/0.10.0"})
+    assert answer.status_code == 400
+    assert all(part in answer.json()["error"]["message"] for part in ("0.10.0", VERSION, "upgrade zenmesh"))

@@ -7,7 +7,7 @@ import math
 import os
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
@@ -20,7 +20,14 @@ from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.option_names import for_python
 from zenmesh.common.shared_tasks import is_shareable
-from zenmesh.common.version import OLDEST_SUPPORTED, VERSION, is_supported, node_too_old, release_number, unsupported_node
+from zenmesh.common.version import (
+    OLDEST_SUPPORTED,
+    VERSION,
+    is_supported,
+    node_too_old,
+    release_number,
+    unsupported_node,
+)
 from zenmesh.common.waiting import Deadline, begin_sending, call_back, current_call, run_foreign
 from zenmesh.errors import BY_CODE, Busy, NoQuorum, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
 
@@ -137,18 +144,18 @@ class Session:
         The node is asked once, and again after an outage. The transport lists the paths to try, cheapest first: 0.11
         reports its version only in `status`. A custom transport lists none, since it need not lead to a whole node.
         """
-        if self._node_version or not (paths := getattr(self.transport, "_version_paths", ())):
-            return
-        with self._checking.acquire(_CHECK_QUEUE_S):
-            if self._node_version:
-                return
-            for path in paths:
-                if (answer := self._send("GET", path, b""))[0] != 404:
-                    break
-            version = str(result_of(*answer).get("version", "0.5 or older"))
-            if not is_supported(version):
-                raise unsupported_node(version)
-            self._node_version = version
+        if not self._node_version and (paths := getattr(self.transport, "_version_paths", ())):
+            with self._checking.acquire(_CHECK_QUEUE_S):
+                self._node_version = self._node_version or self._supported_version(paths)
+
+    def _supported_version(self, paths: Sequence[str]) -> str:
+        for path in paths:
+            if (answer := self._send("GET", path, b""))[0] != 404:
+                break
+        version = str(result_of(*answer).get("version", "0.5 or older"))
+        if not is_supported(version):
+            raise unsupported_node(version)
+        return version
 
     def node_runs_previous_release(self) -> bool:
         """Return True if the node runs `OLDEST_SUPPORTED`, and so lacks what this release has added.

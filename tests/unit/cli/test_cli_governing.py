@@ -306,11 +306,6 @@ def test_leave_warns_if_no_remaining_voter_may_fail(tmp_path: Path, voters: int,
         assert (ran.code, "3 of 3" in ran.err) == (0, warns)
 
 
-def test_old_node_does_not_propose_rules_that_it_lacks(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.api.server.VERSION", "0.5.0")
-    assert mentions(alpha("federation", "upgrade").error(2), "too old", "protocol rules")
-
-
 @pytest.mark.long
 def test_proposals_are_refused_while_the_creator_governs(tmp_path: Path) -> None:
     sim = formed("alpha", "beta", config=CREATORS_RULE)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import sys
@@ -20,7 +19,6 @@ from tests.support.outcomes import mentions
 from tests.support.scripted_model import ScriptedModel
 from tests.support.trees import sh, write
 from wire.errors import UsageError
-from zenmesh.client.session import bytes_of
 
 URL = "http://127.0.0.1:1"
 BY_HAND = """\
@@ -382,16 +380,6 @@ def test_block_applies_to_every_pool_and_leaves_no_trace(home):
     assert command("lent", "block", "*").code != 0
     assert "can borrow a, b" in command("lent", "unblock", "bob").out
     assert (home.config(), "blocked" in home.config_file.read_text()) == (before, False)
-
-
-def test_node_without_block_support_is_reported_as_too_old(home, monkeypatch):
-    def refuse(*_, **__):
-        message = "blocked = ['bob']: no such field; known are swarm, project"
-        bytes_of(400, json.dumps({"error": {"code": 2, "message": message, "retry_after_s": None}}).encode())
-
-    monkeypatch.setattr("frontends.cli.lending.lend_change.reload_pools", refuse)
-    assert "your node is too old" in command("lent", "block", "bob").error(2)
-    assert home.config().blocked == ()
 
 
 @pytest.mark.sandbox

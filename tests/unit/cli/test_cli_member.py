@@ -244,8 +244,8 @@ def test_status_counts_a_fleets_members_without_a_vote(alpha: Machine, capsys: p
 
 def test_status_reports_a_node_that_predates_an_upgrade(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "the node is running zenmesh" not in alpha("status").out
-    monkeypatch.setattr("mesh.api.server.VERSION", "0.5.9")
-    assert mentions(alpha("status").out, "running zenmesh 0.5.9", "this command")
+    monkeypatch.setattr("mesh.api.server.VERSION", "0.11.9")
+    assert mentions(alpha("status").out, "running zenmesh 0.11.9", "this command")
 
 
 def test_status_reports_missing_multicast(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:

@@ -23,8 +23,6 @@ from tests.support.shared_fleet import shared_fleet
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh.client.tracing import submit_traced
-from zenmesh.codes import Code, Coded
-from zenmesh.errors import UsageError
 
 PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 OTHER = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
