@@ -1,7 +1,7 @@
 """The interface through which a swarm gets its transactions ordered.
 
 Normally the queens order them (`mesh.protocol.members.queens_rule`). In an old federation the creator orders them
-until it transfers governance (`mesh.protocol.legacy.creator_rule`). The code for joins and terms uses only this
+until it transfers governance (`mesh.protocol.founding.creator_rule`). The code for joins and terms uses only this
 interface.
 """
 

@@ -23,6 +23,9 @@ from mesh.protocol.failover.detector import Detector
 from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.failover.probes import Probes
 from mesh.protocol.failover.watchlist import Watchlist
+from mesh.protocol.founding.creator_rule import CreatorRule
+from mesh.protocol.founding.handover import Handover
+from mesh.protocol.founding.takeover import Takeover
 from mesh.protocol.governance.decision_feed import DecisionFeed
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.expiry import Expiry
@@ -30,9 +33,6 @@ from mesh.protocol.governance.margin import Margin
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.vote_recovery import VoteRecovery
 from mesh.protocol.governance.voting import Secrets, Voting
-from mesh.protocol.legacy.creator_rule import CreatorRule
-from mesh.protocol.legacy.handover import Handover
-from mesh.protocol.legacy.takeover import Takeover
 from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.admission import Admission
 from mesh.protocol.members.earlier_members import EarlierMembers

@@ -22,7 +22,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import SigningChanged
 from mesh.protocol.core.reachability import await_creator
 from mesh.protocol.core.service import Inbound, OnNotice, Service
-from mesh.protocol.legacy.creator_rule import order
+from mesh.protocol.founding.creator_rule import order
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor, cose

@@ -22,8 +22,8 @@ from mesh.protocol.commands import DraftTakeover, Failure, FailureKind, Outcome,
 from mesh.protocol.core.claims import ahead
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service, reply_immediately
-from mesh.protocol.legacy.creator_rule import append
-from mesh.protocol.legacy.handover import Handover
+from mesh.protocol.founding.creator_rule import append
+from mesh.protocol.founding.handover import Handover
 from mesh.protocol.outbox import Outbox
 from wire.errors import RemoteError
 from wire.ids import SwarmId

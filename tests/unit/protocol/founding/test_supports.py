@@ -6,7 +6,7 @@ import pytest
 
 from consensus.blocks import GovernTx, SupportStatement, TakeoverTx, encode_tx, support
 from mesh.protocol.commands import DraftTakeover
-from mesh.protocol.legacy.handover import Handover
+from mesh.protocol.founding.handover import Handover
 from mesh.protocol.outbox import pack
 from tests.support.governed import result
 from tests.support.lost_creator import of_before, start

@@ -1,1 +1,0 @@
-"""Legacy governance, for federations in which the creator signs all blocks."""
