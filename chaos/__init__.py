@@ -7,6 +7,7 @@
     workloads   simulated users and agents
     checkers    invariants, checked after every effect
     canaries    injected bugs that the checkers must find
+    coding      the workloads, checkers and canaries for coding agents
     fuzzing     runs many seeds, and shrinks a failing scenario
     twins       an exhaustive search of consensus schedules
     live        runs the same scenarios on real processes

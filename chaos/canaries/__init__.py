@@ -54,7 +54,6 @@ from chaos.canaries.parties import AnySender, AnySteerer, NoPermit, OpenPermit
 from chaos.canaries.questions import RetryAsksAgain
 from chaos.canaries.relays import PlaceOutlivesMembership, RelayForgetsMembers
 from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
-from chaos.canaries.reviews import BranchBeforeRecord, CancellationWins, RevisionPaidTwice, SentBackCounts
 from chaos.canaries.sessions import CancelledStateKept, SessionOrderLost
 from chaos.canaries.shared_log import AcknowledgesAlone, SuccessorTrustsOwnLog
 from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
@@ -70,6 +69,7 @@ from chaos.canaries.voting import (
     TimerNeverResets,
     VoteBeforeFsync,
 )
+from chaos.coding.canaries import BranchBeforeRecord, CancellationWins, RevisionPaidTwice, SentBackCounts
 from chaos.scenarios import founding as fleet
 from chaos.scenarios import rollout, shared_tasks
 from chaos.scenarios.actions import (

@@ -5,7 +5,8 @@
     federation/    failover, fleets, rollouts, penalties and resource limits
     tasks/         leases, tasks, moves and takeovers
     workers/       steps, once-only actions, answers, messages, sessions, shared tasks and hosted agents
-    coding/        conversations, steering, change requests and reviews
+
+The checkers for coding agents are in `chaos.coding.checkers`.
 
 A checker inspects the nodes' state and output, never their status reports. `base` defines the hooks of a checker, and
 `panel` calls them. The first line of each module names the properties that it checks. Safety properties (`S`) must
@@ -39,11 +40,6 @@ simulator's reference chain (`chaos.simulator.reference_chain`).
 from __future__ import annotations
 
 from chaos.checkers.base import Checker, Violation
-from chaos.checkers.coding.conversations import Continued
-from chaos.checkers.coding.questions import PaidOnce
-from chaos.checkers.coding.requests import RequestsAgree
-from chaos.checkers.coding.reviews import Reviewed
-from chaos.checkers.coding.steering import Heard
 from chaos.checkers.consensus.certified import Certified
 from chaos.checkers.consensus.convicted import Convicted
 from chaos.checkers.consensus.decided import Decided
@@ -85,6 +81,11 @@ from chaos.checkers.workers.effects import ChargedOnce
 from chaos.checkers.workers.mailboxes import ReceivedOnce
 from chaos.checkers.workers.sessions import SessionsOrdered
 from chaos.checkers.workers.steps import StepsKept
+from chaos.coding.checkers.conversations import Continued
+from chaos.coding.checkers.questions import PaidOnce
+from chaos.coding.checkers.requests import RequestsAgree
+from chaos.coding.checkers.reviews import Reviewed
+from chaos.coding.checkers.steering import Heard
 
 ALL: tuple[type[Checker], ...] = (
     DurableReads,

@@ -15,6 +15,8 @@ from typing import Any
 
 import msgspec
 
+from chaos.coding.workloads.conversations import CONVERSING
+from chaos.coding.workloads.reviews import REVIEWING
 from chaos.faults.archive_damage import damage_archive, is_needed
 from chaos.faults.forged_requests import forge
 from chaos.faults.hostile import HOSTILITY
@@ -54,11 +56,9 @@ from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND, World
 from chaos.workloads import mailboxes
 from chaos.workloads.bookings import BOOKING
-from chaos.workloads.conversations import CONVERSING
 from chaos.workloads.governance import GOVERNANCE_ACTIONS
 from chaos.workloads.messages import MESSAGING
 from chaos.workloads.refund_users import REFUNDING
-from chaos.workloads.reviews import REVIEWING
 from chaos.workloads.workers import POOL
 from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.records.store import TaskStore

@@ -16,12 +16,12 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from chaos.coding.workloads.dialogue import question_of
+from chaos.coding.workloads.output import CODER
 from chaos.faults.network import MILLISECOND
 from chaos.scenarios.actions import Cheat, Trick
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
-from chaos.workloads.coding import CODER
-from chaos.workloads.dialogue import question_of
 from chaos.workloads.workers import ONCE, POOL
 from lending.protocol.costs.spending import Usage
 from lending.protocol.effects.agent_io import Reply

@@ -12,6 +12,8 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from chaos.coding.workloads.output import STEP_TOKENS
+from chaos.coding.workloads.reviews import steps
 from chaos.scenarios.actions import (
     AnyAction,
     Ask,
@@ -51,8 +53,6 @@ from chaos.scenarios.fault_schedule import lies, moments, restarts, successions,
 from chaos.scenarios.governance_schedule import GovernanceFields, governance_fields, motions
 from chaos.scenarios.scenario import COST, Scenario, spares_of
 from chaos.workloads.bookings import bookings
-from chaos.workloads.coding import STEP_TOKENS
-from chaos.workloads.reviews import steps
 from consensus.governance.actions import Priority
 from consensus.quorum import SMALL_FEDERATION
 from lending.protocol.borrower.scheduling.reports import FETCHES

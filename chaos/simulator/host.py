@@ -6,11 +6,11 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from chaos.coding.workloads.output import Workspaces
 from chaos.scenarios.actions import Left
 from chaos.simulator.clocks import Clocks
 from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.federation import Home
-from chaos.workloads.coding import Workspaces
 from chaos.workloads.workers import Workers
 from lending.storage.shared_archive import MemorySharedArchive
 from lending.storage.task_archive import MemoryArchive

@@ -14,6 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
+from chaos.coding.workloads import project_calls
+from chaos.coding.workloads.output import CODER, MAINTAINER
 from chaos.scenarios.scenario import Policy, Scenario
 from chaos.simulator.disk import Crash
 from chaos.simulator.federation import SimulatedFederation
@@ -25,8 +27,6 @@ from chaos.simulator.relay import ADDRESS, SimulatedRelay
 from chaos.simulator.rules import Rules
 from chaos.simulator.trace import Kind
 from chaos.simulator.trace import Trace as WorldTrace
-from chaos.workloads import project_calls
-from chaos.workloads.coding import CODER, MAINTAINER
 from chaos.workloads.refunds import Refunds, RefundWorkers, refund_pools
 from chaos.workloads.workers import POOL, Charge, Seeded, Site, Workers
 from consensus.bft.replica_state import ReplicaConfig

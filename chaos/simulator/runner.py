@@ -20,8 +20,6 @@ from pathlib import PurePath
 
 from chaos.canaries import CANARIES
 from chaos.checkers import ALL, Broken, Checker, Panel, Violation
-from chaos.checkers.coding.requests import disagreements
-from chaos.checkers.coding.reviews import undecided
 from chaos.checkers.consensus.progress import calm
 from chaos.checkers.consensus.statements import promised
 from chaos.checkers.federation.one_federation import FleetPanel, OneFederation, unfinished_founding
@@ -35,6 +33,8 @@ from chaos.checkers.tasks.offers import OffersKnown, outdated_offers
 from chaos.checkers.tasks.takeovers import unsettled
 from chaos.checkers.workers.hosted import HOSTED_CHECKERS, open_requests
 from chaos.checkers.workers.shared_tasks import SHARED_CHECKERS, unrepaired
+from chaos.coding.checkers.requests import disagreements
+from chaos.coding.checkers.reviews import undecided
 from chaos.faults.dispatch import heal, perform
 from chaos.scenarios.actions import AnyAction, Task, Write
 from chaos.scenarios.scenario import LIVE_ONLY, Scenario, given

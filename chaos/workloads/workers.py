@@ -6,9 +6,9 @@ result. Scenarios derive the duration and result from the seed, while tests set 
 When a run moves, two files move with it: its progress, and a checksum of that progress. If the two files come from
 different checkpoints, the run returns a wrong result.
 
-A coding agent's run (`RunTask.saves`) also has a history and edits (`chaos.workloads.coding`). The agent saves both
+A coding agent's run (`RunTask.saves`) also has a history and edits (`chaos.coding.workloads.output`). The agent saves both
 after each step. It reports both when the run ends for any reason, and again when the node restarts. Before each step,
-the agent reads its borrower's messages (`chaos.workloads.dialogue`).
+the agent reads its borrower's messages (`chaos.coding.workloads.dialogue`).
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
+from chaos.coding.workloads.dialogue import Listener, heard_in
+from chaos.coding.workloads.output import STEP_TOKENS, Work, Workspaces, step_at
+from chaos.coding.workloads.project_calls import PATIENCE, Caller
 from chaos.scenarios.actions import Pay, Turn
 from chaos.simulator.chunk_store import SimulatedChunks
 from chaos.simulator.disk import SimulatedDisk
 from chaos.workloads.approvals import LOOKUPS, Questioner
-from chaos.workloads.coding import STEP_TOKENS, Work, Workspaces, step_at
-from chaos.workloads.dialogue import Listener, heard_in
 from chaos.workloads.mailboxes import Receiver
-from chaos.workloads.project_calls import PATIENCE, Caller
 from chaos.workloads.sessions import Chatter, chat_in
 from chaos.workloads.steps import Stepper, workflow_in
 from lending.protocol.effects.agent_io import (

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from chaos.coding.workloads.output import Workspaces
 from chaos.scenarios.actions import Cancel, Cheat, Crash, MoveConversations, Say, Trick, Turn
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
-from chaos.workloads.coding import Workspaces
 from lending.protocol.borrower.api import submission
 from lending.protocol.borrower.coding.steering import Steering
 from lending.protocol.borrower.scheduling.tasks import Tasks

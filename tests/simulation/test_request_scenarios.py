@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from chaos.coding.workloads.reviews import CROSSING_MS, MAX_TOKENS
 from chaos.scenarios.actions import Judge, Step, Verdict
 from chaos.scenarios.named import named
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
-from chaos.workloads.reviews import CROSSING_MS, MAX_TOKENS
 from tests.support.cases import in_soak
 from wire.rng import Rng
 

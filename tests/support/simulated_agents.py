@@ -15,9 +15,9 @@ from collections.abc import Callable
 
 import msgspec
 
+from chaos.coding.workloads.output import Workspaces
 from chaos.simulator.chunk_store import SimulatedChunks
 from chaos.simulator.disk import SimulatedDisk
-from chaos.workloads.coding import Workspaces
 from chaos.workloads.workers import Charge, Payment, Run, Site, Workers
 from lending.protocol.effects.agent_io import Pool, RunEnded, RunTask
 from lending.protocol.effects.chunk_io import MissingFound

@@ -11,9 +11,9 @@ from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.federation.succession import was_replaced
 from chaos.checkers.replication.convergence import forked
 from chaos.checkers.tasks.demands import allowed
+from chaos.coding.workloads.output import CODER, MAINTAINER
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
-from chaos.workloads.coding import CODER, MAINTAINER
 from chaos.workloads.workers import POOL, answer_to
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task

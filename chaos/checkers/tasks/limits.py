@@ -8,9 +8,9 @@ from itertools import pairwise
 from chaos.checkers.base import Checker
 from chaos.checkers.tasks.demands import honest_borrower
 from chaos.checkers.tasks.lending import is_sound
+from chaos.coding.workloads.output import STEP_TOKENS
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
-from chaos.workloads.coding import STEP_TOKENS
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.task_commands import TaskSubmit
 from lending.protocol.effects.agent_io import RunTask

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from consensus.genesis import Params
 from consensus.tickets import parse_ticket, peek_grant
 from mesh.protocol.commands import Invite

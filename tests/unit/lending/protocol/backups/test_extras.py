@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.backups.extras import PASSED_OVER
 from lending.protocol.backups.messages import Parcel, WorkCopy
 from lending.protocol.borrower.conversations.listing import ListConversations, ShowConversation

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.workloads.coding import CODER
+from chaos.coding.workloads.output import CODER
 from chaos.workloads.workers import Payment
 from lending.protocol.backups.lag import LagRecords
 from lending.protocol.borrower.api.reruns import TaskRetry

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.backups.copier import Copier
 from lending.protocol.backups.messages import WorkCopy
 from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan

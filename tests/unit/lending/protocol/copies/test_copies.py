@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.borrower.records.task import MAX_ATTEMPTS, Task
 from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
 from lending.protocol.commands.review_commands import ListReviews, RejectReview

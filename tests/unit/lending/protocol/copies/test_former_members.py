@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.tasks.departures import kept_for_former_members
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from consensus.governance.proposals import Choice
 from lending.protocol.commands.review_commands import (
     AcceptReview,

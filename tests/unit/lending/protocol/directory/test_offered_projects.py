@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.commands.review_commands import ListReviews, RejectReview
 from lending.protocol.commands.task_commands import GetAgents, TaskSubmit
 from lending.protocol.directory.coding.asking import AskProject

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.workloads.coding import CODER
+from chaos.coding.workloads.output import CODER
 from lending.protocol.borrower.conversations.listing import ListConversations
 from lending.protocol.commands.task_commands import TaskAnswer, TaskEvents, TaskStop, TaskSubmit
 from lending.protocol.common.task_events import Answered, Question, encode

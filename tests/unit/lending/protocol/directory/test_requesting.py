@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.workloads.coding import CODER, MAINTAINER
+from chaos.coding.workloads.output import CODER, MAINTAINER
 from frontends.mcp.tools import Tools
 from lending.coding.acp.project_tools import ProjectTools
 from lending.protocol.borrower.conversations.listing import ShowConversation

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.commands.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
 from lending.protocol.commands.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack
 from lending.protocol.commands.task_commands import TaskOptions, TaskSay, TaskStop

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.borrower.coding.sent_requests import SentRequests
 from lending.protocol.borrower.conversations.listing import DismissConversation
 from lending.protocol.commands.review_commands import (

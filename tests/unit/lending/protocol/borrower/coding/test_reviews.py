@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from chaos.workloads.coding import MAINTAINER
+from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.borrower.api.derivation import MAX_SENT_BACK
 from lending.protocol.commands.review_commands import (
     AcceptReview,
@@ -402,7 +402,7 @@ def test_a_run_name_that_is_used_again_reaches_no_other_conversation(sim):
 
 def test_a_change_whose_check_has_not_run_gets_no_review(sim, monkeypatch):
     old = request(sim)
-    monkeypatch.setattr("chaos.workloads.coding.Change", partial(Change, check="pytest"))
+    monkeypatch.setattr("chaos.coding.workloads.output.Change", partial(Change, check="pytest"))
     assert wait(sim, ask(sim, "alpha", TaskSay(task=old["id"], text="skip the check")))["review"] is None
     assert [one["task"] for one in waiting(sim)] == [old["id"]]
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from chaos.workloads.dialogue import heard_in
+from chaos.coding.workloads.dialogue import heard_in
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import (

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from chaos.workloads.coding import Lines, host_of
+from chaos.coding.workloads.output import Lines, host_of
 from chaos.workloads.workers import Run
 from lending.protocol.borrower.conversations.rewinding import RewindConversation
 from lending.protocol.borrower.records.store import TaskStore

@@ -10,12 +10,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from chaos.checkers.coding.conversations import Continued
+from chaos.coding.checkers.conversations import Continued
+from chaos.coding.workloads.conversations import sayings_in
+from chaos.coding.workloads.dialogue import heard_in
 from chaos.faults.forged_work import FORGED
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
-from chaos.workloads.conversations import sayings_in
-from chaos.workloads.dialogue import heard_in
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.task_commands import TaskAnswer, TaskSay, TaskState
 from lending.protocol.effects.agent_io import RunTask, TellRun

@@ -14,9 +14,9 @@ import msgspec
 from chaos.checkers.base import Checker
 from chaos.checkers.federation.succession import Origins
 from chaos.checkers.tasks.lending import honest
+from chaos.coding.workloads.output import CODER, EDITS, HISTORY, Lines, host_of
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
-from chaos.workloads.coding import CODER, EDITS, HISTORY, Lines, host_of
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.lender.conversations import Conversation

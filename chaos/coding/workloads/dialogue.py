@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from chaos.workloads.coding import Lines, Work
+from chaos.coding.workloads.output import Lines, Work
 from lending.protocol.common.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
 from lending.protocol.effects.agent_io import RunOutput, RunTask, SteeringMessage, TellRun
 

@@ -12,9 +12,9 @@ from chaos.checkers.base import Checker
 from chaos.checkers.federation.succession import was_replaced
 from chaos.checkers.tasks.demands import honest_borrower
 from chaos.checkers.tasks.lending import is_sound
+from chaos.coding.workloads.project_calls import QUESTION
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
-from chaos.workloads.project_calls import QUESTION
 from lending.protocol.effects.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 

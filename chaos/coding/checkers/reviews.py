@@ -19,9 +19,9 @@ from chaos.checkers.base import Checker
 from chaos.checkers.federation.succession import Origins, was_replaced
 from chaos.checkers.replication.convergence import forked
 from chaos.checkers.tasks.lending import honest, is_sound
+from chaos.coding.workloads.reviews import reviews_of
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
-from chaos.workloads.reviews import reviews_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.review_commands import AcceptReview, RejectReview, SendReviewBack

@@ -8,11 +8,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from chaos.coding.workloads.output import MAINTAINER
 from chaos.faults.network import MILLISECOND
 from chaos.scenarios.actions import Action, Amend, AnyAction, Judge, Step, Verdict
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
-from chaos.workloads.coding import MAINTAINER
 from chaos.workloads.workers import POOL
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task

@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
+from chaos.coding.workloads.output import CODER
 from chaos.faults.network import MILLISECOND
 from chaos.scenarios.actions import Action, Cancel, MoveConversations, Say, Turn
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
-from chaos.workloads.coding import CODER
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.task_commands import MoveAgent, TaskAnswer, TaskSay, TaskStop, TaskSubmit

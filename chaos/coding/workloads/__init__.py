@@ -1,0 +1,1 @@
+"""Simulated coding agents, their users, and the owners of the projects that they change."""
