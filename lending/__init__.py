@@ -8,8 +8,7 @@ The other folders do the I/O that those rules request:
     sandbox/            isolates an agent's process
     workspaces/         manages the directories in which agents work
     gateway/            proxies an agent's requests to models and allowed hosts
-    project_services/   runs a project's background services, such as a database
-    coding/             adapts coding agents to the agent contract
+    coding/             adapts coding agents to the agent contract, and provides their projects
     ray/                runs agents on a Ray cluster
     storage/            stores files and the archive of tasks
     common/             helpers for the folders above

@@ -128,10 +128,10 @@ class ReviewWorker:
 
 def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
     """Create the branch for an accepted change, or return the existing one. This call blocks."""
+    from zenmesh.coding.change_requests.own_repository import OwnRepository
+    from zenmesh.coding.change_requests.proposal import Proposal
+    from zenmesh.coding.change_requests.starting import AcceptedChange, merged
     from zenmesh.coding.handover.masking import Secrets
-    from zenmesh.files.project.own_repository import OwnRepository
-    from zenmesh.files.project.proposal import Proposal
-    from zenmesh.files.project.starting import AcceptedChange, merged
 
     name = order.branch or f"zenmesh/{re.sub(r'[^a-z0-9_-]', '-', order.asker)}-{order.review[:8]}"
     try:
@@ -160,8 +160,8 @@ def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
 
 def moved_base(change: Based, chunks: ChunkStore) -> str:
     """Return the new tip of a change's base branch, or "" if it has not moved or git fails. This call blocks."""
-    from zenmesh.files.project.own_repository import OwnRepository
-    from zenmesh.files.project.starting import has_moved
+    from zenmesh.coding.change_requests.own_repository import OwnRepository
+    from zenmesh.coding.change_requests.starting import has_moved
 
     with suppress(OSError, ZenmeshError), as_directory_error():
         repository = OwnRepository(Path(os.path.expanduser(change.repo)))

@@ -14,11 +14,11 @@ from zenmesh import Client
 from zenmesh.client.session import session_of
 from zenmesh.client.submission import apply_id_of
 from zenmesh.codes import without_label
+from zenmesh.coding.change_requests.proposal import Proposal
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
 from zenmesh.files.git.diffing import missing_from, truncation_warning
 from zenmesh.files.git.visible import decoded, files_of, readable, visible_lines
-from zenmesh.files.project.proposal import Proposal
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import as_directory_error
 

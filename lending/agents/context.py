@@ -31,6 +31,7 @@ from lending.agents.calls import CallServer
 from lending.agents.pacing import StartQueue
 from lending.agents.stream_pacer import StreamPacer
 from lending.coding.acp.vendor import PRELOAD
+from lending.coding.projects.knows import update_copy
 from lending.common.log import AgentLog
 from lending.common.threads import in_thread
 from lending.gateway.control import Gateway, uses_gateway
@@ -49,7 +50,6 @@ from lending.workspaces.cache import Cache
 from lending.workspaces.interrupted import Interrupted
 from lending.workspaces.kept_trees import KeptTrees
 from lending.workspaces.kept_workspaces import KeptWorkspaces
-from lending.workspaces.knows import update_copy
 from lending.workspaces.recovery import has_note
 from lending.workspaces.task_workspace import TaskWorkspace
 from lending.workspaces.trash import Trash
@@ -160,17 +160,17 @@ class PoolContext:
         self.trees = KeptTrees(self.directory / "trees", host.trash, pool, host.cache, pool.closed and has_filter())
         self.own = None
         if pool.works_on:
-            from lending.workspaces.works_on import OwnProject  # most nodes never need it
+            from lending.coding.projects.works_on import OwnProject  # most nodes never need it
 
             self.own = OwnProject(pool, host.chunks, sandbox.hidden)
         self.watch = None
         if pool.project:
-            from lending.workspaces.project_watch import ProjectWatch
+            from lending.coding.projects.project_watch import ProjectWatch
 
             self.watch = ProjectWatch(pool, host.report)
         self._followed = None
         if pool.follow and not pool.works_on:
-            from lending.workspaces.followed import FollowedFiles
+            from lending.coding.projects.followed import FollowedFiles
 
             self._followed = FollowedFiles(pool, host.chunks, sandbox.hidden, self.directory / "followed")
         self._project = Path(os.path.expanduser(pool.knows))

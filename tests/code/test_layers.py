@@ -74,7 +74,7 @@ def test_adapter_needs_nothing_that_its_sandbox_hides() -> None:
 
 
 def test_node_starts_without_importing_optional_modules() -> None:
-    rare = {"tomlkit", "zenmesh.files.project", "zenmesh.files.borrower.survey"}
+    rare = {"tomlkit", "zenmesh.coding.change_requests", "zenmesh.files.borrower.survey"}
     rare |= {"httpx", "rich", "certifi", "urllib.request"}  # 10 MB, of the gateway's own process
     assert not (rare | {"a2a", "mcp"}) & loaded_by("bootstrap.daemon.daemon")
 

@@ -39,7 +39,9 @@ def test_two_threads_decode_a_prepared_type() -> None:
 def test_the_modules_that_run_in_threads_prepare_the_types_that_they_decode() -> None:
     folders = (
         "zenmesh/files/*",
+        "zenmesh/coding/change_requests",
         "zenmesh/coding/git",
+        "lending/coding/projects",
         "lending/agents",
         "lending/agents/run",
         "lending/common",

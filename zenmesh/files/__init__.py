@@ -8,7 +8,7 @@
 Neither side trusts the other's manifests, and the lender does not trust what an agent leaves on disk.
 
 `trees` implements manifests and chunks, and `git` works with repositories. `borrower` and `lender` are the two sides
-of a task, and never import each other. `project` handles a lender's own project.
+of a task, and never import each other.
 
 This package is internal, except for the types and errors that docs/reference/stability.md lists. Names are imported
 lazily, because a command or a node needs only some of them.

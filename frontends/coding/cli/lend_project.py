@@ -9,19 +9,19 @@ from pathlib import Path
 from typing import Any
 
 from frontends.cli.node.notify import notify_command
+from lending.coding.projects.knows import known_files
+from lending.coding.projects.works_on import project_in
 from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.sandbox import Sandbox
-from lending.workspaces.knows import known_files
-from lending.workspaces.works_on import project_in
 from wire.errors import UsageError
 from zenmesh.client.restrictions import own_excludes
+from zenmesh.coding.change_requests.commit_packing import file_of, rows_of
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.coding.project.project_file import FILE
 from zenmesh.common.manifest import Kind, shown
 from zenmesh.files import DirectoryError
 from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git.rules import Rules
-from zenmesh.files.project.commit_packing import file_of, rows_of
-from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import some
 from zenmesh.files.trees.paths import IGNORE_FILE
 

@@ -21,7 +21,7 @@ from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warning_fields, warnings_in
 
 if TYPE_CHECKING:
-    from zenmesh.files.project.proposal import Proposal
+    from zenmesh.coding.change_requests.proposal import Proposal
 
 ReviewArgument = Annotated[
     str, typer.Argument(metavar="ID", help="The review ID or the request ID, or a prefix of either.")
@@ -58,7 +58,7 @@ def show(
     ] = False,
 ) -> None:
     """Show a review's request, check, cost, commits and diff."""
-    from zenmesh.files.project.proposal import Proposal
+    from zenmesh.coding.change_requests.proposal import Proposal
 
     if commits and (patch or as_json):
         raise UsageError("--commits cannot be used with --patch or --json")

@@ -29,8 +29,8 @@ from lending.agents.context import LOGGER, MAX_ERROR, AgentContext, Backoff, is_
 from lending.agents.run.dialogue import Dialogue
 from lending.agents.run.run import Run
 from lending.agents.run.standby import Standbys
+from lending.coding.project_services import script
 from lending.common.threads import in_thread
-from lending.project_services import script
 from lending.protocol.effects.agent_io import AgentGone, AgentReady, AnswerEffect, ExpectRun, RunCopied, RunTask
 from lending.sandbox.processes import Process
 from lending.sandbox.program import keeps_process

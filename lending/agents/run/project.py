@@ -32,9 +32,9 @@ from lending.agents.run.local_files import LocalFiles
 from lending.agents.run.run_files import RunFiles
 from lending.agents.run.setup_reads import Reads, state_of
 from lending.agents.run.steps import Show
+from lending.coding.project_services import script
 from lending.common.log import plain
 from lending.common.threads import in_thread
-from lending.project_services import script
 from lending.protocol.effects.agent_io import MAX_CHECK_OUTPUT, MAX_NAMED, Check, CheckedTree, Project, RunTask
 from lending.sandbox.images.installed import link_command
 from lending.sandbox.processes import Ended

@@ -620,7 +620,7 @@ class Run:
                 size = 0 if state is None else await in_thread(files.size_of, state, store)
                 ended = replace(ended, state=state, state_size=size)
             if order.works_on and ended.value is not None and ended.files and not discards:
-                from lending.workspaces.works_on import change_of  # most nodes never need it
+                from lending.coding.projects.works_on import change_of  # most nodes never need it
 
                 about = left_out.append, ended.check, list(map(space.without_paths, left_out))
                 ended = replace(ended, change=await in_thread(change_of, order, ended.files, store, *about))

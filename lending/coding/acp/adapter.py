@@ -27,7 +27,7 @@ from lending.coding.acp.session import Session
 from lending.coding.acp.transcript import Transcript
 from lending.coding.acp.turn import take_turn
 from lending.coding.acp.vendor import Spawned
-from lending.project_services.turn import running
+from lending.coding.project_services.turn import running
 from lending.protocol.common.task_events import LINES
 
 CHECK_S = 60.0

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.long
 SOURCES = (
     *("frontends/coding/cli/project/*.py", "frontends/cli/lending/lend*.py", "frontends/cli/maintenance/doctor*.py"),
     *("lending/sandbox/**/*.py", "lending/gateway/*.py", "zenmesh/coding/images/*.py", "bootstrap/daemon/pools.py"),
+    "frontends/coding/cli/lend_project.py",
 )
 ADVICE = re.compile(r"`zenmesh ([^`]+)`")
 

@@ -10,9 +10,9 @@ import pytest
 
 from bootstrap.home.config_edit import editing
 from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, default_quota_notice, with_quota
+from lending.coding.projects.knows import update_copy
 from lending.gateway.mirrors.names import PYPI
 from lending.protocol.effects.agent_io import Pool
-from lending.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
 from tests.support.outcomes import mentions

@@ -6,12 +6,12 @@ import pytest
 
 from tests.support.outcomes import raises
 from tests.support.trees import repository, sh
+from zenmesh.coding.change_requests.commit_packing import rows_of
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.coding.project.project_file import FILE, project_fields
 from zenmesh.common.command_text import find_stray_character
 from zenmesh.errors import UsageError
 from zenmesh.files import DirectoryError
-from zenmesh.files.project.commit_packing import rows_of
-from zenmesh.files.project.own_repository import OwnRepository
 
 TEXT = '# für alle\nsetup = "npm ci"\nsetup_files = ["package-lock.json"]\ncheck = "npm test"\n'
 FIELDS = {"setup": "npm ci", "setup_files": ["package-lock.json"], "check": "npm test"}

@@ -18,13 +18,13 @@ from tests.support.trees import LentDirectory, MemoryChunks, repository, sh, wri
 from zenmesh import UsageError, files
 from zenmesh.client.submission import file_fields
 from zenmesh.codes import code_in
+from zenmesh.coding.change_requests.commit_packing import rows_of
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.git_sending import add_git
 from zenmesh.files.borrower.patch import Patch, Target
 from zenmesh.files.borrower.withdrawn import newly_excluded_files
-from zenmesh.files.project.commit_packing import rows_of
-from zenmesh.files.project.own_repository import OwnRepository
 
 NAME = ".zenmeshignore"
 SHOP = {

@@ -6,22 +6,22 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from lending.workspaces.works_on import change_of
+from lending.coding.projects.works_on import change_of
 from tests.support.coding import repository
 from tests.support.outcomes import mentions, raises
 from tests.support.trees import MemoryChunks, exactly, sh, write
 from zenmesh import files
 from zenmesh.codes import code_in
+from zenmesh.coding.change_requests.commit_packing import CommitPacker, packed_file
+from zenmesh.coding.change_requests.kept_commits import MAX_KEPT
+from zenmesh.coding.change_requests.own_repository import OwnRepository
+from zenmesh.coding.change_requests.proposal import Proposal
 from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower.combining import pack_writes
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commits import BASE, WORK, Commit, Version, Work, write_files
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
-from zenmesh.files.project.commit_packing import CommitPacker, packed_file
-from zenmesh.files.project.kept_commits import MAX_KEPT
-from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.proposal import Proposal
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.packer import Packer
 

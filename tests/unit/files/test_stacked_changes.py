@@ -5,8 +5,8 @@ import pytest
 from tests.support.trees import sh
 from tests.unit.files.test_proposals import Lent
 from tests.unit.files.test_starting import MOVE, SQUASH, accepted, repo, start_of
-from zenmesh.files.project import proposal
-from zenmesh.files.project.starting import AcceptedChange
+from zenmesh.coding.change_requests import proposal
+from zenmesh.coding.change_requests.starting import AcceptedChange
 
 __all__ = ["repo"]
 

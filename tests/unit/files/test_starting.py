@@ -6,9 +6,9 @@ from tests.support.coding import repository
 from tests.support.outcomes import raises
 from tests.support.trees import sh
 from tests.unit.files.test_proposals import Store
-from zenmesh.files.project.commit_packing import CommitPacker, packed_file
-from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.starting import AcceptedChange, has_moved, lacking, merged
+from zenmesh.coding.change_requests.commit_packing import CommitPacker, packed_file
+from zenmesh.coding.change_requests.own_repository import OwnRepository
+from zenmesh.coding.change_requests.starting import AcceptedChange, has_moved, lacking, merged
 from zenmesh.files.trees.errors import UnusableChange
 
 MOVE = "echo later > other; git add -A; git commit -qm later"

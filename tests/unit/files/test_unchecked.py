@@ -6,10 +6,10 @@ from tests.support.outcomes import mentions
 from tests.support.trees import sh, write
 from zenmesh import files
 from zenmesh.codes import code_in
+from zenmesh.coding.change_requests.proposal import Proposal
 from zenmesh.files.borrower.measuring import measure
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
-from zenmesh.files.project.proposal import Proposal
 
 OTHER_FILES = "warning: the check passed on files that differ from those in {}. It ran {}"
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lending.workspaces.added_tests import only_adds_tests
+from lending.coding.projects.added_tests import only_adds_tests
 from zenmesh.common.manifest import Kind
 from zenmesh.files.trees.blobs import Blob, Edit
 

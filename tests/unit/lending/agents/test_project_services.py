@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from lending.coding.projects.works_on import project_in
 from lending.protocol.effects.agent_io import Mode, Project, RunProgress, Service
-from lending.workspaces.works_on import project_in
 from tests.support.agents import bubblewrap, shell, speaker, working
 from tests.support.outcomes import mentions
 from tests.unit.lending.agents.test_warm import talking

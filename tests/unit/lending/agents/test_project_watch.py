@@ -5,10 +5,10 @@ import subprocess
 import pytest
 import trio
 
+from lending.coding.projects.followed import FollowedFiles
+from lending.coding.projects.project_watch import ProjectWatch, fetch
 from lending.protocol.effects.agent_io import Pool
 from lending.storage.chunks import ChunkStore
-from lending.workspaces.followed import FollowedFiles
-from lending.workspaces.project_watch import ProjectWatch, fetch
 from tests.support.agents import bubblewrap, shell, working
 from tests.support.trees import write
 from zenmesh.common.project_names import default_name, full_name

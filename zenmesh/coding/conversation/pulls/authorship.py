@@ -13,6 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from zenmesh.coding.change_requests.commit_files import CommitFiles
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
@@ -20,8 +22,6 @@ from zenmesh.files.git.building import lines_of
 from zenmesh.files.git.commits import digest_of
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.versions import versions_in
-from zenmesh.files.project.commit_files import CommitFiles
-from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.store import Chunks

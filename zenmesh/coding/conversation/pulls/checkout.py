@@ -12,6 +12,7 @@ import shlex
 from collections.abc import Iterator
 from functools import cached_property
 
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.coding.conversation.pulls.destination import Destination
 from zenmesh.coding.conversation.pulls.notes import PullRequestRecord
 from zenmesh.coding.conversation.pulls.sharing import REFLOG_ENTRIES, earlier_tips
@@ -27,7 +28,6 @@ from zenmesh.files.git.building import names_of
 from zenmesh.files.git.checkout_check import check_checkout
 from zenmesh.files.git.commit_writer import missing_identity
 from zenmesh.files.git.versions import changed_between
-from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import DirectoryError, as_directory_error
 
 _SWITCH = "switch", "--quiet", "--no-recurse-submodules", "--no-overwrite-ignore"

@@ -11,6 +11,8 @@ from pathlib import Path
 
 from zenmesh.client.submission import apply_id_of
 from zenmesh.client.task import Task
+from zenmesh.coding.change_requests.commit_files import CommitFiles
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.coding.conversation.drafts import Drafts
 from zenmesh.coding.conversation.pulls.authorship import Authorship
 from zenmesh.coding.conversation.pulls.destination import PullRequestOptions
@@ -33,8 +35,6 @@ from zenmesh.files.git.building import lines_of, names_of
 from zenmesh.files.git.commit_writer import CommitWriter
 from zenmesh.files.git.rules import under
 from zenmesh.files.git.versions import changed_between, versions_in
-from zenmesh.files.project.commit_files import CommitFiles
-from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.blobs import Edits
 from zenmesh.files.trees.errors import as_directory_error
 

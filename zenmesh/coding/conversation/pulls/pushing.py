@@ -6,13 +6,13 @@ import os
 import shlex
 from collections.abc import Collection
 
+from zenmesh.coding.change_requests.own_repository import OwnRepository
+from zenmesh.coding.change_requests.starting import AcceptedChange, merged
 from zenmesh.coding.conversation.pulls.destination import Destination
 from zenmesh.coding.conversation.pulls.hook import applied_files, has_hook
 from zenmesh.coding.conversation.pulls.sharing import earlier_tips
 from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
-from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.starting import AcceptedChange, merged
 from zenmesh.files.trees.errors import UnusableChange
 
 _OPTIONS = "--quiet", "--no-follow-tags", "--no-recurse-submodules"

@@ -19,6 +19,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from zenmesh.coding.change_requests.commit_files import CommitFiles
+from zenmesh.coding.change_requests.own_repository import OwnRepository
+from zenmesh.coding.change_requests.starting import AcceptedChange, squash_of
 from zenmesh.coding.conversation.pulls.authorship import Change, normalized_lines
 from zenmesh.coding.conversation.pulls.destination import Destination
 from zenmesh.coding.conversation.pulls.notes import PushRecord
@@ -33,9 +36,6 @@ from zenmesh.files.git.commit_writer import CommitWriter
 from zenmesh.files.git.diffing import renames_in
 from zenmesh.files.git.inert import inert
 from zenmesh.files.git.versions import changed_between
-from zenmesh.files.project.commit_files import CommitFiles
-from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.starting import AcceptedChange, squash_of
 from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.errors import as_directory_error
 

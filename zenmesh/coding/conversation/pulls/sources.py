@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, cast
 from zenmesh.client.submission import apply_id_of, is_rewind
 from zenmesh.client.task import UNFINISHED, Task
 from zenmesh.codes import Code, Coded
+from zenmesh.coding.change_requests.own_repository import OwnRepository
+from zenmesh.coding.change_requests.proposal import MARK
 from zenmesh.coding.conversation.drafts import Drafts
 from zenmesh.coding.conversation.pulls.authorship import Authorship
 from zenmesh.coding.conversation.pulls.description import Facts, code, review_description
@@ -27,8 +29,6 @@ from zenmesh.files.borrower.conversation import place_of
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.sent_tree import SentTree
-from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.proposal import MARK
 from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.plans.plan import Plan, branch_owner
 from zenmesh.plans.plan_file import PlanFile

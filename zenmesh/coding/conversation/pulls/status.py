@@ -11,6 +11,7 @@ import re
 from hashlib import sha256
 from typing import Literal
 
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.coding.conversation.pulls.checkout import Checkout
 from zenmesh.coding.conversation.pulls.destination import Destination
 from zenmesh.coding.conversation.pulls.excerpts import comment_text, log_text, one_line
@@ -22,7 +23,6 @@ from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 from zenmesh.files.git.git_merge import merge_files
 from zenmesh.files.git.versions import changed_between, pathspecs, versions_in
-from zenmesh.files.project.own_repository import OwnRepository
 
 MAX_LOGS = 8  # a matrix may fail a hundred times in the same way
 

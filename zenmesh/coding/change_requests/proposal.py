@@ -14,6 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from zenmesh.codes import Code, Coded, without_label
+from zenmesh.coding.change_requests.commit_packing import rules_in
+from zenmesh.coding.change_requests.kept_commits import KeptCommit, kept_commits
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.files.borrower.other_work import other_work
 from zenmesh.files.borrower.patch import Change, Patch, Target, describe
@@ -28,9 +31,6 @@ from zenmesh.files.git.inert import inert as made_inert
 from zenmesh.files.git.inert import quoted
 from zenmesh.files.git.line_endings import converted_by_checkout, normalized
 from zenmesh.files.git.unreadable import warnings_of
-from zenmesh.files.project.commit_packing import rules_in
-from zenmesh.files.project.kept_commits import KeptCommit, kept_commits
-from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
 from zenmesh.files.trees.store import Chunks

@@ -9,15 +9,15 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from lending.coding.projects.knows import copy_files
 from lending.protocol.effects.agent_io import Pool
 from lending.storage.chunks import ChunkStore
-from lending.workspaces.knows import copy_files
 from zenmesh import files
 from zenmesh.client.restrictions import own_excludes
+from zenmesh.coding.change_requests.commit_packing import CommitPacker
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git.rules import Rules
-from zenmesh.files.project.commit_packing import CommitPacker
-from zenmesh.files.project.own_repository import OwnRepository
 
 
 class FollowedFiles:

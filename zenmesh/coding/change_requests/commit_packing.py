@@ -15,6 +15,7 @@ from typing import IO, NamedTuple, Protocol
 
 import msgspec
 
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.coding.project.project_file import FILE, misnamed
 from zenmesh.common.manifest import (
     CHUNK,
@@ -37,7 +38,6 @@ from zenmesh.files.git.ignore_text import MISNAMED, is_misnamed
 from zenmesh.files.git.ignoring import rule_for
 from zenmesh.files.git.rules import IgnoreFile, Rules, under, validate_ignore_file
 from zenmesh.files.git.sent_tree import SentTree
-from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import DirectoryError, as_directory_error
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import IGNORE_FILE, in_git, parents, plain_target

@@ -13,8 +13,8 @@ import trio
 from lending.common.threads import in_thread
 from lending.protocol.effects.agent_io import Pool, ProjectSeen
 from wire.errors import ZenmeshError
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.files.git import git
-from zenmesh.files.project.own_repository import OwnRepository
 
 LOGGER = logging.getLogger("zenmesh.agents")
 

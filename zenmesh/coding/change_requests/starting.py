@@ -18,15 +18,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from zenmesh.coding.change_requests.commit_files import CommitFiles
+from zenmesh.coding.change_requests.commit_packing import exclusion_in
+from zenmesh.coding.change_requests.own_repository import OwnRepository
+from zenmesh.coding.change_requests.proposal import MARK
 from zenmesh.common.manifest import MIB, shown
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.borrower.merging import Fork, Merge, Writes
 from zenmesh.files.git.commit_writer import CommitWriter
 from zenmesh.files.git.diffing import renames_in
-from zenmesh.files.project.commit_files import CommitFiles
-from zenmesh.files.project.commit_packing import exclusion_in
-from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.proposal import MARK
 from zenmesh.files.trees.blobs import Edits
 from zenmesh.files.trees.errors import UnusableChange, as_directory_error, some
 

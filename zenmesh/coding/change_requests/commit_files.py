@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import cache
 
+from zenmesh.coding.change_requests.own_repository import OwnRepository
 from zenmesh.common.manifest import Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.commits import MODES
 from zenmesh.files.git.rules import under
-from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.blobs import Blob, Edit
 
 _KINDS = {mode.encode(): kind for kind, mode in MODES.items()}

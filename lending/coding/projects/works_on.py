@@ -12,6 +12,7 @@ import msgspec
 import trio
 from msgspec.structs import astuple, replace
 
+from lending.coding.projects.added_tests import only_adds_tests
 from lending.common.threads import in_thread
 from lending.protocol.commands.task_commands import ServiceSetting
 from lending.protocol.effects.agent_io import (
@@ -27,9 +28,12 @@ from lending.protocol.effects.agent_io import (
     Start,
 )
 from lending.storage.chunks import ChunkStore
-from lending.workspaces.added_tests import only_adds_tests
 from wire.errors import UsageError, ZenmeshError
 from zenmesh.codes import Code, code_in
+from zenmesh.coding.change_requests.commit_packing import CommitPacker, packed_file
+from zenmesh.coding.change_requests.own_repository import OwnRepository
+from zenmesh.coding.change_requests.proposal import Proposal
+from zenmesh.coding.change_requests.starting import AcceptedChange, lacking, mergeable, merged
 from zenmesh.coding.images.choosing import choose
 from zenmesh.coding.images.names import allows, lack_of
 from zenmesh.coding.project.project_file import FILE, settings_in
@@ -38,10 +42,6 @@ from zenmesh.common.structs import prepare
 from zenmesh.common.test_files import touched_tests
 from zenmesh.files import Tell
 from zenmesh.files.git.diffing import missing_from, truncation_warning
-from zenmesh.files.project.commit_packing import CommitPacker, packed_file
-from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.proposal import Proposal
-from zenmesh.files.project.starting import AcceptedChange, lacking, mergeable, merged
 from zenmesh.files.trees.errors import UnusableChange, some
 
 LOGGER = logging.getLogger("zenmesh.agents")

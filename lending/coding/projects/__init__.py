@@ -1,0 +1,1 @@
+"""The lender's own projects, which its coding agents read (`lend --knows`) or change (`lend --works-on`)."""
