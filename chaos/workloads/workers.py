@@ -6,9 +6,9 @@ result. Scenarios derive the duration and result from the seed, while tests set 
 When a run moves, two files move with it: its progress, and a checksum of that progress. If the two files come from
 different checkpoints, the run returns a wrong result.
 
-A coding agent's run (`RunTask.saves`) also has a history and edits (`chaos.coding.workloads.output`). The agent saves both
-after each step. It reports both when the run ends for any reason, and again when the node restarts. Before each step,
-the agent reads its borrower's messages (`chaos.coding.workloads.dialogue`).
+A coding agent's run (`RunTask.saves`) also has a history and edits (`chaos.coding.workloads.output`). The agent saves
+both after each step. It reports both when the run ends for any reason, and again when the node restarts. Before each
+step, the agent reads its borrower's messages (`chaos.coding.workloads.dialogue`).
 """
 
 from __future__ import annotations
