@@ -213,7 +213,7 @@ def build_borrower(
     stream_groups = StreamGroups(context, store, tasks.waiters, StreamPages(store, tasks, answers))
     steps = Steps(context, direct, store, missed)
     questions = DurableQuestions(context, store, tasks, answers, steps)
-    mailboxes = Mailboxes(context, store, tasks, answers, steps, questions)
+    mailboxes = Mailboxes(store, tasks, answers, steps, questions)
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)
     attempts = HostedAttempts(context, store, tasks)
     mirror = Mirror(store, tasks, attempts, steps, reports)

@@ -13,7 +13,6 @@ from lending.protocol.transfers.service import Transfers
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Send
 from mesh.protocol.events import Notice
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from mesh.protocol.trace import TraceKind
 from tests.support import images
@@ -103,12 +102,6 @@ def pass_days(sim: SimFederation, days: float) -> None:
     for name, host in sim.hosts.items():
         host.clock_skew_ms += int(days * 24 * 3600 * 1000)
         ask(sim, name, GetAgents())  # a node reads its clock with each event
-
-
-def forget_feature(sim: SimFederation, lender: str, feature: Feature) -> None:
-    """Make alpha treat a lender as too old for this feature."""
-    link = sim.node("alpha").context.links.get(sim[lender].peer)
-    link.features = tuple(one for one in link.features if one != feature)
 
 
 def needed(sim: SimFederation, name: str) -> set[bytes]:

@@ -25,7 +25,6 @@ from lending.storage.chunks import ChunkStore
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Effect, Trust
 from mesh.protocol.events import InEvent, MessageReceived, Notice, PeerDown, PeerUp
-from mesh.protocol.features import FEATURES
 from mesh.protocol.outbox import Outbox
 from mesh.runtime.loop import NodeLoop
 from mesh.runtime.network import Libp2pNetwork, NetworkConfig, open_network
@@ -167,7 +166,7 @@ async def until(holds: Callable[[], object]) -> None:
 
 
 def _link(peer: PeerId) -> Any:
-    return SimpleNamespace(peer=peer, features=FEATURES)
+    return SimpleNamespace(peer=peer)
 
 
 def random_file(path: Path, size: int) -> None:

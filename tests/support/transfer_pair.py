@@ -24,7 +24,6 @@ from lending.storage.chunk_worker import ChunkWorker
 from lending.storage.chunks import ChunkStore, missing
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Instruct, Send
-from mesh.protocol.features import FEATURES
 from mesh.protocol.messages import Chunk, ChunkRequest
 from mesh.protocol.outbox import Outbox
 from wire import cbor
@@ -207,4 +206,4 @@ class Nodes:
 
 
 def _link(peer: str) -> Any:
-    return SimpleNamespace(peer=PeerId(peer), features=FEATURES)
+    return SimpleNamespace(peer=PeerId(peer))

@@ -54,7 +54,6 @@ from lending.common.log import FILE_BYTES
 from lending.protocol.common.error_types import valid_task_id, valid_type
 from lending.protocol.common.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from lending.protocol.effects.agent_io import (
-    MAX_LARGE_STEP,
     AgentReady,
     AnswerEffect,
     Awaited,
@@ -203,14 +202,6 @@ class Dialogue:
         """Whether the agent may be running a once-only action whose timeout the node must enforce."""
         return self._run is not None and self._run is self._timed
 
-    @property
-    def _max_result(self) -> int:
-        return MAX_RESULT if self._given is not None and self._given.order.exact_output else MAX_VALUE
-
-    def _max_line(self, begun: bytearray) -> int:
-        is_step = begun.find(b'"put_step"', 0, AROUND_RESULT) >= 0
-        return max(self._max_result, MAX_LARGE_STEP if is_step else 0) + AROUND_RESULT
-
     # messages to the agent
 
     def say(self, op: str, **members: object) -> None:
@@ -226,8 +217,8 @@ class Dialogue:
         run.live.stream.restart()
         order, one_line = run.order, msgspec.Raw(value.translate(_ONE_LINE))
         more: dict[str, object] = {**self._paths(), "idempotency_key": order.idempotency_key, "caller": order.caller}
-        more |= {"steps": True, "large_steps": True}
-        flags = {"cleanup": order.cleanup, "has_history": order.has_history, "restarts_stream": order.restarts_stream}
+        more |= {"steps": True, "large_steps": True, "restarts_stream": True}
+        flags = {"cleanup": order.cleanup, "has_history": order.has_history}
         flags |= {"hosted": order.hosted, "request": order.hosted and order.is_request}
         more |= {name: True for name, is_set in flags.items() if is_set}
         if order.user:
@@ -349,7 +340,7 @@ class Dialogue:
             self._hear(lines)
             if len(lines) > NOISY:
                 await trio.sleep(QUIET_S)
-            if len(begun) > (most := self._max_line(begun)):
+            if len(begun) > (most := MAX_RESULT + AROUND_RESULT):
                 fault = f"the agent wrote a line longer than {most} bytes: write large results to files instead"
                 if (run := self._can_skip(bytes(begun[:AROUND_RESULT]))) is None:
                     self._kill(fault)
@@ -468,7 +459,7 @@ class Dialogue:
                 run.stop(run.live.stream.error, is_failure=True)
 
     def _on_restart_stream(self, said: _Line) -> None:
-        if (run := self._run) is not None and said.task in ("", run.order.task) and run.order.restarts_stream:
+        if (run := self._run) is not None and said.task in ("", run.order.task):
             run.live.replace_stream()
 
     def _on_event(self, said: _Line) -> None:
@@ -574,10 +565,9 @@ class Dialogue:
         if (run := self._ended_by(said)) is None:
             return
         value = bytes(said.value)
-        if len(value) > self._max_result:
+        if len(value) > MAX_RESULT:
             run.fail(
-                f"the agent's result exceeds the limit of {self._max_result} bytes: write large results to files"
-                " instead"
+                f"the agent's result exceeds the limit of {MAX_RESULT} bytes: write large results to files instead"
             )
         elif len(value) <= MAX_VALUE and not is_json(value):  # nodes never decode a larger value
             run.fail("the agent's result contains a number that is out of range")

@@ -118,7 +118,6 @@ class GitSteps:
         """
         task = self._context.workspace.task
         async with self._lock:
-            # A borrower on an older version neither sends nor fetches git data.
             if not (self._may_run and await in_thread(has_in_git, task, b"zenmesh")):
                 if await in_thread(has_in_git, task, b"worktrees"):
                     self._note_once(left_out("the agent's git worktrees cannot be sent"))

@@ -103,7 +103,7 @@ class OnceAgent:
         await process.pump()
 
     async def _read(self, run: Run, process: Process, output: IO[bytes]) -> None:
-        limit = min(MAX_OUTPUT, run.caps.size) if run.order.exact_output else MAX_VALUE
+        limit = min(MAX_OUTPUT, run.caps.size)
         is_text = True
         async for part in process.output:
             if output.tell() + len(part) > limit:
@@ -118,15 +118,14 @@ class OnceAgent:
     async def _conclude(self, run: Run, ended: Ended, output: IO[bytes]) -> None:
         """Set the run's outcome from the program's exit status and output.
 
-        If the borrower requested the program's exact output, the raw bytes are attached to the outcome. They are
-        omitted if the borrower can reconstruct them from the JSON result.
+        The exact output is attached to the outcome, unless the borrower can reconstruct it from the JSON result.
         """
         output.seek(0)
         head = output.read(MAX_VALUE + 1)
         outcome = self._outcome_of(run, ended, head)
         outcome = replace(outcome, exit_status=None if ended.failure else ended.status)
         value = outcome.value or b""
-        if run.order.exact_output and not outcome.lost and not (value and _printed(value) == head):
+        if not outcome.lost and not (value and _printed(value) == head):
             if len(value) + len(head) <= MAX_VALUE:
                 outcome = replace(outcome, output=head)
             else:
@@ -146,7 +145,7 @@ class OnceAgent:
             )
         if ended.status != 0 or ended.failure:
             cause = log.last
-            if not log.tail() or not run.order.exact_output:  # many tools print their errors to stdout
+            if not log.tail():  # many tools print their errors to stdout
                 log.write(head[-4000:])
                 log.flush()
             error = ": ".join(filter(None, (str(ended), cause or log.last)))
@@ -155,9 +154,7 @@ class OnceAgent:
             return RunEnded(run=name, error=error, lost=is_lost)
         if len(head) <= MAX_VALUE and len(value := as_json(head)) <= MAX_VALUE:
             return RunEnded(run=name, value=value)
-        if run.order.exact_output:
-            return RunEnded(run=name, value=b"null")
-        return RunEnded(run=name, error=f"the output exceeds {MAX_VALUE} bytes as JSON: write files instead")
+        return RunEnded(run=name, value=b"null")
 
     async def _report_progress(self, order: RunTask) -> None:
         """Periodically report the program's latest line of standard error as the task's progress, until cancelled."""

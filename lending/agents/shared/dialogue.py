@@ -22,7 +22,7 @@ from typing import cast
 import trio
 
 from lending.agents.context import AgentContext
-from lending.agents.run.dialogue import MAX_RESULT, Dialogue, _Line
+from lending.agents.run.dialogue import Dialogue, _Line
 from lending.agents.run.run import Run
 from lending.sandbox.processes import Ended, Process
 from lending.sandbox.program import AFTER_FILE, TASK_SOCKET
@@ -47,10 +47,6 @@ class SharedDialogue(Dialogue):
     @property
     def has_timed_action(self) -> bool:
         return any(task.has_timed_action for task in self.tasks.values())
-
-    @property
-    def _max_result(self) -> int:
-        return MAX_RESULT
 
     def _addressee(self, said: _Line) -> Dialogue:
         if not said.task and said.op in ("result", "error", "effect", "done", "release") and self.tasks:

@@ -43,7 +43,7 @@ class SlotGroup:
         return [self.process.context.log, *(queue.agent.context.log for queue in self.alone if queue.agent)]
 
     def queue_for(self, order: RunTask) -> AloneQueue:
-        """Return the queue of a task that runs alone. An older borrower reveals only whether it has a socket."""
+        """Return the queue of a task that runs alone."""
         return self.alone[1 + min(order.subtask_depth, MAX_DEPTH) if order.calls else 0]
 
     def detach(self, slot: Slot) -> None:

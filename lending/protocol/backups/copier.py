@@ -29,7 +29,7 @@ from lending.protocol.backups.holding import MAX_HELD, ToLenders, Verdict
 from lending.protocol.backups.lag import LagRecords, gap_record, reaches_other_voters, why_no_takeover
 from lending.protocol.backups.messages import Record, WorkCopied
 from lending.protocol.backups.replies import HeldReplies
-from lending.protocol.backups.stream import Stream, is_older
+from lending.protocol.backups.stream import Stream
 from lending.protocol.borrower.notices import GrantAwaitsCaller, TaskEnded, TasksRemoved
 from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.task import Task
@@ -48,7 +48,6 @@ from lending.protocol.messages.task_messages import EffectAnswer, TaskOrder
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnNotice, Service
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.errors import StoreError
@@ -79,7 +78,6 @@ class _Backup:
     lags_until: int = 0  # the position at which its lag is over
     lacks_voters: bool = False
     missing: int = 0  # the number of directories that it failed to fetch
-    too_old: bool = False
 
 
 class Copier(Service):
@@ -110,12 +108,7 @@ class Copier(Service):
         self._paused_since: Instant | None = None  # while a message is waiting for a lag to be recorded
         self._backups: dict[PeerId, _Backup] = {}
         self._position = 0  # the number of records written since startup
-        work.store.older_successor = self._older_backup
         held.is_premature = self._is_premature
-
-    def _older_backup(self) -> str:
-        older = (peer for peer in self._backups if is_older(self._context, peer))
-        return next((f"the borrower's backup {peer}" for peer in older), "")
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.WORK_COPIED: Inbound(WorkCopied, self._on_copied)}
@@ -144,12 +137,8 @@ class Copier(Service):
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         if (backup := self._backups.get(link.peer)) is not None:
             self._end_stream(backup)
-            backup.away_since, backup.too_old = None, Feature.TAKEOVERS not in link.features
-            if not backup.too_old:
-                gap = partial(self._gap, link.peer)
-                backup.stream = Stream(
-                    self._context, link.peer, self._work.store, self._files, self._work.snapshot, gap
-                )
+            backup.away_since, gap = None, partial(self._gap, link.peer)
+            backup.stream = Stream(self._context, link.peer, self._work.store, self._files, self._work.snapshot, gap)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         if (backup := self._backups.get(link.peer)) is not None:
@@ -254,7 +243,7 @@ class Copier(Service):
         return min((-1 if position is None else position for position in awaited), default=self._position)
 
     def _is_awaited(self, backup: _Backup, now: Instant) -> bool:
-        if backup.behind_since is None or backup.too_old or not self._is_valid(backup, now):
+        if backup.behind_since is None or not self._is_valid(backup, now):
             return False
         since = backup.behind_since if backup.away_since is None else min(backup.behind_since, backup.away_since)
         return now < since + PATIENCE or (self._may_be_replaced(since, now) and self._has_open_task(backup))
@@ -339,8 +328,8 @@ class Copier(Service):
         state: results.CopyState
         if not self._is_valid(backup, now):
             state = "expired"
-        elif backup.too_old or stream is None:
-            state = "too_old" if backup.too_old else "unreachable"
+        elif stream is None:
+            state = "unreachable"
         elif backup.lacks_voters and reaches_other_voters(self._context):
             state = "connecting"
         else:

@@ -22,7 +22,6 @@ from lending.protocol.effects.archive_io import Search
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.errors import StoreError
@@ -43,7 +42,6 @@ class TaskTransfer(Service):
         self._files = files
         self._queen: PeerId | None = None
         self._parts: Parts | None = None
-        self._reports_losses = False  # an older successor would treat an interrupted task as cancelled
         self._page: Search | None = None  # the next page to list
         self._listed: dict[str, int] = {}  # the tasks listed in the parcel in flight, with their checksums
         self._wanted: list[str] = []  # the newest first
@@ -95,9 +93,9 @@ class TaskTransfer(Service):
     def _start_over(self, now: Instant, out: Outbox) -> None:
         self._end()
         link = None if self._queen is None else self._context.links.get(self._queen)
-        if link is not None and link.established and Feature.EXTRAS in link.features:
+        if link is not None and link.established:
             self._parts = Parts(self._context, link.peer, self._store, self._files, extras=True)
-            self._page, self._wanted, self._reports_losses = Search(), [], Feature.BACKUP_LAG in link.features
+            self._page, self._wanted = Search(), []
             self._send_next(self._parts, now, out)
 
     def _send_next(self, parts: Parts, now: Instant, out: Outbox) -> None:
@@ -121,7 +119,7 @@ class TaskTransfer(Service):
         for _ in self._wanted[:ENDED_PER_PARCEL]:
             records += self._store.records_of(id_ := self._wanted.pop())
             with suppress(StoreError):
-                if self._reports_losses and (task := self._store.get(id_)) is not None:
+                if (task := self._store.get(id_)) is not None:
                     records += mailbox_records(self._store, task)
             if sum(len(body) for _, body in records) > STEPS_PER_PARCEL:
                 break
@@ -134,6 +132,6 @@ class TaskTransfer(Service):
         self._page = Search(before=tasks[-1].number) if len(tasks) == MAX_LISTED else None
         for task in tasks:
             is_interrupted = task.code == Code.QUEEN_REPLACED
-            if task.ended and not task.copied and (self._reports_losses or not is_interrupted):
+            if task.ended and not task.copied:
                 has_news = task.terms.has_messages or task.remarks or not is_interrupted
                 self._listed[task.id] = checksum(task) if has_news else IF_UNKNOWN

@@ -14,7 +14,6 @@ import msgspec
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Wrapped
-from mesh.protocol.features import NEEDS
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant
@@ -66,7 +65,7 @@ class ToLenders(Wrapped):
         return self.reaches(peer) and (kind is MessageType.DELETE_COPIES or not is_replaced)
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
-        if not self._may_send(peer, kind) or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
+        if not self._may_send(peer, kind):
             return False
         if self.is_premature(body):
             return True

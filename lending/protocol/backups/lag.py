@@ -7,7 +7,7 @@ queen, and includes all the lags that it has for that swarm. The answers that a 
 therefore include every recorded lag, and the old queen cannot record another.
 
 A queen sends its lags even while they are empty. A voter without one has lost its data or is new, so its answer does
-not count. An older voter stores nothing, and nobody waits for it.
+not count.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import quorate
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
@@ -170,7 +169,7 @@ class LagRecords(Service):
         is_waiting = bool(self._missed.incomplete())
         for voter in _other_voters(context):
             is_told = self._answer_of(voter) is not None and all(self._has(voter, lag) for lag in told.lags)
-            if not (is_told or self._is_older(voter)) and context.links.is_established(voter.peer):
+            if not is_told and context.links.is_established(voter.peer):
                 out.send(voter.peer, Channel.MESH, MessageType.BACKUP_LAG, told)
                 is_waiting = True
         if is_waiting:
@@ -191,12 +190,9 @@ class LagRecords(Service):
 
     def _has(self, voter: Member, lag: Lag) -> bool:
         held = self._lag_at(voter, lag.backup)
-        is_held = held and held.version >= lag.version and not unpack_keys(lag.keys) & ~unpack_keys(held.keys)
-        return is_held or self._is_older(voter)
-
-    def _is_older(self, voter: Member) -> bool:
-        link = self._context.links.of_swarm(voter.swarm)
-        return link is not None and Feature.BACKUP_LAG not in link.features
+        return (
+            held is not None and held.version >= lag.version and not unpack_keys(lag.keys) & ~unpack_keys(held.keys)
+        )
 
     # the new queen
 
@@ -205,8 +201,8 @@ class LagRecords(Service):
         for gap in self._missed.incomplete():
             keys, heard, voters = 0, [], _other_voters(context)
             for voter in voters:
-                if (lag := self._lag_at(voter, gap.backup)) is not None or self._is_older(voter):
-                    keys |= unpack_keys(lag.keys) if lag else 0
+                if (lag := self._lag_at(voter, gap.backup)) is not None:
+                    keys |= unpack_keys(lag.keys)
                     heard.append(voter.swarm)
             if len(heard) == len(voters) or context.chain.validators().is_quorum(heard):
                 self._missed.complete(gap, keys, now, out)

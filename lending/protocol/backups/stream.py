@@ -16,12 +16,10 @@ from lending.protocol.backups.messages import MAX_LISTED, PART, Parcel, Record, 
 from lending.protocol.backups.sessions import begin_copy, end_copy, list_sessions, session_records
 from lending.protocol.borrower.records.store import TaskStore, checksum
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.records.task_settings import NO_TERMS
 from lending.protocol.effects.archive_io import Search
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import StoreError
@@ -59,9 +57,6 @@ class Parts:
         return not self._unsent
 
     def send(self, parcel: Parcel, now: Instant, out: Outbox) -> None:
-        if is_older(self._context, self._peer):
-            snapshot = parcel.snapshot and _without_newer_tasks(parcel.snapshot)
-            parcel = Parcel(_without_newer_tasks(parcel.records), snapshot, parcel.listed)
         self._offered = directories(self._store, parcel, now)
         for root in self._offered:
             self._files.offer(root, self._peer)
@@ -223,22 +218,6 @@ class Stream:
             else:
                 room -= len(record)
                 yield int(RecordKind.EFFECT), record
-
-
-def is_older(context: Context, peer: PeerId) -> bool:
-    """Whether `peer` is connected, and would misread a history, a large step or a cleanup task."""
-    link = context.links.get(peer)
-    return link is not None and link.established and not {Feature.REPLAY, Feature.LARGE_STEPS} <= set(link.features)
-
-
-def _without_newer_tasks(records: Sequence[Record]) -> tuple[Record, ...]:
-    """Omit the open tasks that an older node would run wrongly: a cleanup as a rerun, or any without its terms."""
-
-    def is_misread(kind: int, body: bytes) -> bool:
-        task = cbor.decode_as(body, Task, len(body)) if kind == RecordKind.TASK else None
-        return task is not None and bool(task.cleans_up or task.terms != NO_TERMS) and not task.ended
-
-    return tuple(record for record in records if not is_misread(*record))
 
 
 def directories(store: TaskStore, parcel: Parcel, now: Instant) -> list[bytes]:

@@ -1,8 +1,8 @@
 """Task events: what happens during a run, as its borrower sees it.
 
 An event is sent and stored as a (kind, text) pair. For the kinds in `LINES`, the text is one line of output. For the
-kinds in `KINDS`, it is the JSON encoding of one of this module's classes. Old nodes and clients support only lines,
-and receive the result of `as_line` instead.
+kinds in `KINDS`, it is the JSON encoding of one of this module's classes. Logs, and clients that do not ask for typed
+events, receive the result of `as_line` instead.
 
 A lender does not trust its agent, and a borrower does not trust its lender. Both nodes therefore decode and re-encode
 every event.
@@ -282,7 +282,7 @@ def checked(kind: str, text: str) -> Pair | None:
 
 
 def as_line(kind: str, text: str) -> Pair | None:
-    """Convert an event to a plain line for older nodes and clients. Return None for most kinds of event."""
+    """Convert an event to a plain line. Return None for most kinds of event."""
     match decode(kind, text):
         case ToolStart(text=title):
             return "tool", title

@@ -39,7 +39,6 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.core.timers import Call
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
 from wire.errors import CorruptLog, StoreError
@@ -385,10 +384,7 @@ class Removals(Service):
         """
         context = self._context
         backups = (PeerId(backup.peer) for backup in context.own_backups())
-        for peer in dict.fromkeys((*backups, *context.speaks_for(context.me.peer)[1:])):
-            link = context.links.get(peer)
-            if link is None or not link.established or Feature.TAKEOVERS in link.features:
-                yield peer
+        yield from dict.fromkeys((*backups, *context.speaks_for(context.me.peer)[1:]))
 
     def _is_reported(self, request: Request) -> bool:
         """Return True if a deletion request's status should be shown to the user.

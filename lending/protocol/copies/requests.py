@@ -21,7 +21,6 @@ from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -36,7 +35,7 @@ AGAIN = seconds(2)  # the initial delay before a request is resent; it doubles e
 LONGEST_PAUSE = seconds(600)
 WARN_AFTER_MS = 60_000
 
-DeletionStatus = Literal["deleted", "asked", "unreachable", "too_old", "left"]
+DeletionStatus = Literal["deleted", "asked", "unreachable", "left"]
 
 
 class Request(Struct, frozen=True, array_like=True):
@@ -117,7 +116,7 @@ class DeletionRequests(Service):
         if not any(peer == lender for peer, _ in self._open):
             return "deleted"
         if self._direct.reaches(lender):
-            return "asked" if self._direct.knows(lender, Feature.DELETION) else "too_old"
+            return "asked"
         return "unreachable" if self._context.swarm_of(lender) else "left"
 
     def send_all(self, now: Instant, out: Outbox) -> None:

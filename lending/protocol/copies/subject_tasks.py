@@ -29,8 +29,7 @@ def find_removable(
 ) -> tuple[list[Search], list[str]]:
     """Return a search for each task to remove, and the warnings. Unless `ids` is empty, it limits the tasks.
 
-    The archive cannot test a subject, and a leader of an earlier release would ignore one, so each search names an
-    ID. Raises StoreError.
+    The archive cannot test a subject, so each search names an ID. Raises StoreError.
     """
     key = search.key if subject.caller else None  # as in `task/list`, it is the caller's own key
     search = replace(search, key=None if subject.caller else search.key)

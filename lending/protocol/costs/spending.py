@@ -31,8 +31,6 @@ class Usage(Struct, frozen=True, array_like=True):
     priced_tokens: Tokens = 0  # the input and output of models with a known price
     micro_usd: MicroUsd = 0  # the cost of `priced_tokens`
 
-    EARLIER_FIELDS = 2  # see `core.sendable`
-
     @property
     def total(self) -> int:
         return self.input_tokens + self.output_tokens

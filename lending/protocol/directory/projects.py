@@ -34,7 +34,6 @@ class OfferedProject(NamedTuple):
     about: str
     commit: str  # empty while its owner is offline
     takes_changes: bool
-    answers: bool  # False: the owner's node is too old for questions
     unavailable: str  # why it cannot accept a task now
 
     @property
@@ -57,7 +56,7 @@ class OfferedProject(NamedTuple):
             "about": self.about or None,
             "commit": self.commit or None,
             "takes_changes": self.takes_changes,
-            "answers": self.answers,
+            "answers": True,
             "unavailable": self.unavailable or None,
         }
 
@@ -107,14 +106,13 @@ class Projects:
     def _project(self, member: Member, pool: ListedPool) -> OfferedProject:
         offer = self._known.offers_of(member).get(pool.type)
         return OfferedProject(
-            name=f"{member.name}/{pool.project or default_name(pool.type)}",  # an older node names no project
+            name=f"{member.name}/{pool.project or default_name(pool.type)}",  # listings from before 0.7 have none
             owner=member.name,
             swarm=member.swarm,
             type=pool.type,
             about=escaped(pool.about),
             commit="" if offer is None else offer.commit,
             takes_changes=pool.works_on,
-            answers=bool(pool.project),
             unavailable=str(self._why_unavailable(member, pool, offer)),
         )
 

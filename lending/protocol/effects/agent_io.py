@@ -336,7 +336,7 @@ class Check(msgspec.Struct, frozen=True, array_like=True):
     exit_status: Annotated[int, Meta(ge=-255, le=255)]
     output: Annotated[str, Meta(max_length=MAX_CHECK_OUTPUT)]
     rounds: Rounds = 0  # how many times it failed earlier and was sent back to the agent
-    tree: CheckedTree | None = None  # not reported by older nodes
+    tree: CheckedTree | None = None
 
     @property
     def passed_on(self) -> str:
@@ -514,7 +514,6 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     conversation: str = ""  # if set, the runtime must report `RunEnded.state`
     state: bytes | None = None  # root of the state directory that the last turn left
     max_tokens: int | None = None  # the most tokens that the run may spend here; `LimitRun` changes it
-    exact_output: bool = False  # the borrower reads `output` and `output_files`
     calls: bool = False  # give the agent a task socket
     max_micro_usd: int | None = None  # spending limit for the run on this node
     quota: Quota | None = None  # the borrower's quota, if the pool has a model
@@ -541,10 +540,9 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
         None  # root of what a `lines` agent saved in an earlier attempt; with `repo`, its `state`
     )
     was_here: bool = False  # the last attempt ran on this node, so its local state is newer than `progress`
-    subtask_depth: int = 0  # greater than that of any of the task's subtasks; always 0 from a borrower before 0.9
+    subtask_depth: int = 0  # greater than that of any of the task's subtasks
     cleanup: bool = False  # this and the next field are as in `TaskOrder`
     has_history: bool = False
-    restarts_stream: bool = False  # the borrower lets the agent start its stream again within the run
     trace: RunTrace | None = None
     user: str = ""  # as in `TaskOrder`
     hosted: bool = False  # the task is this node's own, and is for a hosted agent
@@ -721,7 +719,7 @@ class AnswerStep(msgspec.Struct, frozen=True, kw_only=True):
     count: int = 0
     error: str = ""
     subtask: str | None = None  # only in the response to a `SubtaskRequest`
-    history: bool = False  # the borrower sends a task that has a history only to lenders that replay it
+    history: bool = False  # the agent may begin a history
 
 
 class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):

@@ -16,7 +16,6 @@ from zenmesh.agent_contract import MAX_REPORTED_STEPS
 MAX_PACKED = 1400  # bytes, so that TASK_PROGRESS also has room for the longest note
 _MAX_AGE_MS = 1 << 40
 
-# An older node counts the items of unknown fields towards its limit, so the steps are sent as one item.
 PackedSteps = Annotated[bytes, Meta(max_length=MAX_PACKED)]
 
 

@@ -27,7 +27,7 @@ from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 from wire.types import KIB, MIB
-from zenmesh.codes import Code, Coded, code_in
+from zenmesh.codes import Code, Coded
 
 # The limits for each caller. A request is unsettled until the caller has acknowledged its outcome.
 MAX_ACTIVE = 1000  # queued or running
@@ -106,8 +106,8 @@ class Admission:
 
         try:
             task = self._submission.host(_options(work, key), prepare, now, out)
-        except Refused as refused:
-            raise _without_details(refused) from None
+        except Refused:  # its message may name the owner's other agents or nodes
+            raise Refusal(Status.BUSY, "it cannot accept the request now") from None
         if work.session:
             namespace = self._lending.namespace_of(peer)
             turns = work.superseded and tuple(
@@ -233,10 +233,3 @@ def _options(work: HostedWork, key: str) -> TaskSubmit:
         traceparent=work.traceparent,
         tracestate=work.tracestate,
     )
-
-
-def _without_details(refused: Refused) -> Refusal:
-    """Convert the refusal of a submission, whose message may name the owner's other agents or nodes."""
-    if code_in(refused.failure.message) == Code.NODE_TOO_OLD:
-        return Refusal(Status.BUSY, "it must first upgrade its backup nodes")
-    return Refusal(Status.BUSY, "it cannot accept the request now")

@@ -47,7 +47,6 @@ from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -263,9 +262,6 @@ class HostedCalls(Service):
         name, membership = self._context.name_of(owner), self._context.chain.state.membership
         if task.restored:
             return RESTORED
-        if older := self._store.older_successor():
-            why = f"a hosted agent requires {needed_for(Feature.HOSTED)} on every node that could take over the task"
-            return Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}")
         has_left = membership.member(owner) is None and not membership.has_expired(owner)
         is_barred = not (task.admits(owner) and task.may_be_hosted) or self._offers.why_blocked(task, owner)
         if head.owner and (head.owner != owner or has_left or is_barred):
@@ -554,7 +550,7 @@ class HostedCalls(Service):
             return
         if head.removals and report.removals is not None:
             is_confirmed = is_applied(head.removals[-1], report.removals)
-        else:  # either node has used 0.10, whose removals have no IDs and apply whenever a request starts a task
+        else:  # a removal that 0.10 stored has no ID, and applies whenever a request starts a task
             is_confirmed = not task.ended and (is_new or report.status is Status.DONE)
         if is_confirmed:
             self._tasks.sessions.confirm_removal(task.session_key, call.owner, now, out)

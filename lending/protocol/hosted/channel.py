@@ -11,7 +11,6 @@ from lending.protocol.hosted.forwarding import OutgoingMessages
 from lending.protocol.hosted.messages import Blockage, HostedRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.ids import PeerId, SwarmId
@@ -79,7 +78,7 @@ class Channel:
     @property
     def is_reachable(self) -> bool:
         peer = self.peer
-        return peer is not None and self._direct.reaches(peer) and self._direct.knows(peer, Feature.HOSTED)
+        return peer is not None and self._direct.reaches(peer)
 
     @property
     def has_room(self) -> bool:

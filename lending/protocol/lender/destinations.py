@@ -7,8 +7,8 @@ MOVE_OFFERS also carries a list of trusted swarms. A task's permit cannot reflec
 permit was signed, so a swarm that blocks others announces which swarms it still trusts. Every member stores that
 list, because the swarm's work may move while the swarm is offline.
 
-A swarm without blocks sends no list, and neither do older nodes. A stored list is therefore dropped if the swarm's
-queen does not send one on a new connection.
+A swarm without blocks sends no list. A stored list is therefore dropped if the swarm's queen does not send one on a
+new connection.
 """
 
 from __future__ import annotations

@@ -16,7 +16,6 @@ from lending.protocol.messages.task_messages import EffectRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import Instruct
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
 from wire.time import MILLISECOND, Instant
@@ -88,9 +87,8 @@ class HeldGrants:
         if grant is None:
             return
         out.trace(TraceKind.EFFECT, run=grant.request.run, step="released", key=key)
-        if self._direct.knows(borrower, Feature.EXCLUSIVE_EFFECTS):
-            report = EffectRequest(grant.request.run, key, grant.request.number, released=True)
-            self._direct.send(borrower, MessageType.EFFECT, report, now, out)
+        report = EffectRequest(grant.request.run, key, grant.request.number, released=True)
+        self._direct.send(borrower, MessageType.EFFECT, report, now, out)
 
     def release_run(self, name: str, now: Instant, out: Outbox) -> None:
         """Release all effect grants of a run, after its agent has stopped working on it."""

@@ -31,7 +31,6 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.sendable import clipped
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
@@ -74,7 +73,6 @@ class OwnOffers:
         """Return the pools that `peer` may borrow from."""
         pools = [pool for pool in self._roster.pools.values() if self._entitlement.may_use(peer, pool)]
         pools = [one for one in pools if not self._roster.is_hosted(one) or self._may_call(peer)]
-        pools = [pool for pool in pools if not pool.works_on or self._direct.knows(peer, Feature.REVIEWS)]
         pools = [] if peer in self._context.successors() else pools  # a replaced queen borrows nothing
         return AgentOffers(offers=tuple(self._offer(peer, pool, now) for pool in pools))
 
@@ -84,8 +82,7 @@ class OwnOffers:
         Requests go to a swarm's queen, so a queen that was offered its backup's agents would send them to itself.
         """
         context = self._context
-        is_sibling = peer != context.me.peer and context.swarm_of(peer) == context.me.swarm
-        return self._direct.knows(peer, Feature.HOSTED) and not is_sibling
+        return peer == context.me.peer or context.swarm_of(peer) != context.me.swarm
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Send a member the current offers. The fleet expects an answer even if there are none."""

@@ -16,14 +16,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
 
-from lending.protocol.common.task_events import as_line, subject
+from lending.protocol.common.task_events import subject
 from lending.protocol.lender.roster import Run, run_name
 from lending.protocol.lender.streams import SentStreams
 from lending.protocol.messages.task_messages import MAX_LINE, MAX_LINES, OutputAck, OutputLine, TaskOutput
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.sendable import clipped
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -56,11 +55,6 @@ class _Stream:
         while self.size > MAX_BUFFERED or len(self.lines) > MAX_LINES:
             self.drop_before(self.first + 1)
 
-    def keep_plain_lines(self) -> None:
-        pairs = filter(None, (as_line(line.kind, line.text) for line in self.lines))
-        self.lines, self.subject = deque(OutputLine(kind, text[:MAX_LINE]) for kind, text in pairs), ""
-        self.size = sum(len(line.text.encode()) for line in self.lines)
-
     def message(self) -> TaskOutput:
         return TaskOutput(self.run, self.id, self.first, tuple(self.lines))
 
@@ -82,8 +76,6 @@ class LiveOutput:
 
     def write(self, run: Run, lines: Iterable[tuple[str, str]], now: Instant, out: Outbox) -> None:
         """Buffer the lines that an agent wrote, and send them unless a message is in flight."""
-        if self._direct.reaches(run.borrower) and not self._direct.knows(run.borrower, Feature.LIVE_OUTPUT):
-            return
         if run.name not in self._open:
             self._open[run.name] = _Stream(run.borrower, run.order.run, self._context.rng.randbelow(1 << 48))
         stream = self._open[run.name]
@@ -148,11 +140,8 @@ class LiveOutput:
 
     def _send(self, stream: _Stream, now: Instant, out: Outbox) -> None:
         self._context.timers.cancel(("output", stream.id))
-        reached = self._direct.reaches(stream.borrower)
-        if reached and not self._direct.knows(stream.borrower, Feature.EVENTS):
-            stream.keep_plain_lines()
         stream.awaited = stream.first + len(stream.lines) if stream.lines else 0
-        if stream.lines and reached:
+        if stream.lines and self._direct.reaches(stream.borrower):
             stream.sent = stream.awaited
             if self._direct.send(stream.borrower, MessageType.TASK_OUTPUT, stream.message(), now, out):
                 self._context.timers.set(("output", stream.id), now + AGAIN, partial(self._send, stream))

@@ -23,7 +23,6 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.effects import Instruct
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId
@@ -138,12 +137,10 @@ class Questions:
         question = self._open.get(name, {}).get(answer.number)
         if question is None or not isinstance(request := question.body, EffectRequest) or request.key != answer.key:
             return
-        before, is_exclusive = answer.before, self._direct.knows(peer, Feature.EXCLUSIVE_EFFECTS)
-        if request.polls and not (is_exclusive or answer.granted or before == Before.DONE):
-            before = Before.UNCONFIRMED.value  # an older borrower does not check that the holder has stopped
+        before = answer.before
         if answer.granted or before == Before.UNKNOWN:
             age = now - question.asked - answer.sent_ms * MILLISECOND
-            if request.timeout_ms and is_exclusive and age > MAX_GRANT_AGE:
+            if request.timeout_ms and age > MAX_GRANT_AGE:
                 return  # the borrower started its timeout too long ago; the next resend restarts it
             self.grants.add(name, question.agent, request, now)
         self._settle(name, answer.number)

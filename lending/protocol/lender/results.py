@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Iterable
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from lending.protocol.lender.roster import Covers, run_name, task_in
 from lending.protocol.messages.task_messages import RESULT_S, TaskAck, TaskMoved, TaskOutput, TaskResult
@@ -18,7 +17,6 @@ from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from wire import cbor
@@ -159,10 +157,7 @@ class Results:
         """Resend the result of the run `name`. Return False if no result is stored for it."""
         kept = self._kept.get(name)
         if kept is not None:
-            result = kept.result
-            if result.written and not self._direct.knows(kept.peer, Feature.STREAMS):
-                result = replace(result, written=None)  # older borrowers have a lower size limit
-            self._direct.send(kept.peer, MessageType.TASK_RESULT, result, now, out)
+            self._direct.send(kept.peer, MessageType.TASK_RESULT, kept.result, now, out)
         return kept is not None
 
     def on_ack(self, peer: PeerId, ack: TaskAck, now: Instant, out: Outbox) -> None:

@@ -112,7 +112,7 @@ class LentLease:
     state: LentState | None = None
     run: Run | None = None
     decision: bytes | None = None  # the queens' decision that allocated it to the borrower
-    budget_milli: int | None = None  # from the lease request; needed because an old borrower sends no permit
+    budget_milli: int | None = None  # from the lease request
     backlog: dict[str, TaskOrder] = field(default_factory=dict)  # by the name of the run, the oldest first
     room: int = 0  # the size limit of the backlog, as the last result announced
     waited: int = 0  # time spent waiting for the borrower's answers; `ends` was extended by it
@@ -167,9 +167,7 @@ class Run:
     edits: dict[str, tuple[int, int]] = field(default_factory=dict)  # the lines added and removed so far, by path
     checking: bool = False
     is_stopping: bool = False  # its borrower has cancelled it, or its lease is over
-    uses_steps: bool = False  # it can migrate only to a node that relays steps
-    uses_large_steps: bool = False
-    has_history: bool = False  # an older lender would not replay it
+    has_history: bool = False  # its agent has written or read a history at this node
     session_state: bytes = b""  # from its order, until it starts. A run that has moved or resumes must ask again
     preface: int = 0  # bytes of instructions for the agent that this node has put before the input
     release: str = ""  # that of its agent, once it has started

@@ -23,10 +23,8 @@ from lending.protocol.messages.task_messages import (
     TaskOrder,
 )
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.names import unique_name
 from mesh.protocol.effects import Instruct
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import Instant
@@ -35,9 +33,8 @@ from wire.time import Instant
 class RunInstructions:
     """Translates a borrower's order into `ExpectRun` and `RunTask`."""
 
-    def __init__(self, context: Context, direct: Direct, lender: LenderState, steering: Steering) -> None:
+    def __init__(self, context: Context, lender: LenderState, steering: Steering) -> None:
         self._context = context
-        self._direct = direct
         self._lender = lender
         self._roster = lender.roster
         self._steering = steering
@@ -80,7 +77,6 @@ class RunInstructions:
             max_micro_usd=run.limits.micro_usd,
             allowed=run.allowed,
             quota=self._lender.metering.open(run, now, out),
-            exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
             calls=order.calls,
             subtask_depth=order.subtask_depth,
             saves=turn is not None,
@@ -105,11 +101,10 @@ class RunInstructions:
             trace=order.trace,
             user=order.user,
             session=order.session,
-            session_state=session_state if self._direct.knows(run.borrower, Feature.REPLAY) else b"",
+            session_state=session_state,
             is_request=bool(order.request_key),
             cleanup=order.cleanup,
             has_history=order.has_history,
-            restarts_stream=self._direct.knows(run.borrower, Feature.STREAM_RESTARTS),
             idempotency_key=sha256(self._roster.namespace_of(caller) + key.encode()).hex()[:32],  # not `run.key`
         )
 
@@ -151,14 +146,14 @@ class RunInstructions:
         Only agents in `lines` mode save progress in this way.
         """
         may_leave = run.pool.mode is Mode.LINES and not (run.pool.coding_agent or is_private(run))
-        return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
+        return may_leave and run.order.takes_checkpoints
 
     def saved_state(self, run: Run) -> Checkpoint | None:
         """Return the state that a program's next turn starts from, if the borrower may have a copy of it.
 
         It may if it also receives the agent's saved progress. A plain program's state never reaches the borrower.
         """
-        if not self.saves_progress(run) or not self._direct.knows(run.borrower, Feature.SAVED_STATE):
+        if not self.saves_progress(run):
             return None
         conversation = self._lender.conversations.held(run.borrower, run.order.conversation)
         return None if conversation is None else Checkpoint(PROGRAM, state=conversation.state)

@@ -21,13 +21,11 @@ from lending.protocol.messages.task_messages import (
     TaskResult,
 )
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.sendable import Unsendable, sendable
-from mesh.protocol.features import Feature
 from wire.time import Instant
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, code_in
-from zenmesh.common.old_sentences import frozen, recognise
+from zenmesh.common.old_sentences import recognise
 
 UPSTREAM_PAUSE_S = 15  # unless the model server specifies a delay
 MAX_RETRY_AFTER_S = 24 * 3600
@@ -41,9 +39,8 @@ _REMARK_ID = re.compile(r"[\w.:-]{1,64}", re.ASCII)
 class RunOutcomes:
     """Builds the results of runs, and pauses a pool whose run ended because of a quota or a lender-side error."""
 
-    def __init__(self, context: Context, direct: Direct, lender: LenderState, backlogs: Backlogs) -> None:
+    def __init__(self, context: Context, lender: LenderState, backlogs: Backlogs) -> None:
         self._context = context
-        self._direct = direct
         self._lender = lender
         self._roster = lender.roster
         self._backlogs = backlogs
@@ -73,7 +70,7 @@ class RunOutcomes:
             result,
             value=ended.value,
             error=str(error),
-            error_code=code_in(error) or _error_code(run, ended, self._direct.knows(run.borrower, Feature.REPLAY)),
+            error_code=code_in(error) or _error_code(run, ended),
             error_type=ended.error_type,
             failed_subtask=ended.failed_subtask,
             shows_error=ended.shows_error and error == ended.error,
@@ -143,17 +140,17 @@ def fit_result(result: TaskResult) -> TaskResult:
     return sendable(MessageType.TASK_RESULT, failed)[0]
 
 
-def _error_code(run: Run, ended: RunEnded, knows_permanent: bool) -> str:
-    if ended.is_permanent and knows_permanent:
+def _error_code(run: Run, ended: RunEnded) -> str:
+    if ended.is_permanent:
         return Code.FAILED_PERMANENTLY.value
-    if ended.invalid_input or ended.is_permanent:  # the only failure that an older borrower does not retry
+    if ended.invalid_input:
         return Code.INVALID_INPUT.value
     return Code.CANCELLED.value if ended.error and run.is_stopping else ""
 
 
 def _own_limit(run: Run) -> str:
     if run.limits.micro_usd is not None and run.spent.micro_usd >= run.limits.micro_usd:
-        return frozen("error", Code.OUT_OF_DOLLARS)  # an older borrower looks for it
+        return Coded(Code.OUT_OF_DOLLARS, "the task reached its limit in dollars (--max-usd)")
     return Coded(Code.OUT_OF_TOKENS, "the task reached its limit of tokens (--max-tokens)")
 
 

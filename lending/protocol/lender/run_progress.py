@@ -65,7 +65,7 @@ class ProgressReports:
         agent's work.
         """
         percent = min(map(self._lender.files.permille, input_roots(run.order)), default=0) // 10
-        note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))  # older chats read it too
+        note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))
         if run.note != note:
             self.on_progress(run, RunProgress(run=run.name, permille=0, note=note), now, out)
         self._context.timers.set(("on its way", run.name), now + SECOND, partial(self.send_fetching, run))

@@ -111,9 +111,9 @@ class Runs(Service):
         self._grants = self._questions.grants
         self.stopping = Stopping(context, parts)
         self._steering = Steering(context, parts.files)
-        self._instructions = RunInstructions(context, direct, parts, self._steering)
+        self._instructions = RunInstructions(context, parts, self._steering)
         self._progress = ProgressReports(context, direct, parts)
-        self._outcomes = RunOutcomes(context, direct, parts, self._backlogs)
+        self._outcomes = RunOutcomes(context, parts, self._backlogs)
         self._fetching: list[Run] = []  # one entry per directory being fetched, even after the run has ended
         self._recent: deque[results.RecentRun] = deque(maxlen=RECENT)
         self._stopped = StoppedTasks(context, parts, self._on_cancel)

@@ -18,13 +18,11 @@ from lending.protocol.effects.agent_io import AnswerStep, StepAsked
 from lending.protocol.lender.grants import HeldGrants
 from lending.protocol.lender.roster import Run, borrower_of, run_name
 from lending.protocol.lender.step_transfers import Download, Upload, start_download, start_upload
-from lending.protocol.messages.large_steps import PART_BYTES, too_old_message
+from lending.protocol.messages.large_steps import PART_BYTES
 from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.effects import Instruct
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -37,13 +35,11 @@ SMALL = 4 * KIB  # a request of this size is sent regardless of the window
 WINDOW = 6 * MIB  # unanswered bytes per borrower; more could overflow the channel, which drops messages
 _OWN_CALL = -1  # the request is this node's own, and no agent waits for its answer
 _REPLACED = "a later request about the same call has replaced this one"
-_TOO_OLD = f"the borrower's node is too old to store steps: it needs {needed_for(Feature.STEPS)}"
 
 
 class _Open(NamedTuple):
     request: StepRequest
     call: int  # the runtime's number for the request, or `_OWN_CALL`
-    run: Run | None = None
     transfer: Upload | Download | None = None  # of a large result; `request.number` changes with each of its messages
 
     @property
@@ -101,7 +97,7 @@ class StepRelay:
         request = StepRequest(
             asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result, asked.subtask, asked.question
         )
-        entry = _Open(request, asked.call, run, start_upload(request))
+        entry = _Open(request, asked.call, start_upload(request))
         had_grant = entry.completes_effect and self._grants.discard(asked.run, asked.name)
         if run is None and not (had_grant if entry.completes_effect else entry.outlives_run):
             return
@@ -111,7 +107,6 @@ class StepRelay:
         if run is None:
             self._keep(asked.run, entry, now)
         else:
-            run.uses_steps = True
             run.has_history |= asked.name.startswith(HISTORY) and (asked.name != page_name(0) or bool(asked.result))
         self._send(asked.run, entry, now, out)
 
@@ -152,7 +147,6 @@ class StepRelay:
             self._continue(name, entry, False, now, out)
         elif not is_left_over:
             result, index = (answer.stored.result, answer.stored.index) if answer.stored else (None, 0)
-            keeps_history = self._direct.knows(peer, Feature.REPLAY) and not answer.no_history
             order = AnswerStep(
                 run=name,
                 call=entry.call,
@@ -161,7 +155,7 @@ class StepRelay:
                 count=answer.count,
                 error=answer.error,
                 subtask=answer.subtask if entry.request.subtask else None,
-                history=entry.request.name.startswith(HISTORY) and keeps_history,
+                history=entry.request.name.startswith(HISTORY) and not answer.no_history,
             )
             out.add(Instruct(order=order))
 
@@ -193,8 +187,6 @@ class StepRelay:
         self._add(name, entry)
         if is_left_over:
             self._keep(name, entry, now)
-        if entry.run is not None:
-            entry.run.uses_large_steps = True
         self._send(name, entry, now, out)
 
     def _drop_earlier(self, asked: StepAsked, now: Instant, out: Outbox) -> None:
@@ -211,9 +203,7 @@ class StepRelay:
 
     def _send(self, name: str, entry: _Open, now: Instant, out: Outbox) -> None:
         peer, request = borrower_of(name), entry.request
-        if error := self._check_borrower(peer, entry):
-            self.on_answer(peer, StepAnswer(request.run, request.number, error=error), now, out)
-        elif self._admit(name, entry):
+        if self._admit(name, entry):
             if request.question is not None or (request.subtask is not None and request.subtask.action == "start"):
                 stream, written = self._flush_stream(name, now, out)
                 request = replace(request, stream=stream, written=written)
@@ -222,16 +212,6 @@ class StepRelay:
             if self._direct.send(peer, kind, body, now, out):
                 at = now + AGAIN * (1 + (PART_BYTES if entry.transfer else entry.size) // (128 * KIB))
                 self._context.timers.set(("step", request.number), at, partial(self._send, name, entry))
-
-    def _check_borrower(self, peer: PeerId, entry: _Open) -> str:
-        """Return an error if the borrower is connected and too old for the request, or else ""."""
-        if not self._direct.reaches(peer):
-            return ""
-        if isinstance(entry.transfer, Upload) and not self._direct.knows(peer, Feature.LARGE_STEPS):
-            node = self._context.fleet_host if peer == FLEET_PEER else None
-            role = "borrower" if node is None else "voter"
-            return too_old_message(f"the {role} {self._context.name_of_peer(node or peer)}")
-        return "" if self._direct.knows(peer, Feature.STEPS) else _TOO_OLD
 
     def _admit(self, name: str, entry: _Open) -> bool:
         """Return True if the request fits in its borrower's window. Otherwise, queue it."""

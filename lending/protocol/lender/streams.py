@@ -19,7 +19,6 @@ from lending.protocol.messages.stream_batches import MAX_PARTS, StreamAcks, Stre
 from lending.protocol.messages.task_messages import OutputAck
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -133,9 +132,7 @@ class SentStreams:
     def _send(self, stream: _Stream, now: Instant, out: Outbox) -> None:
         name, start = stream.name, stream.acknowledged
         is_kept = stream is self._open.get(name) or stream is self._ended.get(name)
-        if not (
-            is_kept and (stream.borrower in self._batches or self._direct.knows(stream.borrower, Feature.STREAMS))
-        ):
+        if not (is_kept and (stream.borrower in self._batches or self._direct.reaches(stream.borrower))):
             return
         data = bytes(stream.data[start : stream.data.rfind(b"\n", start, start + MAX_WRITE + 1) + 1])
         stream.in_flight, stream.follows = len(data), None
@@ -154,8 +151,7 @@ class SentStreams:
         if (batch := self._batches.pop(peer, None)) is None:
             return
         self._context.timers.cancel(("streams", peer))
-        if len(batch.parts) > 1 and self._direct.knows(peer, Feature.STREAM_BATCHES):
+        if len(batch.parts) > 1:
             self._direct.send(peer, MessageType.STREAM_PARTS, StreamParts(tuple(batch.parts)), now, out)
-            return
-        for part in batch.parts:
-            self._direct.send(peer, MessageType.TASK_OUTPUT, part.as_output(), now, out)
+        else:
+            self._direct.send(peer, MessageType.TASK_OUTPUT, batch.parts[0].as_output(), now, out)

@@ -2,7 +2,7 @@
 
 The result is split into parts, and each part is stored like a step of its own. The step itself holds only a
 *reference* to them, and is stored last. Records and messages therefore stay small: other tasks' messages pass between
-the parts, and a backup or voter of an earlier version copies them like any other step.
+the parts, and a backup or voter copies them like any other step.
 
 A reference is deliberately not JSON, so an agent can neither forge one nor mistake one for a result.
 """
@@ -13,7 +13,6 @@ import re
 from typing import NamedTuple
 
 from lending.protocol.effects.agent_io import MAX_LARGE_STEP
-from mesh.protocol.features import Feature, needed_for
 from wire.ids import sha256
 from wire.types import KIB
 
@@ -53,11 +52,6 @@ def parse_reference(value: bytes) -> Reference | None:
     if found is None or int(found[1]) > MAX_LARGE_STEP:
         return None
     return Reference(int(found[1]), bytes.fromhex(found[2].decode()))
-
-
-def too_old_message(node: str) -> str:
-    """Return the error for a node that does not support large steps."""
-    return f"a result of more than 1 MiB requires {needed_for(Feature.LARGE_STEPS)}: upgrade {node}"
 
 
 def part_name(digest: bytes, index: int) -> str:

@@ -11,12 +11,11 @@ import msgspec
 from msgspec import Meta
 
 from lending.protocol.common.agent_options import NAMES, NO_OPTIONS, AgentOptions
-from mesh.protocol.features import OPTION_NEEDS, Feature
 from wire import cbor
 from wire.errors import DecodeError
 
 MAX_PACKED = 8192  # bytes
-UNPACKED = ("memory_prefix", "start_in")  # older nodes read these, so they keep their own fields
+UNPACKED = ("memory_prefix", "start_in")  # these have their own fields in messages and records
 
 Packed = Annotated[bytes, Meta(max_length=MAX_PACKED)]
 
@@ -40,11 +39,6 @@ def unpack(packed: bytes, *, memory_prefix: str | None = None, start_in: str | N
         return msgspec.convert(named, AgentOptions, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
         raise DecodeError(f"invalid agent options: {error}") from error
-
-
-def features_for(packed: bytes) -> list[Feature]:
-    """Return the features that a lender needs for these options."""
-    return [OPTION_NEEDS[name] for name in _decoded(packed) if name in OPTION_NEEDS]
 
 
 def _decoded(packed: bytes) -> dict[str, Any]:

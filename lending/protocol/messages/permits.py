@@ -197,7 +197,7 @@ def _digest(order: TaskOrder) -> bytes:
 def _signed_choices(choices: Choices) -> list[object]:
     """Return the fields of `choices` that a permit's digest covers.
 
-    Packed options are included only if present, so that older nodes compute the same digest for tasks without them.
+    Packed options are included only if present.
     """
     signed: list[object] = [choices.model, choices.effort, choices.plan, choices.attachments]
     if choices.options:

@@ -63,4 +63,4 @@ class StepAnswer(Struct, frozen=True, array_like=True):
     error: Sentence = ""  # why the result was not stored
     refused: bool = False  # the sender does not hold the task, so nothing was read or stored
     subtask: Annotated[str, Meta(max_length=32)] = ""  # the ID of the step's subtask, unless it has ended
-    no_history: bool = False  # an older node could take over the task, so its worker must not begin a history
+    no_history: bool = False  # the worker must not begin a history. Only 0.11 sets this

@@ -20,8 +20,6 @@ The borrower and the lender are nodes, not swarms. After a takeover, the new que
 its predecessor (`lending.protocol.messages.senders`).
 
 JSON values are sent as text.
-
-`EARLIER_FIELDS` is the number of a struct's fields sent to earlier versions (`mesh.protocol.core.sendable`).
 """
 
 from __future__ import annotations
@@ -53,9 +51,8 @@ from lending.protocol.effects.agent_io import (
     changes_of,
 )
 from lending.protocol.effects.step_reports import PackedSteps
-from lending.protocol.messages.packed_options import Packed, features_for, unpack
+from lending.protocol.messages.packed_options import Packed, unpack
 from lending.protocol.schemas import HASH_BYTES, MAX_EARLIER, SchemaHash
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from wire.time import seconds
 from zenmesh.codes import Code
@@ -134,7 +131,7 @@ class Offer(Struct, frozen=True, array_like=True):
     tags: Annotated[tuple[Name, ...], Meta(max_length=16)] = ()
     paused: Sentence = ""  # why the receiver cannot borrow now: the pool's schedule, its quota or an upstream error
     resumes_ms: Natural = 0  # when that ends, by the lender's wall clock
-    # The hosts that its agents may reach; "*" allows all. None if an earlier version sent the offer.
+    # The hosts that its agents may reach; "*" allows all. None if unknown.
     hosts: Listing | None = None
     tools: Listing = ()  # the names of the programs that its lender has added
     coding_agent: Annotated[str, Meta(max_length=64)] = ""  # its preset, or "acp". Empty: another kind of agent
@@ -157,8 +154,6 @@ class Offer(Struct, frozen=True, array_like=True):
     hosted: bool = False  # it takes requests instead of leases (see `lending.protocol.hosted`)
     unmetered: bool = False  # it has no model gateway, so the lender cannot enforce spending limits
     free_to_resume: Natural | None = None  # if only the quota pauses the pool: the free agents for resumed tasks
-
-    EARLIER_FIELDS = 8
 
     def honors(self, schema: bytes) -> bool:
         """Return True if the pool can run a task that was submitted for the schema with this hash."""
@@ -186,8 +181,6 @@ class MoveOffers(Struct, frozen=True, array_like=True):
     Each message replaces the sender's previous one.
     """
 
-    EARLIER_FIELDS = 1
-
     offers: Annotated[tuple[MoveOffer, ...], Meta(max_length=64)]
     trusted: Trusted = None
 
@@ -210,8 +203,6 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
     caller: Annotated[bytes, Meta(max_length=16)] = b""  # only from a node to itself: the swarm that the work is for
     is_resumed: bool = False  # as in `TaskOrder`
 
-    EARLIER_FIELDS = 8
-
 
 class Lease(Struct, frozen=True, array_like=True):
     """A lease of one agent to one borrower.
@@ -233,8 +224,6 @@ class LeaseGrant(Struct, frozen=True, array_like=True):
     The lender may grant fewer or shorter leases than requested. Each lease states its own terms. The borrower
     releases any lease that it does not want.
     """
-
-    EARLIER_FIELDS = 2
 
     correlation: Bytes16
     leases: Annotated[tuple[Lease, ...], Meta(min_length=1, max_length=MAX_LEASES)]
@@ -264,8 +253,6 @@ class LeaseRefusal(Struct, frozen=True, array_like=True):
     moved_to: Peer = ""  # the conversation is at this node now
     gone: bool = False  # the conversation has expired, or was never here
     window: Window | None = None  # the offer: the first time at which the receiver can have an agent
-
-    EARLIER_FIELDS = 7
 
 
 class LeaseRenew(Struct, frozen=True, array_like=True):
@@ -487,8 +474,6 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     # The session's state as JSON. If set, the task has no stored steps and has superseded no other.
     session_state: Annotated[bytes, Meta(max_length=MAX_STATE_IN_ORDER)] = b""
 
-    EARLIER_FIELDS = 18
-
     @property
     def options(self) -> AgentOptions:
         """The options for the task's coding agent.
@@ -530,40 +515,6 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             and len(self.input) + (self.after.size if self.after else 0) <= MAX_AHEAD_INPUT
         )
 
-    def needs(self) -> list[Feature]:
-        """Return the features that a lender must support to execute this order correctly."""
-        start = self.checkpoint or Checkpoint("")
-        used = {
-            Feature.BYTES: self.raw or self.input_files is not None,
-            Feature.REPOSITORIES: self.repo,
-            Feature.CONVERSATIONS: self.resumes,
-            Feature.TOKENS: self.max_tokens is not None,
-            Feature.CALLS: self.calls,
-            Feature.CHECKPOINTS: start.changes is not None or (start.state is not None and not self.resumes),
-            Feature.PROJECT_COMMANDS: self.project is not None,
-            Feature.DOLLARS: self.max_micro_usd is not None,
-            Feature.HISTORY: self.history,
-            Feature.AFTER: self.after is not None,
-            Feature.STEERING: self.choices is not None,
-            Feature.REVIEWS: self.works_on,
-            Feature.BUILDS_ON: bool(self.builds_on),
-            Feature.ALLOWANCES: self.allowance is not None,
-            Feature.PERSONAL: self.personal is not None,
-            Feature.SERVICES: bool(self.project and self.project.services),
-            Feature.ROOT_IMAGES: bool(self.image),
-            Feature.PROJECT_NEEDS: bool(self.project and (self.project.env or self.project.trial)),
-            Feature.CHATS: self.chat is not None and self.chat.checks == "only",
-            Feature.PROJECTS: self.read_only,
-            Feature.SAVED_STATE: self.state is not None and not self.resumes,
-            Feature.REPLAY: self.cleanup or self.has_history,
-            Feature.USERS: bool(self.user),
-            Feature.SESSIONS: bool(self.session),
-        }
-        features = [feature for feature, needed in used.items() if needed]
-        if self.choices is not None:
-            features += features_for(self.choices.options)
-        return features
-
 
 class TaskProgress(Struct, frozen=True, array_like=True):
     """The progress of a run."""
@@ -575,8 +526,6 @@ class TaskProgress(Struct, frozen=True, array_like=True):
     checkpoint: Checkpoint | None = None  # the latest
     release: Release = ""
     steps: PackedSteps = b""
-
-    EARLIER_FIELDS = 4
 
 
 class Proposal(Struct, frozen=True, array_like=True):
@@ -637,8 +586,6 @@ class TaskResult(Struct, frozen=True, array_like=True):
     session_state: Annotated[bytes, Meta(max_length=16)] = b""
     shows_error: bool = False  # the caller of a hosted agent may read `error`
     input_warning: Sentence = ""  # the start of `warning`, if that names fields of the input that the agent ignores
-
-    EARLIER_FIELDS = 16
 
     @property
     def is_good(self) -> bool:
@@ -749,8 +696,6 @@ class EffectRequest(Struct, frozen=True, array_like=True):
     sent_ms: Natural = 0  # with a timeout: the time from the first transmission of the request to this one
     released: bool = False  # not a request: the agent has stopped acting on the answer to `number`
 
-    EARLIER_FIELDS = 4
-
 
 class EffectAnswer(Struct, frozen=True, array_like=True):
     """Grants or refuses an effect request. A grant is persisted before it is sent.
@@ -764,8 +709,6 @@ class EffectAnswer(Struct, frozen=True, array_like=True):
     granted: bool
     before: Annotated[str, Meta(max_length=16)] = ""
     sent_ms: Natural = 0  # copied from the request
-
-    EARLIER_FIELDS = 5
 
 
 class OutputLine(Struct, frozen=True, array_like=True):
@@ -789,8 +732,6 @@ class TaskOutput(Struct, frozen=True, array_like=True):
     # If set, the message carries lines of a `Written` instead. `stream` is its ID, and `first` counts bytes.
     written: StreamData | None = None
 
-    EARLIER_FIELDS = 4
-
 
 class OutputAck(Struct, frozen=True, array_like=True):
     """Acknowledges all lines of an output stream with a number lower than `next`."""
@@ -807,9 +748,7 @@ class TaskCall(Struct, frozen=True, array_like=True):
     number: Natural
     operation: Name
     body: Value  # JSON text
-    slot: Natural = 0  # reused only after the call is answered; 0 from an older lender
-
-    EARLIER_FIELDS = 4
+    slot: Natural = 0  # reused only after the call is answered
 
 
 class CallAnswer(Struct, frozen=True, array_like=True):
@@ -821,8 +760,6 @@ class CallAnswer(Struct, frozen=True, array_like=True):
     failure: Annotated[str, Meta(max_length=32)] = ""
     message: Sentence = ""
     error_code: ErrorCode = ""
-
-    EARLIER_FIELDS = 5
 
 
 class TaskMoved(Struct, frozen=True, array_like=True):

@@ -1,8 +1,7 @@
 """Decides which work may leave this node, and for which destinations.
 
 MOVE_REQUEST reveals the task's input, so the source checks a destination before sending the request. The destination
-must be allowed by the borrower's permit and blocks and by the lender's `move_to`, and must support the features that
-the task needs.
+must be allowed by the borrower's permit and blocks, and by the lender's `move_to`.
 """
 
 from __future__ import annotations
@@ -14,15 +13,14 @@ from msgspec.structs import replace
 from lending.protocol.effects.agent_io import Mode
 from lending.protocol.lender.availability import DRAINING_REASON
 from lending.protocol.lender.conversations import Conversation
-from lending.protocol.lender.roster import Run, run_name
+from lending.protocol.lender.roster import Run
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages.permits import Permit, open_permit
+from lending.protocol.messages.permits import open_permit
 from lending.protocol.messages.task_messages import CONVERSATION_S, Lease, Offer, TaskOrder
 from lending.protocol.migration.messages import MoveRequest
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.features import Feature, needed_for
 from wire.ids import PeerId
 from wire.time import Instant
 
@@ -108,18 +106,12 @@ class Departures:
     def choose(
         self, request: MoveRequest, offers: Iterable[tuple[PeerId, Offer]], tried: Mapping[PeerId, str], now: Instant
     ) -> tuple[PeerId | None, str]:
-        """Choose the next destination to ask, preferring nodes that support steps, and then those with free agents.
-
-        A run that has not used a step may still do so later.
+        """Choose the next destination to ask, preferring the nodes with the most free agents.
 
         Returns the node and an empty string, or None and the reasons why no node is suitable.
         """
-
-        def rank(row: tuple[PeerId, Offer]) -> tuple[bool, int]:
-            return not self._direct.knows(row[0], Feature.STEPS), -row[1].free
-
         reasons = list(tried.values())
-        for peer, offer in sorted(offers, key=rank):
+        for peer, offer in sorted(offers, key=lambda row: -row[1].free):
             if peer != self._context.me.peer and peer not in tried and self._direct.reaches(peer):
                 why = self.why_blocked(PeerId(request.borrower), peer) or self._lender_objects(request, peer)
                 why = (
@@ -127,7 +119,6 @@ class Departures:
                     or ("its agent is hosted" if offer.hosted else "")
                     or self._borrower_objects(request, peer, offer, now)
                 )
-                why = why or self._schema_objects(request, peer, offer)
                 if not why and offer.total:
                     return peer, ""
                 reasons.append(f"{self._context.name_of_peer(peer)}: {why or DRAINING_REASON}")
@@ -148,35 +139,13 @@ class Departures:
             return ""
         return "it is not listed in move_to"
 
-    def _schema_objects(self, request: MoveRequest, peer: PeerId, offer: Offer) -> str:
-        """Require the run's exact schema of a destination that is too old to check the input itself."""
-        if not request.schema or offer.schema == request.schema or self._direct.knows(peer, Feature.SCHEMA_CHECKS):
-            return ""
-        return (
-            f"its schema may differ, and checking the input requires {needed_for(Feature.SCHEMA_CHECKS)} on that node"
-        )
-
     def _borrower_objects(self, request: MoveRequest, peer: PeerId, offer: Offer, now: Instant) -> str:
         cost_milli = 0 if peer == request.borrower else offer.cost_milli
         permit = open_permit(self._context, request.order.permit, PeerId(request.borrower))
-        if permit is not None:
-            swarm, at_ms = self._context.swarm_of(peer), self._context.chain_ms(now)
-            if why := permit.objection(swarm, cost_milli, at_ms, idle=bool(request.idle_s)):
-                return why
-        elif request.order.permit:
+        if permit is None:
             return "the task has no valid permit from its borrower"
-        elif request.budget_milli is not None and cost_milli > request.budget_milli:
-            return "it costs more than the borrower's budget"
-        run = self._roster.runs.get(run_name(PeerId(request.borrower), request.order.run))
-        needs = [*_needs(request, permit), *([Feature.STEPS] if run is not None and run.uses_steps else [])]
-        needs += [Feature.LARGE_STEPS] if run is not None and run.uses_large_steps else []
-        needs += [Feature.REPLAY] if run is not None and run.has_history else []
-        missing = [feature for feature in needs if not self._direct.knows(peer, feature)]
-        return (
-            f"this task requires {needed_for(*missing)} on that node (missing features: {', '.join(missing)})"
-            if missing
-            else ""
-        )
+        swarm, at_ms = self._context.swarm_of(peer), self._context.chain_ms(now)
+        return permit.objection(swarm, cost_milli, at_ms, idle=bool(request.idle_s))
 
     def _of_run(self, move: bytes, run: Run, now: Instant) -> MoveRequest:
         lent, order = run.lent, run.order
@@ -206,7 +175,6 @@ class Departures:
             state=None if before is None else before.state,
             confined=run.confined,
             schema=run.schema or b"",
-            budget_milli=None if order.permit else lent.budget_milli,
         )
 
     def _of_conversation(self, move: bytes, one: Conversation, now: Instant) -> MoveRequest:
@@ -226,18 +194,3 @@ class Departures:
             idle_s=left_s,
             confined=one.confined,
         )
-
-
-def _needs(request: MoveRequest, permit: Permit | None) -> list[Feature]:
-    """Return the protocol features that a destination must support to take over this work.
-
-    For example, if a task has a price limit and may run at any swarm, the destination must support permits. The
-    permit carries the price limit, so a node that ignores permits could move the task on to a lender at any price.
-    """
-    only_a_budget = permit is not None and permit.swarms is None and permit.budget_milli is not None
-    used = {
-        Feature.PERMITS: only_a_budget or request.confined or request.key not in ("", request.order.key),
-        Feature.CONVERSATIONS: bool(request.preset),
-        Feature.DEPENDENCIES: bool(request.dependencies),
-    }
-    return list(dict.fromkeys([*request.order.needs(), *(feature for feature, needed in used.items() if needed)]))

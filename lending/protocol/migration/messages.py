@@ -28,8 +28,6 @@ from mesh.protocol.messages import Bytes16, Bytes32, Natural
 class MoveRequest(Struct, frozen=True, array_like=True):
     """Asks the receiver to take over a run, and identifies its task, borrower and lease."""
 
-    EARLIER_FIELDS = 14
-
     move: Bytes16
     type: Annotated[str, Meta(min_length=1, max_length=64)]
     version: Annotated[str, Meta(max_length=64)]
@@ -43,7 +41,7 @@ class MoveRequest(Struct, frozen=True, array_like=True):
     idle_s: Delay = 0  # if not 0: an idle conversation, which expires after this time
     confined: bool = False  # it may quote a lender's project, so it moves only to swarms that `move_to` names
     asleep: bool = False  # the source cannot reach the borrower either
-    budget_milli: Natural | None = None  # from the lease request, for a run without a permit
+    budget_milli: Natural | None = None  # unused: the permit has the budget
     trusted: Trusted = None  # the last list that the source received from the borrower
     schema: SchemaHash = b""  # of the code that is running it
 

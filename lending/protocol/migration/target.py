@@ -10,9 +10,7 @@ handoff before the source may forget the agent.
 If HANDOFF arrives late, the borrower may have restarted the task elsewhere. In that case, the agent starts only after
 the borrower has asked this node for the run.
 
-Every run needs the borrower's authorisation, which the run's permit gives in advance. A run has no permit if its
-borrower or an earlier lender runs an old version. Such a run also starts only when the borrower asks this node for
-it.
+Every run needs the borrower's authorisation, which the run's permit gives in advance.
 """
 
 from __future__ import annotations
@@ -54,7 +52,6 @@ from mesh.protocol.core.direct import Direct, Handle, Heard
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Instruct, RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes32, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -237,11 +234,6 @@ class Arrivals(Service):
             or order.resumes != (request.state is not None)
         ):
             return False
-        if not order.permit:  # only old nodes drop a permit, and they drop all newer fields with it
-            borrower = PeerId(request.borrower)
-            old = not all(self._direct.knows(node, Feature.PERMITS) for node in (peer, borrower))
-            is_removed = self._context.swarm_of(borrower) != self._context.swarm_behind(borrower)
-            return old and not (is_removed or order.needs() or order.conversation or request.idle_s)
         permit = self._permit(request)
         if permit is None or permit.type != request.type or not permit.admits(self._context.swarm_of(peer)):
             return False
@@ -301,9 +293,7 @@ class Arrivals(Service):
             return "the destination already has this conversation"
         if sum(one.source == peer and not one.ours for one in self._arrivals.values()) >= MAX_CONVERSATIONS:
             return "too many migrations are in progress"
-        if not (
-            self._direct.reaches(self._context.successor_of(borrower)) or (request.asleep and request.order.permit)
-        ):
+        if not (self._direct.reaches(self._context.successor_of(borrower)) or request.asleep):
             return "the destination cannot reach the borrower"
         return ""
 
@@ -326,7 +316,7 @@ class Arrivals(Service):
         """Return why the borrower's permit or this node's lease rules forbid the move, or an empty string."""
         borrower, permit = PeerId(request.borrower), self._permit(request)
         entitlement, availability = self._lender.entitlement, self._lender.availability
-        if why := entitlement.refusal(borrower, request.type, request.budget_milli):
+        if why := entitlement.refusal(borrower, request.type, None):
             return why
         pool = self._roster.pools[request.type]
         if permit is not None:
@@ -469,7 +459,7 @@ class Arrivals(Service):
         arrival = self._arrivals[handoff.move]
         if arrival.staged is not None and not arrival.ours:
             permit = self._permit(arrival.request)
-            if arrival.request.order.permit and (permit is None or not permit.is_token(handoff.token)):
+            if permit is None or not permit.is_token(handoff.token):
                 self._forget(arrival, "the source could not prove that it was running the task", now, out)
             else:
                 news = {"epoch": max(1, handoff.epoch), "usage": handoff.usage, "token": handoff.token}
@@ -487,7 +477,7 @@ class Arrivals(Service):
         self._save(arrival, staged, out)
         self._moves.back(request, out)
         self._give_up_later(arrival, now)
-        if arrival.wanted or (request.order.permit and now < arrival.fresh_until):
+        if arrival.wanted or now < arrival.fresh_until:
             self._resume(arrival, now, out)
 
     def _say_active(self, peer: PeerId, handoff: MoveHandoff, now: Instant, out: Outbox) -> None:
@@ -540,7 +530,7 @@ class Arrivals(Service):
         self._cancel_timers(arrival)
         agent, order = lent.agent, msgspec.structs.replace(request.order, token=staged.token)
         agent.epoch = max(agent.epoch, staged.epoch)
-        lent.lease, lent.budget_milli = msgspec.structs.replace(lent.lease, epoch=agent.epoch), request.budget_milli
+        lent.lease = msgspec.structs.replace(lent.lease, epoch=agent.epoch)
         run = Run(
             order,
             lent,

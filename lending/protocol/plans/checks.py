@@ -25,8 +25,7 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
-from zenmesh.codes import Code
-from zenmesh.common.old_sentences import frozen
+from zenmesh.codes import Code, Coded
 from zenmesh.common.settings import Derived
 
 
@@ -108,7 +107,7 @@ class Checks(Service):
         if not started.problem:
             return
         for check in checks:
-            error = frozen("error", Code.NO_SANDBOX, started.problem)  # an older backup may take over, and read it
+            error = Coded(Code.NO_SANDBOX, f"this machine has no closed sandbox: {started.problem}")
             self._tasks.terminate(check, TaskState.FAILED, error, now, out)
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:

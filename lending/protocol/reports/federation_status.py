@@ -22,7 +22,6 @@ from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import LinkClosed
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import Report, ReportedAvailability, ReportedMetrics, ReportedStatus, ReportParts
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -111,7 +110,7 @@ class FederationStatus(Service):
     ) -> None:
         self._waiting[request_id] = describe
         for link in self._context.links.members():
-            if link.queen and Feature.REPORTS in link.features and link.peer not in self._asked:
+            if link.queen and link.peer not in self._asked:
                 self._ask(link.peer, now, out)
         if command.wait_s and self._asked:
             deadline = now + seconds(command.wait_s)
@@ -179,8 +178,8 @@ class FederationStatus(Service):
         if member.peer == self._context.me.peer:
             return "ok", {name: Cached(value, now) for name, value in self._reporting.report(now).items()}
         link = self._context.links.of_swarm(member.swarm)
-        if link is None or Feature.REPORTS not in link.features:
-            return "unreachable" if link is None else "unsupported", {}
+        if link is None:
+            return "unreachable", {}
         parts = {name: found for name, part in PARTS.items() if (found := self._cache.get(link.peer, part.kind))}
         return self._sources.get(link.peer, _Source()).answer, parts
 
@@ -189,7 +188,7 @@ class FederationStatus(Service):
         for member in self._members():
             answer, parts = self._report_of(member, now)
             agents = parts["agents"].value if "agents" in parts else None
-            rows.append(directory.row(member, "unsupported" if answer == "ok" and not agents else answer, agents))
+            rows.append(directory.row(member, answer, agents))
         return {"members": rows}
 
     def _status(self, now: Instant) -> results.FederationStatus:

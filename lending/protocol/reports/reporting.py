@@ -19,7 +19,6 @@ from msgspec import Struct
 from lending.protocol.lender.lending import Lending
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import LinkClosed
-from mesh.protocol.core.sendable import for_earlier_versions
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.messages import (
     MAX_REPORTED,
@@ -141,10 +140,7 @@ class Reporting(Service):
         shown = self._shown_to(link.peer, self.report(now), now)
         asked = {name: shown.get(name) for name in request.parts if name in PARTS}
         reader.holds |= {name: (value, now + PARTS[name].lifetime) for name, value in asked.items()}
-        report = Report(refused=not shown, **asked)
-        out.send(
-            link.peer, Channel.MESH, MessageType.REPORT, report if report.agents else for_earlier_versions(report)
-        )
+        out.send(link.peer, Channel.MESH, MessageType.REPORT, Report(refused=not shown, **asked))
         self._set_timer(now)
 
     def _link_closed(self, closed: LinkClosed, now: Instant, out: Outbox) -> None:

@@ -34,7 +34,7 @@ from lending.protocol.shared.former_leaders import FormerLeaders
 from lending.protocol.shared.mesh_access import MeshAccess
 from lending.protocol.shared.messages import FleetEnvelope, unwrap
 from lending.protocol.shared.restored import RestoredTasks
-from lending.protocol.shared.restrictions import outdated_voter, refusal
+from lending.protocol.shared.restrictions import refusal
 from lending.protocol.shared.to_lenders import FleetDirect, Message
 from lending.protocol.shared.upgrade import FleetUpgrade
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, TaskWrite
@@ -88,7 +88,6 @@ class FleetBorrower:
         files: FleetFiles,
         archive: TaskArchive,
         mesh: MeshAccess,
-        upgrade: FleetUpgrade,
         metrics: TaskMetrics,
         now: Instant,
     ) -> None:
@@ -103,13 +102,12 @@ class FleetBorrower:
         ledger, memory = Ledger(context), dict.fromkeys(mesh.operations, self._use_mesh)
         borrower = build_borrower(context, self.direct, lending, files, ledger, memory, archive, metrics)
         self.store = borrower.store
-        self.store.older_successor = upgrade.older_voters
         self._receipts = Receipts(context, self.store, self._execute)
         self.former_leaders = FormerLeaders(context, self.store)
         self.tasks = borrower.tasks
         self.restored = RestoredTasks(self.store, self.tasks)
         self.services = Services(
-            (ledger, self.restored, *borrower.services, self._receipts, self.former_leaders, mesh, upgrade)
+            (ledger, self.restored, *borrower.services, self._receipts, self.former_leaders, mesh, FleetUpgrade())
         )
         metrics.held = []
         self.namespace = b""  # as restored from the log
@@ -257,8 +255,6 @@ class FleetBorrower:
         if (handle := self.services.commands.get(type(operation))) is None:
             message = "this operation is not available for shared tasks"
             out.reply(request_id, Failure(kind=FailureKind.USAGE, message=message))
-        elif failure := outdated_voter(self.store, operation):
-            out.reply(request_id, failure)
         else:
             handle(request_id, operation, now, out)
 

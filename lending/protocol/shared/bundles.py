@@ -18,7 +18,6 @@ from lending.protocol.shared.messages import BUNDLED, FleetBundle, FleetEnvelope
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnNotice, Service
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.errors import ProtocolViolation, RemoteError
 from wire.ids import PeerId
@@ -66,7 +65,7 @@ class Bundling(Direct, Service):
         return now < ends or peer in self._open or peer == self._context.me.peer
 
     def _can_bundle_for(self, peer: PeerId) -> bool:
-        return not self._is_stopping and super().reaches(peer) and super().knows(peer, Feature.FLEET_BUNDLES)
+        return not self._is_stopping and super().reaches(peer)
 
     def _open_bundle(self, peer: PeerId, now: Instant) -> _Messages:
         messages = self._open[peer] = deque()

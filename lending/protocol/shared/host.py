@@ -31,7 +31,6 @@ from lending.protocol.shared.mesh_access import MeshAccess
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
 from lending.protocol.shared.replica import ArchiveReplica
 from lending.protocol.shared.term import Term
-from lending.protocol.shared.upgrade import FleetUpgrade
 from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
 from mesh.protocol.core.context import Context
@@ -214,7 +213,6 @@ class FleetHost(Service):
                 files,
                 self._archive,
                 MeshAccess(context, self._core, self.clock, now),
-                FleetUpgrade(log),
                 self.metrics,
                 now,
             )

@@ -21,7 +21,6 @@ from mesh.protocol.core.direct import Heard
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature, release_number
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -58,13 +57,6 @@ class ViaLeader(Bundling):
         if (host := self._context.fleet_host) is None or (envelope := wrap(self.term, peer, kind, body, out)) is None:
             return False
         return super().send(host, MessageType.TO_FLEET, envelope, now, out)
-
-    def knows(self, peer: PeerId, feature: Feature) -> bool:
-        if peer != FLEET_PEER:
-            return super().knows(peer, feature)
-        if (host := self._context.fleet_host) is not None:
-            return super().knows(host, feature)
-        return release_number(feature.since) <= release_number(Feature.SHARED_TASKS.since)
 
     def reaches(self, peer: PeerId) -> bool:
         node = self._context.fleet_host if peer == FLEET_PEER else peer

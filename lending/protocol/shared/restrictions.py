@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import TaskSubmit, TaskSubmitMany
 from mesh.protocol.commands import Failure, FailureKind, Operation
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.parsing import name_of
 from zenmesh.codes import Code, Coded
 
@@ -35,17 +33,6 @@ def refusal(operation: Operation) -> Failure | None:
         return None
     message = f"a shared task cannot {what}: use a task that was submitted without --shared"
     return Failure(kind=FailureKind.USAGE, message=Coded(Code.NOT_SHAREABLE, message))
-
-
-def outdated_voter(store: TaskStore, operation: Operation) -> Failure | None:
-    """Return the failure for a submission that an older leader could not continue, or None."""
-    if not isinstance(operation, TaskSubmit | TaskSubmitMany):
-        return None
-    if (operation.memory_prefix is None and operation.topic_prefix is None) or not (older := store.older_successor()):
-        return None
-    needed = needed_for(Feature.SHARED_UPGRADE)
-    message = f"a shared task with --memory-prefix or --topic-prefix requires {needed}: upgrade {older}"
-    return Failure(kind=FailureKind.USAGE, message=Coded(Code.NODE_TOO_OLD, message))
 
 
 def _unsupported_option(operation: Operation) -> str:

@@ -36,7 +36,6 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import RecordKind, Reply
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.shared_log.service import SharedLog
@@ -241,7 +240,7 @@ class Term:
 
     def _lenders(self) -> list[PeerId]:
         peers = self._context.me.peer, *(link.peer for link in self._context.links.members())
-        return [peer for peer in peers if self._direct.knows(peer, Feature.SHARED_TASKS)]
+        return [peer for peer in peers if self._direct.reaches(peer)]
 
     def _announce(self, pause: Instant, now: Instant, out: Outbox) -> None:
         direct, endorsed = self.borrower.direct, self.borrower.former_leaders.endorsements()

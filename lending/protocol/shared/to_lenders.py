@@ -10,7 +10,6 @@ from lending.protocol.shared.messages import wrap
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound
-from mesh.protocol.features import NEEDS, Feature
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant
@@ -37,15 +36,11 @@ class FleetDirect(Direct):
     def send(self, peer: PeerId, kind: MessageType, body: Struct, now: Instant, out: Outbox) -> bool:
         if kind is MessageType.LEASE_RENEW and not self._node.reaches(peer):
             self._context.dialer.visit([peer], out)  # in a large fleet, only the previous leader was connected to it
-        if peer not in self.lenders or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
+        if peer not in self.lenders:
             return False
         if (envelope := wrap(self._term, peer, kind, body, out)) is not None:
             self.unsent.append((peer, MessageType.FROM_FLEET, envelope))
         return envelope is not None
 
-    def knows(self, peer: PeerId, feature: Feature) -> bool:
-        return self._node.knows(peer, feature)
-
     def reaches(self, peer: PeerId) -> bool:
-        """An older lender counts as reachable, with no offers, so that no task waits for it."""
-        return peer in self.lenders or (self._node.reaches(peer) and not self.knows(peer, Feature.SHARED_TASKS))
+        return peer in self.lenders

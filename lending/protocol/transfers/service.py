@@ -2,7 +2,7 @@
 
     receiver                                        sender
       │                                               │  offer(root, receiver)
-      │ CHUNK_REQUEST(root, [root]) ────────────────► │  on MESH: an earlier version ignores it
+      │ CHUNK_REQUEST(root, [root]) ────────────────► │  on MESH
       │ ◄──────────────────────────────── CHUNK(root) │  on BULK, a separate channel: probes and votes overtake it
       │ CHUNK_REQUEST(root, [missing chunks]) ──────► │  again for each chunk that arrives
 
@@ -45,11 +45,9 @@ from lending.protocol.transfers.files import Arrived
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.notices import Departed
-from mesh.protocol.core.sendable import for_earlier_versions
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct, RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import MAX_CHUNKS, Chunk, ChunkRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -320,10 +318,7 @@ class Transfers(Service):
                 fetches.remove(fetch)
         for root, names in asked.items():
             takes_delta = root in names and self._fetches[root].takes_delta and bool(self._bases.of(peer))
-            request, link = ChunkRequest(root, tuple(names), takes_delta), self._context.links.get(peer)
-            is_early = link is not None and Feature.CHECKPOINTS not in link.features
-            body = for_earlier_versions(request) if is_early else request
-            out.send(peer, Channel.MESH, MessageType.CHUNK_REQUEST, body)
+            out.send(peer, Channel.MESH, MessageType.CHUNK_REQUEST, ChunkRequest(root, tuple(names), takes_delta))
 
     def _on_chunk(self, link: Link, chunk: Chunk, now: Instant, out: Outbox) -> None:
         if (fetch := self._answered(link, chunk.root, chunk.name, len(chunk.data or b""), now)) is None:

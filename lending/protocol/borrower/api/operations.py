@@ -42,13 +42,11 @@ from mesh.protocol.core.fleet_borrower import FLEET_SWARM
 from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.events import RequestWithdrawn
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.time import SECOND, Instant
 from wire.types import MIB
 from zenmesh import results
 from zenmesh.codes import Code, Coded
-from zenmesh.common.old_sentences import frozen
 
 WAIT_BYTES = 4 * MIB  # the maximum size of the results in one reply
 PAGE_BYTES = 128 * MIB
@@ -229,7 +227,7 @@ class TaskOperations(Service):
     def _lines(self, task: Task) -> tuple[Line, ...]:
         if not task.ended:
             return self._store.live(task).lines()
-        # An old lender sends no live output, only the log at the end.
+        # If no live output has arrived, the log in the result replaces it.
         log = [] if any(plain_lines(task.lines)) else task.log.splitlines()
         last = task.lines[-1].seq if task.lines else 0
         return *task.lines, *(Line(seq, "stderr", text) for seq, text in enumerate(log, last + 1))
@@ -274,15 +272,11 @@ class TaskOperations(Service):
             raise Refused(
                 FailureKind.FAILED, f"the output of task {short} has expired: large output is kept for 7 days"
             )
-        inexact = (
-            f"this output may differ from what was printed: exact output requires {needed_for(Feature.BYTES)} at"
-            f" {task.at}"
-        )
         result: results.TaskOutput = {
             "id": task.id,
             "output": b64encode(output_of(task)).decode() if root is None else None,
             "output_files": None if root is None else root.hex(),
-            "warnings": [inexact] if task.value_only else [],
+            "warnings": [],
         }
         self._answers.reply(request_id, result, now, out)
 
@@ -313,7 +307,7 @@ class TaskOperations(Service):
         if not (tasks := [task for task in active if name and task.in_batch == name]):
             why = f"no batch with the key or task ID {operation.batch} has queued or running tasks"
             raise Refused(FailureKind.REJECTED, f"{why}: see `zenmesh task list`")
-        error = frozen("error", Code.BATCH_CANCELLED)  # an older client stops submitting when it sees this text
+        error = Coded(Code.BATCH_CANCELLED, "its batch was cancelled")
         # Queued tasks first, so none takes a freed agent.
         for task in sorted(tasks, key=lambda task: task.state is TaskState.RUNNING):
             self._tasks.terminate(task, TaskState.CANCELLED, error, now, out)

@@ -53,7 +53,6 @@ from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import swarm_named
 from mesh.protocol.core.service import OnCommand, Service
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import MILLISECOND, SECOND, Instant
@@ -534,9 +533,6 @@ class Submission(Service):
         """Raise Refused unless these new tasks can run and fit within the node's limits."""
         first = tasks[0]
         self._check_names(options, first)
-        if first.terms != NO_TERMS and (older := self._store.older_successor()):
-            why = f"this task's options require {needed_for(Feature.USERS)} on every node that could take it over"
-            raise Refused(FailureKind.USAGE, Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}"))
         check_session(self._store, self._tasks.sessions, tasks, options.if_busy)
         if first.continues:
             self._find_conversation(first, now)
@@ -576,7 +572,7 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, unmet)
 
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
-        """Add a warning to each new task that uses a feature or permission that the matching agents do not support.
+        """Add a warning to each new task that uses a permission or limit that the matching agents do not support.
 
         Also start a conversation for a standalone task that asks about or changes a lender's project, so that a chat
         can follow the task while it is queued.
@@ -586,10 +582,8 @@ class Submission(Service):
         is_for_project = first.read_only or any(offer.works_on for _, offer in matching)
         if is_for_project and not (first.batch or first.parent or first.started_by):
             first.turn.open_conversation()  # so that a chat can follow the queued task
-        warning = self._offers.warning(first, (peer for peer, _ in matching))
         unused = self._offers.unused_rights(first, (peer for peer, _ in matching))
         for task in tasks:
-            task.warn(Code.LENDER_TOO_OLD, warning)
             task.warn(Code.SETTINGS_NOTE, unused)
             warn_of_unenforced_limit(task, (peer for peer, _ in matching), self._offers, self._context)
 

@@ -3,9 +3,8 @@
     TASK_RESULT with a proposal ──► DONE, awaiting review ──REVIEW_DECISION──► on disk ──► REVIEW_ACK
 
 When the owner sends a change back, the owner's node normally runs the revision itself (`request_reports.py`). The
-owner's node sends the decision `sent_back` only if that node runs an older version, or if the task allowed no
-revisions. This node then submits the owner's comment as the next turn. That turn may spend only the task's remaining
-budget (`Submission.next_turn`).
+owner's node sends the decision `sent_back` only if the task allowed no revisions. This node then submits the owner's
+comment as the next turn. That turn may spend only the task's remaining budget (`Submission.next_turn`).
 """
 
 from __future__ import annotations

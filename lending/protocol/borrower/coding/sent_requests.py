@@ -5,7 +5,7 @@ cancelled. The request's text, review and cost are stored in its task instead, s
 saved in one write.
 
 A request normally has one task. It has several tasks if the user amends it, or if the project's owner sends the
-change back from a node that runs an older version. A conversation can have several requests, one after another
+change back and cannot run the revision. A conversation can have several requests, one after another
 (`SentRequests.assign`).
 """
 
@@ -53,7 +53,6 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
@@ -167,12 +166,6 @@ class SentRequests(Service):
         if not (turns := [turn for turn in all_turns if turn.is_open]):
             row = self.row(self._record(task), all_turns)
             raise Refused(FailureKind.REJECTED, f"request {row['id'][:8]} {_why_closed(row)}")
-        for turn in turns:
-            owner = PeerId(turn.lender)
-            if turn.ended and self._direct.reaches(owner) and not self._direct.knows(owner, Feature.REQUESTS):
-                why = f"cancelling a change in review requires {needed_for(Feature.REQUESTS)} at {turn.at}"
-                remedy = f"run `zenmesh conversation rm {task.conversation[:8]}` to delete it instead"
-                raise Refused(FailureKind.REJECTED, f"{why}: {remedy}")
         for turn in turns:
             self.withdraw(turn, now, out)
             self._tasks.terminate(turn, TaskState.CANCELLED, "", now, out)
@@ -374,7 +367,7 @@ class SentRequests(Service):
             if last.state is TaskState.DONE:
                 return "unchanged", None, ""
             return "failed" if last.state is TaskState.FAILED else "cancelled", None, last.error
-        if review.state is ReviewState.SENT_BACK:  # by an older owner's node, and no next turn could start
+        if review.state is ReviewState.SENT_BACK:  # without a revision, and no next turn could start
             return "failed", None, review.note
         if review.revising:
             return "sent_back", "agent", ""

@@ -47,7 +47,6 @@ from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
@@ -233,8 +232,7 @@ class Steering(Service):
         lenders = dict(self._offers.matching(requirements_of(task)))
         if task.state is TaskState.RUNNING:
             lenders = {peer: offer for peer, offer in lenders.items() if peer == task.lender}
-        coders = (peer for peer, offer in lenders.items() if offer.coding_agent)
-        listens = any(self._direct.knows(peer, Feature.STEERING) for peer in coders)
+        listens = any(offer.coding_agent for offer in lenders.values())
         if lenders and not listens and (task.files or remark.attachments):
             raise Refused(
                 FailureKind.REJECTED,

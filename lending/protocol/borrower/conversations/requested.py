@@ -47,7 +47,7 @@ def last_turn(store: TaskStore, request: Task) -> Task:
     """Return the turn that determines a change request's state.
 
     A change request can have several turns. A turn is added when the user amends the request, or when the project's
-    owner sends the change back from a node that runs an older version.
+    owner sends the change back and cannot run the revision.
     """
     return judged_turn(store.with_next_turns(request))
 

@@ -29,7 +29,6 @@ from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_PEER
 from mesh.protocol.core.names import no_member, swarm_named
 from mesh.protocol.core.reachability import in_reach
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
@@ -58,7 +57,6 @@ class Requirements(NamedTuple):
     avoid: str = ""  # a lender that comes last among those with a free agent
     swarms: tuple[bytes, ...] = ()  # the IDs of the allowed swarms; empty allows any
     failed: tuple[str, ...] = ()  # lenders that failed the task; others are preferred
-    needs: tuple[Feature, ...] = ()
     priority: int = 1
     conversation: str = ""
     pinned_lender: str = ""  # the only lender that has this conversation
@@ -66,7 +64,6 @@ class Requirements(NamedTuple):
     choices: Choices | None = None
     prefers: str = ""  # the lender that the task waits for, as long as that lender accepts work
     works_on: bool | None = None  # whether the agent must work on its lender's project; None: either
-    builds_at: tuple[bytes, ...] = ()  # the swarms whose projects have changes of earlier tasks
     image: str = ""  # the lender must allow it
     despite_block: tuple[bytes, ...] = ()  # the blocked swarms that are allowed
     schema: bytes = b""  # the hash of the schema that the pool must honor
@@ -231,7 +228,6 @@ class ReceivedOffers:
         return (
             self._is_named(want, peer)
             and (want.budget_milli is None or cost_milli <= want.budget_milli)
-            and all(self._direct.knows(peer, feature) for feature in self._needs(want, peer))
             and want.coding_agent in ("", self.coding_agent(peer, want.type) or PROGRAM)
             and not self._unmet(want, peer)
             and want.works_on in (None, self.works_on(peer, want.type))
@@ -275,11 +271,6 @@ class ReceivedOffers:
         why = f"no agent of type {want.type} has the schema {want.schema.hex()}, or a compatible one"
         return Coded(Code.SCHEMA_MISMATCH, f"{why} ({', '.join(offered)}): see `zenmesh agents {want.type}`")
 
-    def _needs(self, want: Requirements, peer: PeerId) -> tuple[Feature, ...]:
-        """Return the protocol features that the lender `peer` must support to run a task with these requirements."""
-        builds = want.builds_at and self.works_on(peer, want.type) and self._context.swarm_of(peer) in want.builds_at
-        return tuple(dict.fromkeys((*want.needs, Feature.BUILDS_ON))) if builds else want.needs
-
     def is_hosted(self, peer: PeerId, type_: str) -> bool:
         """Return True if the pool takes requests instead of leases. A node leases its own hosted agents."""
         return peer != self._context.me.peer and (offer := self.of(peer, type_)) is not None and offer.hosted
@@ -306,12 +297,12 @@ class ReceivedOffers:
         Return an empty string if an agent supports them, or if the type is not offered at all.
         """
         if want.hosted is False and not (self.matching(want._replace(budget_milli=None)) or self._away_with(want)):
-            hosted = self.matching(want._replace(hosted=True, works_on=None, needs=(), budget_milli=None))
+            hosted = self.matching(want._replace(hosted=True, works_on=None, budget_milli=None))
             if hosted:
                 why = "is hosted: it takes only an input of up to 1 MB, without files, leases or earlier tasks"
                 return f"the {want.type} agent of {self._names(peer for peer, _ in hosted)} {why}"
         if want.works_on is False and not self.matching(want._replace(budget_milli=None)):
-            others = self.matching(want._replace(works_on=True, choices=None, image="", needs=(), budget_milli=None))
+            others = self.matching(want._replace(works_on=True, choices=None, image="", budget_milli=None))
             if others and not self._away_with(want):
                 return f"the {want.type} agent of {self._names(peer for peer, _ in others)} {TEXT_ONLY}"
         if want.works_on and self.matching(want._replace(works_on=False)):
@@ -322,21 +313,12 @@ class ReceivedOffers:
             or self._away_with(want)
         ):
             return ""
-        lacks = []
-        feature = Feature.ROOT_IMAGES if want.image else Feature.STEERING
-        too_old = f"requires {needed_for(feature, *want.needs)}"
-        for peer, _ in self.matching(want._replace(choices=None, image="", needs=(), budget_milli=None))[
-            :NAMED_AT_MOST
-        ]:
-            lack = self._unmet(want, peer) if self._direct.knows(peer, feature) else too_old
-            lacks += [f"the {want.type} agent of {self._names([peer])} {lack}"] if lack else []
-        return "; ".join(lacks)
+        others = self.matching(want._replace(choices=None, image="", budget_milli=None))[:NAMED_AT_MOST]
+        lacks = ((self._names([peer]), self._unmet(want, peer)) for peer, _ in others)
+        return "; ".join(f"the {want.type} agent of {name} {lack}" for name, lack in lacks if lack)
 
     def coding_agent(self, peer: PeerId, type_: str) -> str:
-        """Return the name of the coding agent that a lender offers under this type.
-
-        The name is empty if the agent is not a coding agent, or if the lender's version is too old to report it.
-        """
+        """Return the name of the coding agent that a lender offers under this type, or "" for any other agent."""
         offer = self.of(peer, type_)
         return "" if offer is None else offer.coding_agent
 
@@ -563,7 +545,7 @@ class ReceivedOffers:
         there = f"; available types: {', '.join(offered)}" if (offered := self._types(want)) else ""
         if unmet := self.why_unmet(want):
             return unmet
-        return self._too_old(want) or f"{self._nobody(want, 'no reachable swarm')} agents of type {want.type}{there}"
+        return f"{self._nobody(want, 'no reachable swarm')} agents of type {want.type}{there}"
 
     def _is_starting(self, want: Requirements) -> bool:
         return any(offer.schema is None for _, offer in self.matching(want._replace(schema=b"", mismatches=())))
@@ -586,18 +568,6 @@ class ReceivedOffers:
             link and link.established and now - max(link.since, context.started) >= OFFERS_WITHIN for link in links
         )
 
-    def _too_old(self, want: Requirements) -> str:
-        lenient = want._replace(needs=(), builds_at=(), budget_milli=None, coding_agent="")
-        old = [peer for peer, _ in self.matching(lenient)]
-        lacking = [one for peer in old for one in self._needs(want, peer) if not self._direct.knows(peer, one)]
-        if not lacking:
-            return ""
-        needs = ", ".join(dict.fromkeys(lacking))
-        why = f"this task requires {needed_for(*lacking)} at {self._names(old)} (features: {needs})"
-        if Feature.PERSONAL in lacking:
-            why += "; use --no-settings to omit your personal files"
-        return why
-
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
         """Return a failure if a task with these requirements could never run.
 
@@ -619,7 +589,7 @@ class ReceivedOffers:
         if self._away_with(want) or (want.schema and self._is_starting(want)):
             return None
         named = [member.peer for member in self._context.chain.members() if self._is_named(want, member.peer)]
-        why = self._why_no_member(want, named) or self.why_unmet(want) or self._too_old(want)
+        why = self._why_no_member(want, named) or self.why_unmet(want)
         return Failure(kind=FailureKind.REJECTED, message=why or self._why_not_offered(want, named, now))
 
     def _why_no_member(self, want: Requirements, named: list[PeerId]) -> str:
@@ -652,35 +622,12 @@ class ReceivedOffers:
                 there += f" ({offline})"
         missing = f"{self._nobody(want, 'nobody')} agents of type {want.type!r}"
         if self._context.me.peer == FLEET_PEER:
-            rule = f"a pool that is lent to every member or to {FLEET_NAME}, on {needed_for(Feature.SHARED_TASKS)}"
+            rule = f"a pool that is lent to every member or to {FLEET_NAME}"
             return Coded(Code.UNKNOWN_AGENT_TYPE, f"{missing} for shared tasks; {there}. Shared tasks require {rule}")
         message = f"{missing} to this swarm; {there}"
         if closed := [(swarm, type_) for swarm, type_ in self.without_access() if type_ == want.type]:
             message += f"; {access_text(closed, self._context.me.name)}"
         return Coded(Code.UNKNOWN_AGENT_TYPE, message)
-
-    def warning(self, task: Task, lenders: Iterable[PeerId]) -> str:
-        """Return a warning if any of `lenders` runs a zenmesh version that is too old for the task."""
-        peers = list(lenders)
-        lacks = []
-        if task.swarms or task.budget_milli is not None:
-            lacks.append((Feature.PERMITS, peers, "honour --to and --budget when moving an agent"))
-        if task.files is not None:
-            lacks.append(
-                (Feature.REPOSITORIES, peers, "preserve file modes and timestamps, or to report deleted files")
-            )
-        if task.chat and task.chat.unheard:
-            lacks.append((Feature.CHATS, peers, "deliver a prompt whose turn ended before the agent received it"))
-        coders = [peer for peer in peers if self.coding_agent(peer, task.type)]
-        if task.memory_prefix:
-            lacks.append((Feature.MEMORY_TOOLS, coders, "provide shared memory tools to a coding agent"))
-        if task.askable:
-            lacks.append((Feature.PROJECTS, coders, "give a coding agent tools for other projects"))
-        return "; ".join(
-            f"the zenmesh version at {self._names(old)} is too old to {what} (requires {needed_for(feature)})"
-            for feature, concerned, what in lacks
-            if (old := [peer for peer in concerned if not self._direct.knows(peer, feature)])
-        )
 
     def unused_rights(self, task: Task, lenders: Iterable[PeerId]) -> str:
         """Return a warning if the task was given permissions that its agent cannot use."""

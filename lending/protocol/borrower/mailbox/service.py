@@ -42,12 +42,9 @@ from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.common.task_events import escaped
 from lending.protocol.effects.agent_io import StepResult
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
-from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import KIB, MIB
 from zenmesh import results
@@ -78,14 +75,12 @@ class Mailboxes(Service):
 
     def __init__(
         self,
-        context: Context,
         store: TaskStore,
         tasks: Tasks,
         answers: Answers,
         steps: Steps,
         questions: DurableQuestions,
     ) -> None:
-        self._context = context
         self._store = store
         self._tasks = tasks
         self._answers = answers
@@ -137,22 +132,16 @@ class Mailboxes(Service):
         if not task.terms.has_messages:
             task.terms = replace(task.terms, has_messages=True)
             self._store.save(task, now)
-        order = f"{len(index):09}{BY_KEY if key and self._successors_forward_by_key() else ''}"
+        is_forwarded_by_key = key and not self._store.is_shared  # a fleet's failover loses no message
+        order = f"{len(index):09}{BY_KEY if is_forwarded_by_key else ''}"
         try:
             self._steps.put(task, step, StepResult(value, order, "ask"), now, out, key)
         except StepLimit as error:
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} cannot store the message: {error}") from None
         index.append(_Indexed(name, position, key, len(value)))
-        self._tasks.regroup(task, now)  # it now needs a lender that supports messages
         self._questions.end_wait(task, step, now, out)
         self._tasks.changed(task, now, out)
         return position
-
-    def _successors_forward_by_key(self) -> bool:
-        """Return False if a 0.10 node may take over, because it would forward the message again under another ID."""
-        links = (self._context.links.get(PeerId(backup.peer)) for backup in self._context.own_backups())
-        has_older = any(link and link.established and Feature.BACKUP_LAG not in link.features for link in links)
-        return not (has_older or self._store.is_shared)  # a fleet's failover loses no message
 
     def _index(self, task: Task) -> list[_Indexed]:
         if (index := self._indexes.pop(task.id, None)) is None:
@@ -175,9 +164,6 @@ class Mailboxes(Service):
         if task.cleans_up:
             why = f"task {task.cleans_up[:8]} was cancelled, so it cannot receive the message"
             raise Refused(FailureKind.REJECTED, Coded(Code.TASK_ENDED, why))
-        if older := self._store.older_successor():
-            why = f"messages require {needed_for(Feature.TASK_MESSAGES)} on every node that could take over the task"
-            raise Refused(FailureKind.USAGE, Coded(Code.NODE_TOO_OLD, f"{why}: upgrade {older}"))
         if len(index) >= MAX_MESSAGES or sum(one.size for one in index) + size > MAX_BYTES:
             limit = f"{MAX_MESSAGES:,} messages, or {MAX_BYTES // MIB} MiB"
             raise Refused(FailureKind.REJECTED, f"task {short} has reached its limit of {limit}: start a new task")

@@ -60,7 +60,7 @@ MAX_OPEN_BYTES = 64 * MIB
 MAX_ANSWER = 256 * KIB  # as JSON
 MAX_DURATION_MS = 1 << 40  # of a step
 KEPT_TEXT = 1000  # characters of a question that are stored with its answer
-MAX_CLOSED = 1000  # closed questions in memory, for an older node that takes over. See also `outcomes.py`
+MAX_CLOSED = 1000  # closed questions in memory. See also `outcomes.py`
 CHECK_CLOCK = seconds(600)  # the monotonic clock may stop while the machine sleeps
 RETRY_AFTER = seconds(5)
 
@@ -389,7 +389,7 @@ class DurableQuestions(Service):
             self._outcomes.bind(task, key, id_, now, out)
 
     def _find_outcome(self, task: Task, id_: str | None) -> Outcome | None:
-        """Return how a question has ended, or else the task's last one. An older node has stored no `Outcome`."""
+        """Return how a question has ended, or else the task's last one. Before 0.10, no `Outcome` was stored."""
         closed = (one for one in reversed(self._closed.values()) if task.id in (one.task, *one.callers))
         if (recent := next((one for one in closed if id_ in (None, one.id)), None)) is None:
             return self._outcomes.find(task, id_)

@@ -8,9 +8,7 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.common.error_types import with_type
 from lending.protocol.common.task_events import escaped
 from lending.protocol.messages.task_messages import TaskResult
-from mesh.protocol.features import Feature, needed_for
 from zenmesh.codes import Code, Coded
-from zenmesh.common.old_sentences import recognise
 
 OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the error codes that a lender may set on a task
 OF_AGENTS = (Code.INVALID_INPUT, Code.FAILED_PERMANENTLY)
@@ -35,17 +33,6 @@ def keep_result(task: Task, result: TaskResult) -> None:
     task.turn.keep_state(result)
 
 
-def with_code(result: TaskResult) -> TaskResult:
-    """Add the code that a lender before 0.9 does not send: the run was cancelled, or its worker needs steps."""
-    code = recognise("result", result.error)
-    if code == Code.CANCELLED:
-        return replace(result, error_code=code)
-    if code == Code.LENDER_TOO_OLD and not result.lost:
-        error = Coded(code, f"the worker requires {needed_for(Feature.STEPS)} at its lender: {result.error}")
-        return replace(result, unfit=True, error=error)
-    return result
-
-
 def error_of(task: Task, result: TaskResult) -> str:
     """Return a result's error message with an error code attached.
 
@@ -54,7 +41,7 @@ def error_of(task: Task, result: TaskResult) -> str:
     """
     if not result.error:
         return ""
-    code = result.error_code or recognise("error", result.error)
+    code = result.error_code
     if code == Code.OUT_OF_DOLLARS and task.budget.is_bound_by_conversation:
         return Coded(Code.CONVERSATION_LIMIT, "the conversation reached its limit in dollars (--conversation-usd)")
     if code in OF_LENDERS:

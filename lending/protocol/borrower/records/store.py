@@ -41,7 +41,6 @@ from lending.protocol.effects.archive_io import (
     Totals,
     WriteArchive,
 )
-from lending.protocol.messages.large_steps import is_part
 from lending.protocol.messages.task_messages import TaskOutput
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
@@ -50,13 +49,12 @@ from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct, RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import CorruptLog, StoreError
 from wire.time import Instant, seconds
 from wire.types import MIB
-from zenmesh.agent_contract import MESSAGE, page_name
+from zenmesh.agent_contract import page_name
 from zenmesh.codes import Code, Coded
 
 SAVE_WITHIN = seconds(0.05)  # the longest delay before saving a change that has not been reported
@@ -141,8 +139,6 @@ class TaskStore(Service):
         self._states: Counter[TaskState] = Counter()
         self._resting: set[str] = set()  # the suspended and the delayed tasks
         self._bytes = 0
-        # Names a node that could take over these tasks but would misread a history or a large step, or returns "".
-        self.older_successor: Callable[[], str] = str
         self.copied_keys: Callable[[], Iterable[str]] = tuple  # on a backup: the keys of the queen's open tasks
         self.on_effect: Callable[[Effect], None] = lambda effect: None  # when one is saved or restored
         # pending journal writes
@@ -385,19 +381,11 @@ class TaskStore(Service):
         """Return the size in bytes of each caller's archived sessions. This scans all sessions."""
         return {} if self._archive is None else self._archive.session_sizes()
 
-    def step_features(self, task: Task) -> list[Feature]:
-        """Return the features that a lender needs to read the repeatable steps that earlier attempts have stored."""
+    def has_history(self, task: Task) -> bool:
+        """Return True if an earlier attempt is known to have stored the first page of a history."""
         with suppress(StoreError):
-            if task.may_have_steps:
-                prefix, keys = task.step_prefix, self.effect_sizes(task.key)
-                used = {
-                    Feature.STEPS: any(key.startswith(prefix) or is_part(key, prefix) for key in keys),
-                    Feature.LARGE_STEPS: any(is_part(key, prefix) for key in keys),
-                    Feature.REPLAY: prefix + page_name(0) in keys,
-                    Feature.TASK_MESSAGES: any(key.startswith(task.step_key(MESSAGE)) for key in keys),
-                }
-                return [feature for feature, is_used in used.items() if is_used]
-        return []
+            return task.may_have_steps and self.effect(task.key, task.step_prefix + page_name(0)) is not None
+        return False
 
     def archived_steps(self, task_key: str) -> Iterator[bytes]:
         """Yield the records of the archived repeatable steps of a task key. Each is read only when it is needed."""

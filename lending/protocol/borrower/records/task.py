@@ -40,7 +40,7 @@ from wire import cbor
 from wire.ids import sha256
 from zenmesh.agent_contract import MESSAGE
 from zenmesh.codes import Code, Coded, code_in
-from zenmesh.common.old_sentences import frozen, recognise
+from zenmesh.common.old_sentences import recognise
 
 MAX_ATTEMPTS = 20  # the maximum number of attempts that a task records
 SUMMARY = 200  # characters
@@ -51,8 +51,7 @@ YEAR_S = 366 * 24 * 3600
 REPLACED = Coded(
     Code.QUEEN_REPLACED, "another node took over as queen, and goes on with this task if she has a copy: ask there"
 )
-# The text is frozen, because an older queen matches it in a replicated task.
-ORPHANED = frozen("error", Code.PARENT_ENDED)
+ORPHANED = Coded(Code.PARENT_ENDED, "its parent has ended")
 
 ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
 TASKS = Transitions[TaskState](
@@ -333,10 +332,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def is_uncertain(self) -> bool:
-        """True if a shared task may have performed once-only actions whose records are lost (`shared/restored.py`).
-
-        The mark is a warning instead of a field, because an older leader would drop an unknown field.
-        """
+        """True if the task may have performed once-only actions whose records are lost (`shared/restored.py`)."""
         return any(one.code == Code.RESTORED for one in self.noted)
 
     @property

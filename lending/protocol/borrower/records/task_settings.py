@@ -1,7 +1,6 @@
 """`Task.terms`: a task's user, schema, delay, session and starter, and its part in a request to a hosted agent.
 
-Most tasks have none of these, and share `NO_TERMS`. A 0.9 node would drop them, so a task that has any is refused
-while such a node could take it over.
+Most tasks have none of these, and share `NO_TERMS`.
 """
 
 from __future__ import annotations

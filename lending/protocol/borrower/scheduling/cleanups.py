@@ -73,8 +73,6 @@ class Cleanups(Service):
         # After a takeover, the task continues at the new queen.
         if task.cleans_up or task.copied or task.restored or task.code == Code.QUEEN_REPLACED:
             return
-        if self._store.is_shared and self._store.older_successor():  # its worker could not register a handler
-            return
         try:
             if self._steps.get(task, HAS_HANDLERS) is None:
                 return

@@ -20,27 +20,16 @@ from lending.protocol.messages.permits import with_permit
 from lending.protocol.messages.task_messages import MAX_AHEAD_INPUT, MAX_VALUE, TaskOrder
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
-from zenmesh.codes import Code
-
-NOT_FOLLOWED = (
-    "the agent will not see changes requested earlier in this conversation until the owner merges them. To make"
-    f" changes visible as soon as they are accepted, the owner needs {needed_for(Feature.REQUESTS)}"
-)
-NOT_REMEMBERED = (
-    "this message starts a new change request, and the agent will not remember the earlier turns. To keep the agent's"
-    f" history, the owner needs {needed_for(Feature.REQUESTS)}"
-)
 
 
 class TaskOrders:
-    """Adapts a task's order to the features of its lender."""
+    """Completes a task's order for the lender that will run it."""
 
     def __init__(
         self, context: Context, direct: Direct, store: TaskStore, offers: ReceivedOffers, attendance: AttachedClients
@@ -61,7 +50,7 @@ class TaskOrders:
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
         order = task.order(self._context.wall_ms(now), ahead=bool(borrowed.run))
-        if group is not None and Feature.REPLAY in group.want.needs:
+        if order.cleanup or self._store.has_history(task):
             order = replace(order, has_history=True)
         if group is not None and group.want.is_resumed:
             order = replace(order, is_resumed=True)
@@ -69,11 +58,8 @@ class TaskOrders:
         if (began := last_schema(task.attempts)) and group is not None and self._offers.has_schema(group.want, began):
             order = replace(order, began=began)
         if task.change.is_later_request:
-            order = self._for_later_request(task, order, borrowed.lender)
-        if order.follows and not self._direct.knows(borrowed.lender, Feature.REQUESTS):
-            task.warn(Code.LENDER_WARNING, NOT_FOLLOWED)
-        # A lender without this feature starts the task from scratch.
-        if task.saved_progress and self._direct.knows(borrowed.lender, Feature.SAVED_PROGRESS):
+            order = self._for_later_request(task, order)
+        if task.saved_progress:
             order = replace(order, checkpoint=order.checkpoint or task.turn.progress_for(borrowed.lender))
         return order
 
@@ -82,10 +68,8 @@ class TaskOrders:
     ) -> None:
         """Reserve a budget for the run, save the task, and send the signed task order to the lender."""
         order = _with_trace(order, task, queued_ms)
-        in_parts = self._direct.knows(borrowed.lender, Feature.ALLOWANCES)
-        self._budgets.reserve(task, in_parts=in_parts)
-        if in_parts:
-            order = replace(order, allowance=task.budget.allowance)
+        self._budgets.reserve(task)
+        order = replace(order, allowance=task.budget.allowance)
         self._store.save(task, now)
         if task.keeper or task.checkpoint or task.reserved or task.works_on or task.terms.session:
             self._store.commit(now, out)  # otherwise a crash could repeat the turn, or its cost
@@ -94,18 +78,12 @@ class TaskOrders:
         order = with_permit(self._context, order, task.type, permitted, task.budget_milli, now)
         self._direct.send(borrowed.lender, MessageType.TASK, order, now, out)
 
-    def _for_later_request(self, task: Task, order: TaskOrder, owner: PeerId) -> TaskOrder:
-        """Link the order of a conversation's later change request to the previous request, as far as `owner` can."""
-        if self._direct.knows(owner, Feature.REQUESTS):
-            with suppress(StoreError):
-                first = self._store.get(task.change.request_id) or task
-                if (previous := self._store.get(first.continues)) is not None:
-                    return replace(order, continues=previous.change.request_id)
-            return order
-        if task.id == task.change.request_id and self._offers.coding_agent(owner, task.type):
-            task.warn(Code.NO_HISTORY, NOT_REMEMBERED)
-        if self._direct.knows(owner, Feature.BUILDS_ON):
-            return replace(order, builds_on=order.follows, follows=())
+    def _for_later_request(self, task: Task, order: TaskOrder) -> TaskOrder:
+        """Link the order of a conversation's later change request to the previous request."""
+        with suppress(StoreError):
+            first = self._store.get(task.change.request_id) or task
+            if (previous := self._store.get(first.continues)) is not None:
+                return replace(order, continues=previous.change.request_id)
         return order
 
     def _gets_project_tools(self, task: Task, lender: PeerId, now: Instant) -> bool:
@@ -114,7 +92,7 @@ class TaskOrders:
         The tools are provided if the task has permission to send questions to a project, or if a user is attached who
         can approve such questions. Once a turn has the tools, later turns keep them.
         """
-        if not (self._offers.coding_agent(lender, task.type) and self._direct.knows(lender, Feature.PROJECTS)):
+        if not self._offers.coding_agent(lender, task.type):
             return False
         if task.askable or task.options.project_tools:
             return True
@@ -130,10 +108,7 @@ def with_state(order: TaskOrder, state: bytes) -> TaskOrder:
 
 
 def _with_trace(order: TaskOrder, task: Task, queued_ms: int) -> TaskOrder:
-    """Return the order with its trace context, unless that could make the message too large to send.
-
-    A lender that predates the field ignores it.
-    """
+    """Return the order with its trace context, unless that could make the message too large to send."""
     if task.trace_context is None:
         return order
     return _if_it_fits(replace(order, trace=RunTrace(*task.trace_context, task.attempt, queued_ms)), order)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from lending.protocol.borrower.leases.lease import BorrowedLease
 from lending.protocol.borrower.records.attempt import AGENT_LOST, LAST, NODE_LOST, Attempt
 from lending.protocol.borrower.records.live import missing_commands
-from lending.protocol.borrower.records.run_results import error_of, keep_result, with_code
+from lending.protocol.borrower.records.run_results import error_of, keep_result
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.queue import requirements_of
@@ -18,12 +18,11 @@ from lending.protocol.effects.agent_io import Awaited
 from lending.protocol.messages.task_messages import ReviewState, TaskCancel, TaskResult
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
-from zenmesh.codes import Code, Coded, code_in
+from zenmesh.codes import Code, Coded
 
 FIRST_BACKOFF = seconds(0.5)
 LONGEST_BACKOFF = seconds(60)
@@ -46,8 +45,6 @@ class Outcomes:
 
     def finish(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """Process the result of a run, after its files have arrived."""
-        if not self._direct.knows(PeerId(stay.lender), Feature.STEPS):
-            result = with_code(result)
         if task.on is None and result.error_code == Code.CANCELLED:  # this node abandoned and cancelled the run
             result = replace(result, lost=True)
         if result.is_good:  # the task is saved when it ends
@@ -80,7 +77,7 @@ class Outcomes:
             result = replace(result, lost=False, error="")  # its agent is healthy, and can run the next task
         elif result.lost:
             self._retry_lost(task, result, now, out)
-        elif attempt.unfit and (self._has_other_lender(task) or _awaits_newer_lender(task, result)):
+        elif attempt.unfit and self._has_other_lender(task):
             self._retry_elsewhere(task, result, now, out)
         elif result.is_retryable and task.retries > 0 and not task.budget.used_up:
             self._retry_failed(task, result, now, out)
@@ -148,7 +145,6 @@ class Outcomes:
         """End the task with this result."""
         keep_result(task, result)
         self._keep_for_user(task, attempt, result, now)
-        task.value_only = not self._direct.knows(PeerId(attempt.lender), Feature.BYTES)
         if not result.is_good:
             self._tasks.end(task, TaskState.FAILED, error_of(task, result), now, out)
             return
@@ -206,8 +202,3 @@ class Outcomes:
         answers = sum(attempt.answered and not attempt.was_suspended for attempt in task.attempts)
         half = min(FIRST_BACKOFF << max(0, answers - 1), LONGEST_BACKOFF) // 2
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
-
-
-def _awaits_newer_lender(task: Task, result: TaskResult) -> bool:
-    """Return True if the task moved or failed over to a lender that is too old. Its earlier lender can return."""
-    return code_in(result.error) == Code.LENDER_TOO_OLD and any(one.lender != task.lender for one in task.attempts)

@@ -103,7 +103,6 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         caller=task.terms.caller,
         is_resumed=is_resumed(task.attempts, is_cleanup=bool(task.cleans_up)),
         failed=tuple(sorted({one.lender for one in task.attempts if one.unfit or (one.failed and picky)})),
-        needs=tuple(order.needs()),
         choices=task.choices,
         image=order.image,
         schema=order.schema,
@@ -115,5 +114,4 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         pinned_lender=task.keeper,
         coding_agent="" if task.keeper or task.checkpoint is None else task.checkpoint.coding_agent,
         works_on=task.works_on or (False if order.brings_files else None),
-        builds_at=() if task.change.is_later_request else tuple(sorted({one.swarm for one in task.builds_on})),
     )

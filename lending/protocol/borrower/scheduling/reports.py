@@ -52,7 +52,6 @@ from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
 from mesh.protocol.core.service import Inbound, OnNotice, Service
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.ids import PeerId
@@ -146,7 +145,7 @@ class Reports(Service):
         self._record_release(task, attempt, progress.release, now)
         self._book(task, attempt, progress.usage, now, out, works=works)
         if works:
-            if progress.usage.total and task.budget.allowance and self._direct.knows(peer, Feature.ALLOWANCES):
+            if progress.usage.total and task.budget.allowance:
                 self._direct.send(
                     peer, MessageType.TASK_STEER, TaskSteer(task.run, allowance=task.budget.allowance), now, out
                 )

@@ -46,7 +46,7 @@ from lending.protocol.borrower.notices import (
     TaskSuspended,
 )
 from lending.protocol.borrower.questions.index import OpenQuestions
-from lending.protocol.borrower.records.attempt import NODE_LOST, Attempt, task_of
+from lending.protocol.borrower.records.attempt import NODE_LOST, task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
 from lending.protocol.borrower.scheduling.budgets import TaskBudgets
@@ -73,7 +73,6 @@ from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.names import NOBODY
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
@@ -302,9 +301,6 @@ class Tasks(Service):
             return
         self._context.timers.cancel(("queue", task.id))
         task.not_before_ms, want = 0, requirements_of(task, picky=picky)
-        needs = self._store.step_features(task) or ([Feature.STEPS] if any(map(_needs_steps, task.attempts)) else [])
-        if needs:
-            want = want._replace(needs=tuple(dict.fromkeys((*want.needs, *needs))))
         if self.hosted is not None:
             want = self.hosted.restrict(task, want)
         has_waited_otherwise = task.attempts or task.after or task.in_plan or task.waited_ms
@@ -458,7 +454,6 @@ class Tasks(Service):
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(borrowed.lender, swarm, lease.agent, context.wall_ms(now))
         task.attempts[-1].schema = self.offers.schema_of(borrowed.lender, task.type)
-        task.warn(Code.LENDER_TOO_OLD, self.offers.warning(task, [borrowed.lender]))
         warn_of_unenforced_limit(task, [borrowed.lender], self.offers, context)
         self._store.live(task).question = None
         if borrowed.yields and not borrowed.run:
@@ -498,7 +493,7 @@ class Tasks(Service):
         """Record that the task's run has moved to the lender `to`.
 
         The move is refused if that lender is blocked, exceeds the task's price limit, is not allowed by `--to`,
-        or lacks the task's schema. An old lender may move a task without knowing its schema.
+        or lacks the task's schema.
         """
         context = self._context
         swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self.offers.of(to, task.type)
@@ -693,8 +688,3 @@ class Tasks(Service):
         # Queued tasks first, so none takes a freed agent.
         for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):
             self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)
-
-
-def _needs_steps(attempt: Attempt) -> bool:
-    """Return True if an attempt shows that its worker uses steps, even if it has stored none."""
-    return attempt.was_suspended or attempt.cause_code == Code.LENDER_TOO_OLD

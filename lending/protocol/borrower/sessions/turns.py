@@ -191,7 +191,7 @@ class SessionTurns:
     def state_for_order(self, task: Task) -> bytes:
         """Return `TaskOrder.session_state`, which saves the agent three requests, or b"" if it must ask."""
         store = self._store
-        if task.terms.turn and not (task.cleans_up or task.terms.has_superseded or store.older_successor()):
+        if task.terms.turn and not (task.cleans_up or task.terms.has_superseded):
             with suppress(StoreError):
                 if self.head_of(task).size <= MAX_STATE_IN_ORDER and not store.effect_sizes(task.key):
                     return self.read_state(task) or b""

@@ -31,7 +31,7 @@ from lending.protocol.borrower.steps.replay_warnings import (
 from lending.protocol.borrower.steps.step_parts import StepParts
 from lending.protocol.effects.agent_io import StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.effects.archive_io import STEP_PREFIX
-from lending.protocol.messages.large_steps import PARTS_MISSING, is_part, too_old_message
+from lending.protocol.messages.large_steps import PARTS_MISSING, is_part
 from lending.protocol.messages.senders import Sender, guarded
 from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
 from lending.protocol.messages.task_messages import OutputAck, TaskCancel
@@ -67,7 +67,7 @@ class Steps(Service):
         self._direct = direct
         self._store = store
         self._missed = missed
-        self._parts = StepParts(context, direct, store)
+        self._parts = StepParts(store)
         self._tallies: dict[tuple[str, str], Tally] = {}  # by task ID and run
         # Opens the question for a step that has no result, or withdraws it. It raises StepLimit.
         self.on_question: Callable[[Task, str, StepQuestion | None, Instant, Outbox], None] = lambda *_: None
@@ -161,10 +161,6 @@ class Steps(Service):
         except StoreError:
             return  # the lender resends the request
         if answer is not None:
-            if too_old := self._parts.check_reader(peer, answer.stored):
-                answer = StepAnswer(request.run, request.number, error=too_old)
-            if request.name.startswith(HISTORY) and self._store.older_successor():
-                answer = replace(answer, no_history=True)
             self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
 
     def _answer(self, peer: PeerId, request: StepRequest | StepPart, now: Instant, out: Outbox) -> StepAnswer | None:
@@ -249,8 +245,7 @@ class Steps(Service):
             return StepAnswer(part.run, part.number, refused=True)
         if (record := self._parts.new_record(task, part, self._context.wall_ms(now))) is not None:
             tally = self._tally(task)
-            older = self._store.older_successor()
-            if error := too_old_message(older) if older else tally.check_size(len(part.data)):
+            if error := tally.check_size(len(part.data)):
                 if effect is not None:
                     self._store.save_effect(replace(effect, done=True), now, out)
                 raise StepLimit(error)

@@ -30,7 +30,6 @@ from lending.protocol.effects.archive_io import STEP_PREFIX
 from lending.protocol.messages.task_messages import MAX_GRANT_AGE, EffectAnswer, EffectRequest, LeaseRenew
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import MILLISECOND, Instant, seconds
@@ -39,7 +38,7 @@ from zenmesh.codes import Code, Coded
 
 MAX_WAIT = seconds(300)  # for a holder without a timeout
 KILL_MARGIN = seconds(5)  # for a lender to kill its agent after a timeout
-STOP_MARGIN = seconds(15)  # an older lender reports a run as lost while its agent is still shutting down
+STOP_MARGIN = seconds(15)  # for an agent to shut down, if this node has not seen its lender confirm that
 MAX_PAUSE = seconds(5)  # a longer gap between two requests does not count as waiting: this node may have slept
 MAX_WATCHED = 2_000  # grants; dropping one only restarts its wait
 _NO_LEASE = bytes(16)
@@ -132,7 +131,7 @@ class Grants:
         """Release a run's effect grants after the lender has reported the run's result."""
         for watch in self._watches.values():
             if (watch.holder.run, watch.holder.lender) == (run, peer):
-                watch.free_by(now if self._direct.knows(peer, Feature.EXCLUSIVE_EFFECTS) else now + STOP_MARGIN)
+                watch.free_by(now)
 
     def _grant(self, effect: Effect, holder: Holder, now: Instant, out: Outbox) -> None:
         """Persist `holder` as the run that may perform the effect.

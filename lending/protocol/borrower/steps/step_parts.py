@@ -5,20 +5,14 @@ from __future__ import annotations
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Task
 from lending.protocol.effects.agent_io import StepResult
-from lending.protocol.messages.large_steps import parse_reference, part_name, too_old_message
+from lending.protocol.messages.large_steps import parse_reference, part_name
 from lending.protocol.messages.step_messages import StepPart, StepRequest, StoredStep
-from mesh.protocol.core.context import Context
-from mesh.protocol.core.direct import Direct
-from mesh.protocol.features import Feature
-from wire.ids import PeerId
 
 
 class StepParts:
     """The methods that read the store raise StoreError."""
 
-    def __init__(self, context: Context, direct: Direct, store: TaskStore) -> None:
-        self._context = context
-        self._direct = direct
+    def __init__(self, store: TaskStore) -> None:
         self._store = store
 
     def new_record(self, task: Task, part: StepPart, wall_ms: int) -> Effect | None:
@@ -43,13 +37,6 @@ class StepParts:
         """Return True if the request would store a reference to missing parts."""
         result = request.result
         return not (result is None or self.is_complete(task, result, request.once) or self._is_final(task, request))
-
-    def check_reader(self, lender: PeerId, stored: StoredStep | None) -> str:
-        """Return an error if a step is large and `lender` cannot read it, or else ""."""
-        if stored is None or self._direct.knows(lender, Feature.LARGE_STEPS):
-            return ""
-        name = self._context.name_of_peer(lender)
-        return too_old_message(f"the lender {name}") if parse_reference(stored.result.value) else ""
 
     def _is_final(self, task: Task, request: StepRequest | StepPart) -> bool:
         effect = self._store.effect(task.key, _prefix(task, request.once) + request.name)

@@ -39,7 +39,6 @@ from lending.protocol.messages.task_messages import CONVERSATION_S
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.time import SECOND, Instant, seconds
 from zenmesh import results
@@ -156,7 +155,7 @@ class Asking(Service):
         self, request_id: int, operation: ListAskable, now: Instant, out: Outbox, requester: Task | None = None
     ) -> None:
         def is_askable(project: OfferedProject) -> bool:
-            if not project.answers or self._offers.why_distrusted(project.swarm):
+            if self._offers.why_distrusted(project.swarm):
                 return False
             if self._projects.is_named(project, operation.only if requester is None else requester.askable):
                 return True
@@ -273,11 +272,7 @@ class Asking(Service):
 
     def _submit(self, resolved: ResolvedProjectCall, last: Task | None, now: Instant, out: Outbox) -> Task:
         requester, project = resolved.requester, resolved.project
-        if (
-            why := project.unavailable
-            if project.answers
-            else f"the project's owner must upgrade to {needed_for(Feature.PROJECTS)}"
-        ):
+        if why := project.unavailable:
             raise Refused(
                 FailureKind.REJECTED, f"{project.name} cannot answer now: {why}. Continue without its answer"
             )

@@ -32,7 +32,6 @@ from mesh.protocol.commands import Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
@@ -81,7 +80,7 @@ class RequestReporting(Service):
 
     def _report(self, borrower: PeerId, pause: Instant, now: Instant, out: Outbox) -> None:
         """Send the reports that a requester has not acknowledged, and resend them with exponential backoff."""
-        if not (self._direct.reaches(borrower) and self._direct.knows(borrower, Feature.REQUESTS)):
+        if not self._direct.reaches(borrower):
             return
         owed = [one for one in self._requests.all() if one.borrower == borrower and one.acknowledged < one.version]
         for request in owed:

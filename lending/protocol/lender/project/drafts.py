@@ -155,7 +155,7 @@ class Drafts(Service):
         has_begun = draft.base is not None or bool(order.continues or needed.last_accepted)
         if order.continues:
             self._conversations.rename(borrower, order.continues, order.conversation, pool.type, out)
-        # A borrower that runs an older version, or has not learned of the acceptance, amends the accepted request.
+        # A borrower that has not learned of the acceptance amends the accepted request.
         if (done := needed.last_accepted) and (done.base, done.changes) == (draft.base, draft.changes):
             draft = replace(draft, base=None, changes=None, size=0, requests=(), usage=NO_USAGE, comment="")
         if draft.read_only:

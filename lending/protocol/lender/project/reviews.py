@@ -68,7 +68,6 @@ from mesh.protocol.core.notices import QueenReplaced
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import Instruct, RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
@@ -177,7 +176,7 @@ class Reviews(Service):
                 return replace(review.result, run=order.run, proposal=review.proposal(review.result))
         # The order's limits were computed without the cost of a revision that the borrower has not acknowledged.
         request, newest = self.requests.get(borrower, order.conversation), self.newest((borrower, order.conversation))
-        if request is not None and newest is not None and (newest.revising or self._awaits_ack(request)):
+        if request is not None and newest is not None and (newest.revising or request.is_requester_behind):
             return later(f"{me} has sent the change back, and this turn must wait for the revision", retry_after_s=2)
         taken = {one.draft.conversation for one in reviews if one.is_pending} | self._drafts.working(borrower)
         if len(taken - {order.conversation}) >= MAX_WAITING and not order.read_only:
@@ -190,7 +189,7 @@ class Reviews(Service):
         Only changes that the same borrower proposed to this pool's project are included.
         """
         reviews, found, lacking = self._of(borrower), list[Review](), list[str]()
-        # An old borrower lists only its direct dependencies.
+        # A task that 0.4 stored has no `builds_on`, and lists only its direct dependencies.
         needed = {one.task for one in order.after.earlier} if order.after else set()
         direct = (one.draft.conversation for one in reviews if one.draft.task in needed)
         required = dict.fromkeys((*order.builds_on, *direct))
@@ -538,7 +537,7 @@ class Reviews(Service):
                 kind=FailureKind.USAGE, message="the comment must not be empty: describe what should change"
             )
         request = self.requests.get(*review.draft.key)
-        if not review.terms.revisions or (request and request.revoked) or self._is_older(review.draft.borrower):
+        if not review.terms.revisions or (request and request.revoked):
             request = None  # the borrower's node decides whether a revision starts
         if why := self.why_no_agent(review) or (request and self._why_no_revision(request, review)):
             return Failure(kind=FailureKind.REJECTED, message=f"{why}: accept or reject the change instead")
@@ -610,22 +609,7 @@ class Reviews(Service):
     def _is_unreported(self, review: Review) -> bool:
         """Return True if the borrower needs a REQUEST_REPORT before it can process a decision on this review."""
         request = self.requests.get(*review.draft.key)
-        return request is not None and self._awaits_ack(request) and request.revised.task == review.draft.task
-
-    def _awaits_ack(self, request: ReceivedRequest) -> bool:
-        """Return True if this node is waiting for the borrower to acknowledge a revision.
-
-        Borrowers that run an older version cannot send the acknowledgement, so this node does not wait for them.
-        """
-        return request.is_requester_behind and not self._is_older(request.borrower)
-
-    def _is_older(self, borrower: PeerId) -> bool:
-        """Return True if the borrower is connected but runs a version too old to support REQUEST_REPORT.
-
-        The result can change while a change request is open, for example if the borrower fails over to a backup that
-        runs an older version.
-        """
-        return self._direct.reaches(borrower) and not self._direct.knows(borrower, Feature.REQUESTS)
+        return request is not None and request.is_requester_behind and request.revised.task == review.draft.task
 
     def _has_asked(self, peer: PeerId, ack: ReviewAck) -> bool:
         return ack.review in self._reviews and self._reviews[ack.review].draft.borrower == peer
@@ -720,6 +704,5 @@ def waiting_for_requester(swarm: str) -> str:
     """Return the message that explains that a revision cannot start until the requester's node is online."""
     return (
         f"the revision will start when {swarm}'s node is online. Your node cannot start the revision by itself,"
-        f" because the request has no budget for revisions. This usually means that {swarm} is running a version"
-        f" older than {Feature.REQUESTS.since}"
+        " because the request has no budget for revisions"
     )

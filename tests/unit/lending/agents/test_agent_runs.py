@@ -54,7 +54,7 @@ async def test_arbitrary_bytes_round_trip_through_cat(tmp_path: Path) -> None:
         for data in cases:
             large = len(data) > MAX_VALUE
             given = {"input_files": files.pack_file("input", data, driver.chunks)} if large else {"input": data}
-            ended = await driver.work("test-1", raw=True, exact_output=True, **given)
+            ended = await driver.work("test-1", raw=True, **given)
             assert (ended.error, exact(driver, ended) == data) == ("", True), data[:50]
 
 
@@ -66,15 +66,15 @@ async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_pa
 @pytest.mark.long
 async def test_large_result_of_a_lines_agent_is_sent_as_a_file(tmp_path: Path) -> None:
     async with working(tmp_path, shell(Mode.LINES)) as driver:
-        ended = await driver.script("seq 400000", exact_output=True)
+        ended = await driver.script("seq 400000")
         assert json.loads(exact(driver, ended)).split() == [str(number) for number in range(1, 400001)]
-        assert "large results to files" in (await driver.script("seq 3000000", exact_output=True)).error
+        assert "large results to files" in (await driver.script("seq 3000000")).error
 
 
 async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path) -> None:
     async with working(tmp_path, shell()) as driver:
         script = "echo warning >&2; echo 1 failed | tee report; exit 3"
-        ended = await driver.script(script, exact_output=True, want_files=True)
+        ended = await driver.script(script, want_files=True)
         assert (ended.exit_status, exact(driver, ended)) == (3, b"1 failed\n")
         assert [entry.path for entry in files.entries_of(ended.files, driver.chunks)] == [b"report"]
 

@@ -96,7 +96,7 @@ async def test_the_node_refuses_invalid_requests(tmp_path: Path) -> None:
     cases["nested"] = "{'value': __import__('json').loads('[' * 500 + ']' * 500)}"
     async with working(tmp_path, helped(body)) as driver:
         for reason, fields in cases.items():
-            assert reason in await driver.result("test-1", fields, exact_output=True)
+            assert reason in await driver.result("test-1", fields)
     assert not any(isinstance(report, StepAsked) for report in driver.history)
 
 

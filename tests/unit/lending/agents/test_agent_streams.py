@@ -49,12 +49,10 @@ for message in map(json.loads, sys.stdin):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("concurrency", [1, 2])
-async def test_an_agent_restarts_its_stream_if_the_borrower_supports_it(tmp_path: Path, concurrency: int) -> None:
+async def test_an_agent_restarts_its_stream(tmp_path: Path, concurrency: int) -> None:
     command = sys.executable, "-S", "-c", RESTARTING
     async with working(
         tmp_path, Pool(type="test", command=command, mode=Mode.LINES, concurrency=concurrency)
     ) as driver:
-        ended = await driver.work("test-1", restarts_stream=True)
-        assert (ended.value, ended.written.data) == (b"true", b'"b"\n')
         ended = await driver.work("test-1")
-        assert (ended.value, ended.written.data) == (b"null", b'"a"\n"b"\n')
+        assert (ended.value, ended.written.data) == (b"true", b'"b"\n')

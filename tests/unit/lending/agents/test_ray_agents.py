@@ -96,7 +96,7 @@ def on_workers(tmp_path, monkeypatch):
 async def test_state_large_output_and_the_log_reach_the_node(on_workers, tmp_path):
     async with on_workers(shell(count=2)) as driver:
         script = "echo $ZENMESH_AGENT | tee $STATE/name >&2; head -c 3000000 /dev/zero"
-        first = await driver.script(script, "test-2", conversation="c", exact_output=True)
+        first = await driver.script(script, "test-2", conversation="c")
         assert b"".join(files.read_file(first.output_files, driver.chunks)) == bytes(3_000_000)
         assert await driver.printed("cat $STATE/name", "test-1", state=first.state) == "test-2"
         await eventually(lambda: "\ntest-2\n" in (tmp_path / "agents" / "test-2.log").read_text())

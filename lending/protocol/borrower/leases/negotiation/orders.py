@@ -32,7 +32,6 @@ from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnCommand, Service
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
@@ -117,10 +116,7 @@ class BookingOrders(Service):
         self._borrowing.release_spare(now, out)
         order = _Order(request_id, operation, max(at_ms, wall_ms), max(latest_ms, wall_ms), now)
         for lender, _ in self._offers.matching(_wanted(operation)):
-            if self._direct.knows(lender, Feature.BOOKINGS):
-                self._ask(order, lender, None, now, out)
-            else:
-                order.refusals[lender] = f"bookings require {needed_for(Feature.BOOKINGS)}"
+            self._ask(order, lender, None, now, out)
         self._advance_order(order, now, out)
 
     def _ask(self, order: _Order, lender: PeerId, quote: Quote | None, now: Instant, out: Outbox) -> None:

@@ -147,7 +147,7 @@ class Turn:
             return
         if result.checkpoint is not None:
             self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
-        elif result.value is not None and not result.error:  # an old lender sends no checkpoint, so ours is stale
+        elif result.value is not None and not result.error:  # the run has finished without one, so ours is stale
             task.checkpoint = None
         if result.conversation_s and result.checkpoint is not None:
             self.pin_to_lender(attempt.lender)

@@ -32,7 +32,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     commit: str = ""
     note: str = ""  # why there is no revision after the change was sent back
     warnings: tuple[str, ...] = ()  # from the lender's node
-    # `state` stays WAITING during a revision and is EXPIRED after a withdrawal, because older backups read it.
+    # `state` stays WAITING during a revision and is EXPIRED after a withdrawal: see `shown_state`.
     revising: bool = False
     withdrawn: bool = False
     comments: tuple[str, ...] = ()  # those with which the owner sent the task's change back

@@ -9,17 +9,14 @@ from lending.protocol.backups.sessions import list_sessions
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.sessions import expected
 from lending.protocol.borrower.sessions.service import ListSessions, RemoveSession, ShowSession
-from lending.protocol.commands.task_commands import TaskRemove, TaskSubmit
+from lending.protocol.commands.task_commands import TaskRemove
 from lending.protocol.messages.step_messages import state_digest
-from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, copy_of, take_over
 from tests.support.borrower import ask, refused, submit
-from tests.support.lenders import forget_feature
 from tests.support.shared_fleet import shared_fleet
 from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
 from wire.time import SECOND
 from zenmesh.agent_contract import SESSION_STATE
-from zenmesh.codes import code_in
 
 pytestmark = pytest.mark.long
 
@@ -87,12 +84,6 @@ def test_a_session_that_a_backup_has_not_received_fails_instead_of_starting_empt
     assert ask(sim, SPARE, RemoveSession(**CHAT))["removed"]
     begin_turn()
     assert chat.get(SESSION_STATE) == b"null"
-
-
-def test_an_older_backup_prevents_sessions() -> None:
-    sim, _ = backed()
-    forget_feature(sim, SPARE, Feature.REPLAY)
-    assert code_in(refused(sim, "alpha", TaskSubmit(type="indexer", session="chat")).message) == "node_too_old"
 
 
 class SharedChat(Chat):

@@ -12,10 +12,9 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import TaskSay, TaskStop, TaskSubmit
 from lending.protocol.effects.call_io import ForTask
 from mesh.protocol.commands import GetStatus
-from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, await_queen, backed, copy_of, cut_off, listed, lose_copies, take_over
 from tests.support.borrower import ask, batch, pool, refused, sim_of, submit
-from tests.support.lenders import ended, forget_feature, shown
+from tests.support.lenders import ended, shown
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
@@ -188,14 +187,6 @@ def test_nothing_starts_until_the_voters_have_recorded_the_lag():
     assert ended(sim, task)["state"] == "DONE"
 
 
-def test_older_voters_delay_nothing():
-    sim, _, task = with_delayed_payment()
-    for voter in ("beta", "gamma"):
-        forget_feature(sim, voter, Feature.BACKUP_LAG)
-    lose(sim, MessageType.WORK_COPY, MessageType.BACKUP_LAG)
-    assert ended(sim, task)["state"] == "DONE"
-
-
 def test_a_queen_that_cannot_be_replaced_waits_for_no_voter():
     sim, _ = sim_of({"alpha": (pool(),)}, "alpha", "beta")
     sim.name_backups("alpha", sim.add_backup("alpha"))
@@ -331,21 +322,6 @@ def test_the_tasks_that_a_takeover_has_lost_are_listed_and_never_run():
     services = sim.node(SPARE).services
     assert list(services.find(Mailboxes).read(services.find(TaskStore).get(retried["retried_as"]))) == []
     assert ended(sim, {"id": retried["retried_as"]}, SPARE)["warnings"] == []
-
-
-def test_an_older_successor_is_not_told_of_interrupted_tasks(monkeypatch):
-    sim, agents = backed()
-    agents.takes = 3600 * SECOND
-    task = submit(sim)
-    cut_off(sim, "alpha")
-    send(sim, task, "a")
-    await_queen(sim)
-    older = [one for one in Feature if one is not Feature.BACKUP_LAG]
-    monkeypatch.setattr("mesh.protocol.discovery.handshake.FEATURES", older)
-    sim.restart("alpha")
-    sim.world.heal()
-    sim.world.run(20 * SECOND)
-    assert (shown(sim, task)["error_code"], messages(sim, task)) == ("queen_replaced", [])
 
 
 # a new backup

@@ -28,7 +28,6 @@ from lending.protocol.reports.federation_status import GetFederationAgents
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from tests.support.backed import (
     DECOY,
@@ -329,16 +328,6 @@ def test_tasks_are_replicated_only_to_current_backups(world):
     submit(sim, data=DECOY)
     sim.world.run(5 * SECOND)
     assert (tap.to(SPARE, MessageType.WORK_COPY, WorkCopy), has_decoy(sim, SPARE)) == ([], False)
-
-
-def test_an_old_backup_gets_nothing_and_delays_nothing(world):
-    sim, _ = world
-    link = sim.node("alpha").context.links.get(sim[SPARE].peer)
-    link.features = tuple(one for one in link.features if one != Feature.TAKEOVERS)
-    sim.node("alpha").services.find(Copier).linked(link, sim.world.now, None)
-    began = sim.world.now
-    assert submit(sim, wait_s=30)["state"] == "DONE"
-    assert (sim.world.now - began < SECOND, copy_of(sim)["state"], listed(sim, SPARE)) == (True, "too_old", [])
 
 
 def test_only_borrower_records_are_replicated_to_the_backup(world):

@@ -11,10 +11,9 @@ from lending.protocol.borrower.questions.service import DurableQuestions, ListQu
 from lending.protocol.borrower.records.store import DAY_MS, TaskStore
 from lending.protocol.commands.task_commands import TaskAnswer, TaskRemove
 from lending.protocol.effects.agent_io import Awaited, EffectAsked, StepAsked, StepQuestion, StepResult
-from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, refused, show, submit
-from tests.support.lenders import forget_feature, tell
+from tests.support.lenders import tell
 from tests.support.shared_fleet import shared_fleet
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
 from tests.unit.lending.protocol.borrower.steps.test_replay_support import end, start
@@ -193,21 +192,11 @@ def test_a_lender_cannot_store_a_message() -> None:
     assert (worker.get(FIRST), listed(sim, worker.task)) == (None, [])
 
 
-def test_a_task_with_a_message_avoids_older_lenders() -> None:
-    worker = suspended()
-    forget_feature(worker.sim, "beta", Feature.TASK_MESSAGES)
-    ask(worker.sim, "alpha", message(worker.task, b"1"))
-    follow_next_run(worker)
-    assert worker.run.host == "gamma"
-
-
 @pytest.mark.long
-def test_a_backup_inherits_messages_and_an_older_one_prevents_them() -> None:
+def test_a_backup_inherits_messages() -> None:
     worker = Worker(*backed())
     sim, task = worker.sim, submit(worker.sim, delay_s=3600)
     ask(sim, "alpha", message(task, b"1", "k"))
-    forget_feature(sim, SPARE, Feature.REPLAY)
-    assert refused(sim, "alpha", message(task, b"2")).message.code == Code.NODE_TOO_OLD
     take_over(sim)
     ask(sim, SPARE, message(task, b"1", "k"))
     assert listed(sim, task, SPARE) == [(1, "unreceived")]

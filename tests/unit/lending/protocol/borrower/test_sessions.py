@@ -17,9 +17,8 @@ from lending.protocol.effects.agent_io import Awaited, Mode, RunEnded, StepQuest
 from lending.protocol.messages.step_messages import state_digest
 from lending.protocol.messages.task_messages import TaskOrder
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
 from tests.support.borrower import ask, batch, pool, refused, show, sim_of, submit, wait
-from tests.support.lenders import forget_feature, pass_days
+from tests.support.lenders import pass_days
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MessageType
@@ -392,16 +391,6 @@ def test_sessions_are_listed_by_name_in_pages() -> None:
     ]
     assert (first["sessions"][0]["tasks"], pages[1]["next"]) == ([chat.task["id"]], None)
     assert len(ask(chat.sim, "alpha", ListSessions(type="indexer", prefix="user/1"))["sessions"]) == 2
-
-
-def test_an_older_lender_gets_no_task_of_a_session() -> None:
-    chat = start()
-    link = chat.sim.node("beta").context.links.get(chat.sim["gamma"].peer)
-    link.features = frozenset(link.features) - {Feature.SESSIONS}
-    assert "session" in str(chat.sim.world.ask(chat.sim["beta"], MoveAgent(agent=chat.run.order.agent), 60 * SECOND))
-    forget_feature(chat.sim, "beta", Feature.SESSIONS)
-    chat.queue("other", session="other")
-    assert (chat.follow(), chat.run.host) == ("other", "gamma")
 
 
 def test_a_delayed_task_joins_its_session_when_it_is_due() -> None:

@@ -33,7 +33,6 @@ from lending.protocol.messages.task_messages import (
 )
 from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.events import Command, Notice
-from mesh.protocol.features import Feature
 from mesh.protocol.replication import call_receipts
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.replication.publishing import PublishMessage, PublishMessages
@@ -54,7 +53,7 @@ from tests.support.borrower import (
     submit,
 )
 from tests.support.lenders import Tap, tell
-from tests.support.outcomes import mentions, warns
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 from wire.types import MessageType
@@ -99,16 +98,6 @@ def test_a_task_in_plan_mode_reads_the_memory_but_does_not_write_it() -> None:
     sim.world.run(SECOND // 4)
     ask(sim, "alpha", TaskAnswer(task=task["id"], approve=True))
     call(sim, run, SharedPut(key="job/a", value=b"1"))
-
-
-@pytest.mark.long
-def test_task_warns_if_the_lenders_coding_agent_has_no_memory_tools() -> None:
-    sim, _ = sim_of({"beta": (pool(), pool("coder", mode=Mode.ACP))})
-    assert submit(sim, type="coder", memory_prefix="job/")["warnings"] == []
-    link = sim.node("alpha").context.links.get(sim["beta"].peer)
-    link.features = frozenset(link.features) - {Feature.MEMORY_TOOLS}
-    assert submit(sim, memory_prefix="job/")["warnings"] == submit(sim, type="coder")["warnings"] == []
-    assert warns(submit(sim, type="coder", memory_prefix="job/"), "lender_too_old", "beta", "shared memory")
 
 
 def test_task_can_publish_only_under_its_topic_prefix() -> None:

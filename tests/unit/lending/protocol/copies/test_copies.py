@@ -21,7 +21,6 @@ from lending.protocol.messages.task_messages import DeleteCopies
 from mesh.protocol.commands import Leave
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.events import Command
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from tests.support.borrower import ask, pool, refused, running, sim_of, status, submit
 from tests.support.outcomes import ended_with, warns
@@ -165,14 +164,6 @@ def test_a_lender_that_a_conversation_only_passed_through_deletes_its_history():
     assert remove(sim, task)["lenders"] == [{"swarm": name, "copies": "deleted"} for name in (home, away)]
     [chunks] = [order for name, order in orders if name == away and isinstance(order, DeleteChunks)]
     assert (STATE in chunks.roots, chunks.keep) == (True, ())
-
-
-def test_an_old_lender_is_named_as_unable():
-    sim, _, _ = talking()
-    task = turn(sim)
-    link = sim.node("alpha").context.links.get(sim["beta"].peer)
-    link.features = frozenset(link.features) - {Feature.DELETION}
-    assert remove(sim, task)["lenders"] == [{"swarm": "beta", "copies": "too_old"}]
 
 
 @pytest.mark.long

@@ -13,7 +13,6 @@ from lending.protocol.directory.coding.asking import MAX_QUESTIONS, AskProject, 
 from lending.protocol.effects.agent_io import Mode, PoolsChanged, ProjectSeen, RunUsage
 from lending.protocol.effects.call_io import ForTask
 from lending.protocol.messages.task_messages import OutputLine, TaskOutput, TaskProgress
-from mesh.protocol.features import Feature
 from tests.support.borrower import ask, name_of, pool, refused, restart, running, says, show, sim_of, submit, wait
 from tests.support.lenders import tell
 from wire.time import SECOND
@@ -252,14 +251,11 @@ def test_shared_pool_with_one_agent_does_not_deadlock():
 
 
 @pytest.mark.long
-def test_an_older_lender_runs_the_turn_without_the_tools():
+def test_a_turn_warns_of_permissions_that_its_agent_cannot_use():
     sim, agents = sim_of({"beta": (CODER,), "gamma": (project(),)})
-    link = sim.node("alpha").context.links.get(sim["beta"].peer)
-    link.features = frozenset(link.features) - {Feature.PROJECTS}
     task = wait(sim, submit(sim, type=CODER.type, ask=("api", "apu"), subtask_depth=1))
-    assert (task["state"], agents.runs[0].order.options.project_tools) == ("DONE", False)
+    assert (task["state"], agents.runs[0].order.options.project_tools) == ("DONE", True)
     warnings = dict(zip(task["warning_codes"], task["warnings"], strict=True))
-    assert "beta is too old to give" in warnings["lender_too_old"]
     assert "offers apu (specified with --ask)" in warnings["settings_note"]
     assert "cannot submit subtasks" in warnings["settings_note"]
 

@@ -5,7 +5,6 @@ import pytest
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.commands.task_commands import TaskList
-from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, lose_copies, take_over
 from tests.support.borrower import ask, submit
 from tests.support.hosting import hosted
@@ -48,19 +47,6 @@ def test_a_message_that_is_sent_again_with_its_key_arrives_once():
     send(sim, SPARE, task, b'{"b": 2, "a": 1}', "k1")
     send(sim, SPARE, task, b"2", "k3")
     assert at_owner(sim) == [{"a": 1, "b": 2}, 2, 2]
-
-
-def test_a_message_keeps_the_id_that_an_older_backup_would_compute(monkeypatch):
-    sim, task = with_request()
-    older = [one for one in Feature if one is not Feature.BACKUP_LAG]
-    monkeypatch.setattr("mesh.protocol.discovery.handshake.FEATURES", older)
-    sim.restart(SPARE)
-    sim.world.run(5 * SECOND)
-    send(sim, "alpha", task, b"1", "k1")
-    monkeypatch.setattr("lending.protocol.hosted.forwarding.BY_KEY", "unknown to 0.10")
-    take_over(sim)
-    send(sim, SPARE, task, b"2")
-    assert at_owner(sim) == [1, 2]
 
 
 def test_a_lost_message_is_not_reported_as_undelivered():

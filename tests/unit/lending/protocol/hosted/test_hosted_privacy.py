@@ -22,7 +22,6 @@ from lending.protocol.common.streams import Written
 from lending.protocol.effects.agent_io import AgentReady, RunOutput, RunProgress, StepAsked, StepResult
 from lending.protocol.effects.step_reports import RunningStep, RunSteps
 from lending.protocol.hosted.messages import HostedAnswer, HostedRequest
-from mesh.protocol.features import Feature
 from tests.support.borrower import pool, refused, submit, wait
 from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, forge, restart, tell
@@ -191,15 +190,6 @@ def test_an_agent_that_declares_it_is_hosted_without_the_setting():
     tell(world.sim, "beta", AgentReady(agent="indexer-1", type="indexer", hosted=True))
     assert world.start()[1].order.hosted
     assert world.tasks()[0]["caller"] == "alpha"
-
-
-def test_an_older_node_is_not_offered_a_hosted_agent():
-    world = World()
-    world.run(3)  # until then, a task is accepted because more offers may arrive
-    link = world.sim.node("beta").context.links.get(world.sim["alpha"].peer)
-    link.features = tuple(one for one in link.features if one != Feature.HOSTED)
-    tell(world.sim, "beta", AgentReady(agent="indexer-1", type="indexer"))
-    assert refused(world.sim, "alpha", TaskSubmit(type="indexer")).message.code == "unknown_agent_type"
 
 
 def test_the_offer_and_a_refusal_do_not_reveal_the_pools_hosts_or_its_model_servers_error():

@@ -30,6 +30,7 @@ from tests.support.lenders import (
 from tests.support.outcomes import ended_with
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
+from tests.unit.lending.protocol.backups.test_lagging_backup import lose
 from wire.ids import sha256
 from wire.time import SECOND
 from wire.types import MessageType
@@ -88,7 +89,7 @@ def test_drain_moves_a_conversation_while_its_borrower_is_offline() -> None:
 
 def test_forwarding_address_follows_a_conversation_that_moves_and_returns() -> None:
     sim, agents, first = after_one_turn()
-    sim.node("gamma").context.links.get(sim["alpha"].peer).features = ()  # so no TASK_MOVED is sent
+    lose(sim, MessageType.TASK_MOVED)
     assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
     restart(sim, "beta")
     second = next_turn(sim, agents, first)

@@ -127,9 +127,8 @@ def test_third_party_cannot_push_an_agent_onto_a_lender(permit: str) -> None:
     order = replace(request.order, token=b"")
     if permit == "self-made":
         order = with_permit(sim.node("delta").context, order, "indexer", (), None, sim.world.now)
-    elif permit == "none":  # it poses as an old node
+    elif permit == "none":
         order = replace(order, permit=b"", conversation="")
-        sim.node("gamma").context.links.get(sim["delta"].peer).features = ()
     forge(sim, "delta", "gamma", MessageType.MOVE_REQUEST, replace(request, order=order))
     forge(sim, "delta", "gamma", MessageType.MOVE_COPY, MoveCopy(request.move, bytes(32), True))
     forge(sim, "delta", "gamma", MessageType.MOVE_HANDOFF, MoveHandoff(request.move, bytes(32), 2, token=order.token))

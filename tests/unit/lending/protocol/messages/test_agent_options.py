@@ -13,7 +13,6 @@ from lending.protocol.common.agent_options import NAMES, AgentOptions
 from lending.protocol.messages import packed_options
 from lending.protocol.messages.permits import permit_for
 from lending.protocol.messages.task_messages import Choices, TaskOrder
-from mesh.protocol.features import Feature
 from tests.support.agent_options import EXAMPLES
 from tests.support.lenders import ask, coder, lenders, restart, submit
 from wire import cbor
@@ -32,7 +31,6 @@ def later_version(monkeypatch):
     monkeypatch.setattr(packed_options, "AgentOptions", later)
     monkeypatch.setattr(packed_options, "NO_OPTIONS", later())
     monkeypatch.setattr(packed_options, "NAMES", (*NAMES, "colour", "quiet"))
-    monkeypatch.setattr(packed_options, "OPTION_NEEDS", {"colour": Feature.RELAYS})
     return later
 
 
@@ -56,14 +54,6 @@ def test_only_the_options_that_are_set_are_packed(later_version):
     packed = packed_options.pack(options)
     assert cbor2.loads(packed) == {"colour": "red"}
     assert replace(ORDER, choices=Choices(options=packed), memory_prefix="notes/").options == options
-
-
-def test_an_order_needs_the_features_of_its_options(later_version):
-    def needs(**named):
-        return replace(ORDER, choices=Choices(options=cbor.encode(named))).needs()
-
-    assert needs(colour="red") == [Feature.STEERING, Feature.RELAYS]
-    assert needs(quiet=True) == [Feature.STEERING]
 
 
 def test_an_unknown_option_is_passed_on_and_a_packed_map_replaces_no_field():

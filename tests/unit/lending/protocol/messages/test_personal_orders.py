@@ -3,12 +3,10 @@
 import pytest
 
 from lending.protocol.borrower.conversations.rewinding import RewindConversation
-from lending.protocol.commands.task_commands import MoveAgent, TaskSay, TaskSubmit
+from lending.protocol.commands.task_commands import MoveAgent, TaskSay
 from lending.protocol.copies.removals import RemoveConversation
 from lending.protocol.effects.chunk_io import DeleteChunks
-from mesh.protocol.features import Feature
-from tests.support.lenders import ask, coder, ended, forget_feature, lenders, needed, pool, start_at, submit
-from tests.support.outcomes import mentions
+from tests.support.lenders import ask, coder, ended, lenders, needed, pool, start_at, submit
 from wire.time import SECOND
 
 PERSONAL = b"\x09" * 32
@@ -61,11 +59,3 @@ def test_each_best_of_attempt_gets_the_personal_files():
     submit(sim, personal=PERSONAL.hex(), best_of=2, check="true", **REPO)
     sim.world.run(20 * SECOND)
     assert [run.order.personal for run in agents.runs if run.host != "alpha"] == [PERSONAL, PERSONAL]
-
-
-def test_old_lender_gets_no_task_with_personal_files():
-    sim, _ = lenders(beta=coder())
-    forget_feature(sim, "beta", Feature.PERSONAL)
-    task = TaskSubmit(type="indexer", personal=PERSONAL.hex(), **REPO)
-    refusal = sim.world.ask(sim["alpha"], task, SECOND).message
-    assert mentions(refusal, "beta", "features: personal", "--no-settings")

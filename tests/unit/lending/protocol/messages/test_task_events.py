@@ -26,8 +26,6 @@ from lending.protocol.common.task_events import (
 from lending.protocol.costs.spending import Usage
 from lending.protocol.effects.agent_io import RunOutput
 from lending.protocol.messages.task_messages import OutputLine, TaskOutput, TaskProgress
-from mesh.protocol.discovery import handshake
-from mesh.protocol.features import FEATURES
 from tests.support.borrower import ask, pool, restart, running, says, sim_of, wait
 from tests.support.lenders import Tap, tell
 from wire.time import SECOND
@@ -48,7 +46,7 @@ def sends(sim, run, *pairs, stream=1):
     says(sim, "beta", MessageType.TASK_OUTPUT, TaskOutput(run, stream, 0, tuple(OutputLine(*one) for one in pairs)))
 
 
-def test_new_clients_get_events_and_old_ones_lines_also_after_the_end():
+def test_clients_get_typed_events_or_lines_also_after_the_end():
     sim, agents = sim_of({"beta": (pool(),)})
     task, _ = running(sim, agents, 10)
     tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
@@ -63,8 +61,7 @@ def test_new_clients_get_events_and_old_ones_lines_also_after_the_end():
 
 
 @pytest.mark.long
-def test_old_borrower_also_gets_the_lines_from_while_it_was_offline(monkeypatch):
-    monkeypatch.setattr(handshake, "FEATURES", tuple(set(FEATURES) - {"events"}))
+def test_a_borrower_also_gets_the_lines_from_while_it_was_offline():
     sim, agents = sim_of({"beta": (pool(),)})
     task, _ = running(sim, agents, 20)
     tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
@@ -74,7 +71,7 @@ def test_old_borrower_also_gets_the_lines_from_while_it_was_offline(monkeypatch)
     tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
     sim.world.start(sim["alpha"])
     wait(sim, task)
-    assert [(event["kind"], event["text"]) for event in events(sim, task, typed=True)] == 2 * AS_LINES
+    assert [(event["kind"], event["text"]) for event in events(sim, task)] == 2 * AS_LINES
 
 
 @pytest.mark.long

@@ -79,12 +79,6 @@ def test_unresponsive_member_does_not_delay_the_status(sim: SimFederation) -> No
     assert sim.world.now == began + PATIENCE
 
 
-def test_an_old_node_is_not_asked(sim: SimFederation) -> None:
-    sim.node("alpha").context.links.get(sim["beta"].peer).features = ()
-    assert rows(sim)["beta"]["answer"] == "unsupported"
-    assert not sim.node("beta").context.counters["received_report_request"]
-
-
 def test_query_floods_and_unsolicited_reports_are_ignored(sim: SimFederation) -> None:
     rows(sim)
     report = pack(MessageType.REPORT, Report(False, metrics=ReportedMetrics(9, 9, 9, 9)))

@@ -17,7 +17,6 @@ from lending.protocol.directory.unfinished_inputs import GetUnfinished
 from lending.protocol.effects.agent_io import AgentReady, PoolsChanged, SchemaDeployed
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.events import Notice
-from mesh.protocol.features import Feature
 from tests.support.lenders import ask, ended, lenders, pool, restart, shown, start_at, submit, tell
 from wire.time import SECOND
 
@@ -135,17 +134,6 @@ def test_a_drain_moves_a_task_only_to_code_that_fits(rollout, schema, pin, lende
     ask(world.sim, "beta", Drain())
     task = ended(world.sim, task)
     assert (task["state"], task["swarm"], task["attempt"]) == ("DONE", lender, 1)
-
-
-@pytest.mark.parametrize(("schema", "lender"), [(EXTENDED, "beta"), (OLD, "gamma")])
-def test_an_old_destination_needs_the_exact_schema(rollout, schema, lender):
-    sim = rollout(beta=OLD, gamma=schema).sim
-    task = start_at(sim, "beta", input=INPUT)
-    link = sim.node("beta").context.links.get(sim["gamma"].peer)
-    link.features = tuple(one for one in link.features if one != Feature.SCHEMA_CHECKS)
-    sim.world.run(2 * SECOND)
-    ask(sim, "beta", Drain())
-    assert ended(sim, task)["swarm"] == lender
 
 
 @pytest.mark.parametrize(("schema", "second"), [(RENAMED, "beta"), (IGNORING, "beta"), (EXTENDED, "gamma")])

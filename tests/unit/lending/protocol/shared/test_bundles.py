@@ -10,7 +10,6 @@ from lending.protocol.shared.calls.messages import SharedCall
 from lending.protocol.shared.messages import FleetBundle, FleetEnvelope, FleetHosting
 from mesh.protocol.effects import Penalize, Send
 from mesh.protocol.events import MessageReceived
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox, pack
 from tests.support.shared_fleet import shared_fleet
 from wire.errors import DecodeError
@@ -68,13 +67,6 @@ def test_messages_after_the_first_share_bundles(count: int, sent: list[int]) -> 
 def test_the_largest_bundle_is_within_the_limit() -> None:
     call = SharedCall(bytes(32), bytes(16), "\N{ROCKET}" * 64, bytes(MAX_CONTENT), 1 << 62)
     assert Pair().send(*[(MessageType.SHARED_CALL, call)] * 17) == [MessageType.SHARED_CALL, BUNDLE]
-
-
-def test_an_older_node_receives_no_bundle() -> None:
-    pair = Pair()
-    link = pair.sender.context.links.get(pair.peer)
-    link.features = tuple(one for one in link.features if one != Feature.FLEET_BUNDLES)
-    assert pair.send(*envelopes(1, 2, 3)) == [ENVELOPE] * 3
 
 
 def test_other_messages_do_not_overtake_a_bundle() -> None:

@@ -15,7 +15,6 @@ from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.status import GetAgents
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.node.leftovers import is_federation_file, is_federation_record
 from mesh.protocol.parsing import Shared
 from tests.support.lenders import ask, pool, tell
@@ -61,16 +60,6 @@ def test_the_pools_that_the_leader_lends_to_the_fleet(
 def test_a_lender_that_blocks_a_member_is_told_how_to_serve_the_fleet(fleet: SharedFleet) -> None:
     fleet.configure(fleet.one, pool(), blocked=(fleet.other,))
     assert any("lend indexer --add @fleet" in one for one in ask(fleet.sim, fleet.one, GetStatus())["warnings"])
-
-
-def test_no_task_waits_for_an_older_lender(fleet: SharedFleet) -> None:
-    sim = fleet.sim
-    fleet.configure(fleet.one)
-    link = sim.node(fleet.leader).context.links.get(sim[fleet.one].peer)
-    link.features = tuple(one for one in link.features if one != Feature.SHARED_TASKS)
-    fleet.host(fleet.leader).borrower.direct.lenders.discard(link.peer)
-    sim.world.run(3 * SECOND)
-    assert "zenmesh 0.9 or newer" in fleet.refused(TaskSubmit(type="indexer", swarm=fleet.one)).message
 
 
 def test_usage_is_charged_to_the_fleet_also_at_its_leader(fleet: SharedFleet) -> None:

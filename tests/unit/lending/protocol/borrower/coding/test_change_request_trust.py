@@ -19,7 +19,7 @@ from lending.protocol.directory.coding.asking import AskProject
 from lending.protocol.messages.request_messages import ReportedReview, RequestReport
 from lending.protocol.messages.task_messages import Proposal, ReviewDecision, ReviewState
 from tests.support.borrower import ask, refused, says, show, submit
-from tests.unit.lending.protocol.borrower.coding.test_change_requests import API, TEXT, Scene
+from tests.unit.lending.protocol.borrower.coding.test_change_requests import API, Scene
 from tests.unit.lending.protocol.directory.test_requesting import Turn
 from wire.time import SECOND
 from wire.types import MessageType
@@ -107,23 +107,6 @@ def test_owner_can_neither_swap_a_diff_nor_add_events_without_end():
         report(version, version % 4 == 1)
     events = ask(scene.sim, "alpha", TaskEvents(task=scene.id, typed=True))["events"]
     assert [one["state"] for one in events if one["kind"] == "review"] == ["waiting", "sent_back", "waiting"]
-
-
-def test_older_node_that_takes_over_a_request_starts_the_revisions():
-    scene = Scene()
-    scene.make_old("alpha", seen_by="beta")
-    scene.decide(SendReviewBack, comment="Call it code.")
-    assert show(scene.sim, {"id": scene.id})["next_turn"]
-
-
-def test_older_node_that_takes_over_a_request_receives_a_decision_without_a_report():
-    scene = Scene()
-    scene.agents.takes, scene.agents.fails = 5 * SECOND, lambda run: "the check failed"
-    scene.decide(SendReviewBack, comment="Call it code.")
-    scene.make_old("alpha", seen_by="beta")
-    scene.wait(10)
-    scene.decide(AcceptReview)
-    assert (scene.sent()["text"], scene.sent()["state"]) == (TEXT, "accepted")
 
 
 def test_decision_stays_in_the_inbox_if_it_arrives_during_a_turn():

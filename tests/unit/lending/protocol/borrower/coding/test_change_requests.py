@@ -25,7 +25,6 @@ from lending.protocol.lender.project import drafts
 from lending.protocol.messages.request_messages import ReportedReview, RequestCancel, RequestReport
 from lending.protocol.messages.task_messages import Proposal, ReviewDecision, ReviewState
 from mesh.protocol.events import Notice
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from tests.support.borrower import ask, overhear, refused, restart, says, show, sim_of
 from tests.support.commands import serving_sim
@@ -83,10 +82,6 @@ class Scene:
     def reconnect(self, name="alpha"):
         self.sim.world.start(self.sim[name])
         self.wait(15)
-
-    def make_old(self, name, seen_by):
-        link = self.sim[seen_by].machine.context.links.get(self.sim[name].peer)
-        link.features = frozenset(link.features) - {Feature.REQUESTS}
 
 
 def test_owner_revises_and_accepts_while_the_requester_is_offline_and_it_pays_once():
@@ -251,15 +246,6 @@ def test_follow_ups_start_from_the_accepted_changes_of_their_own_conversation():
 
 
 @pytest.mark.long
-def test_older_owner_is_named_as_the_reason_for_what_does_not_work():
-    scene = Scene()
-    scene.make_old("beta", seen_by="alpha")
-    assert "0.8" in refused(scene.sim, "alpha", TaskStop(task=scene.id)).message
-    scene.decide(AcceptReview)
-    assert show(scene.sim, {"id": scene.request("Add tax.")})["warning_codes"] == ["lender_warning"]
-
-
-@pytest.mark.long
 def test_other_members_can_neither_cancel_nor_bill_a_request():
     scene = Scene("gamma")
     sim, cancel = scene.sim, RequestCancel(scene.id, (scene.id,))
@@ -275,7 +261,7 @@ def test_other_members_can_neither_cancel_nor_bill_a_request():
 @pytest.mark.parametrize(
     ("state", "how"),
     [
-        *(("accepted", how) for how in ("say", "continue", "unaware", "old owner")),
+        *(("accepted", how) for how in ("say", "continue", "unaware")),
         *(("rejected", "say"), ("rejected", "unaware"), ("cancelled", "say"), ("cancelled", "unaware")),
     ],
 )
@@ -291,8 +277,6 @@ def test_message_after_a_final_state_starts_a_new_request(state, how):
     if how == "unaware" and state != "cancelled":
         sim.world.crash(sim["beta"])
         scene.reconnect()
-    if how == "old owner":
-        scene.make_old("beta", seen_by="alpha")
     message = (
         TaskSubmit(continues=first, data=b"And tax.") if how == "continue" else TaskSay(task=first, text="And tax.")
     )
@@ -301,10 +285,7 @@ def test_message_after_a_final_state_starts_a_new_request(state, how):
     before, order = (run.order for run in scene.agents.runs)
     assert [one.review for one in order.builds_on] == [review] * (state == "accepted")
     assert (order.files, order.changes, order.conversation != before.conversation) == (None, None, True)
-    assert (order.state is not None, f"was {state}" in str(order.input)) == (
-        how != "old owner",
-        how != "old owner" and state != "cancelled",
-    )
+    assert (order.state is not None, f"was {state}" in str(order.input)) == (True, state != "cancelled")
     assert scene.agreed("state", "usd", "in_inbox") == (state, 0.1, how == "unaware" and state != "cancelled")
     ask(sim, "alpha", DismissConversation(conversation=first))
     scene.id = task["id"]

@@ -35,7 +35,6 @@ from lending.protocol.lender.runs import Runs
 from lending.protocol.messages.task_messages import ReviewAck, ReviewDecision, ReviewState, TaskOrder
 from mesh.protocol.commands import GetStatus, Leave
 from mesh.protocol.events import Command, Notice
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from tests.support.borrower import ask, pool, refused, restart, says, show, sim_of, submit, wait
 from tests.support.outcomes import ended_with, mentions
@@ -184,15 +183,6 @@ def test_the_lender_refuses_files_whatever_the_borrower_has_checked(world):
     assert not agents.runs
 
 
-def test_an_older_node_is_offered_no_such_agent(sim):
-    beta = sim["beta"].machine.context
-    link = beta.links.get(sim["alpha"].peer)
-    link.features = frozenset(link.features) - {Feature.REVIEWS}
-    submit(sim, wait_s=30)
-    sim.world.run(3 * SECOND)
-    assert [offer["type"] for offer in ask(sim, "alpha", GetAgents())["offers"]] == ["indexer"]
-
-
 @pytest.mark.long
 def test_two_projects_of_one_type_need_a_name_and_the_work_stays_there():
     sim, agents = sim_of({"beta": (MAINTAINER,), "gamma": (MAINTAINER,)})
@@ -280,7 +270,7 @@ def test_a_later_turn_replaces_the_review_and_never_changes_it(world):
     assert (decided(sim, task)["id"], wait(sim, later)["state"]) == (turn["id"], "DONE")
 
 
-def like_an_older_borrower(sim):
+def allow_no_revisions(sim):
     """Allow the lender no revisions, so that the borrower submits each comment as a turn."""
     change_orders(sim, revisions=0)
 
@@ -288,7 +278,7 @@ def like_an_older_borrower(sim):
 @pytest.mark.long
 def test_withdrawn_change_cannot_be_accepted(world):
     sim, agents = world
-    like_an_older_borrower(sim)
+    allow_no_revisions(sim)
     task = request(sim)
     later = submit(sim, after=(task["id"],))
     agents.workspaces["beta"].reverts = True
@@ -297,11 +287,11 @@ def test_withdrawn_change_cannot_be_accepted(world):
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("is_old", [False, True])
-def test_requested_revisions_stay_within_the_borrowers_limits(world, is_old):
+@pytest.mark.parametrize("by_turns", [False, True])
+def test_requested_revisions_stay_within_the_borrowers_limits(world, by_turns):
     sim, agents = world
-    if is_old:
-        like_an_older_borrower(sim)
+    if by_turns:
+        allow_no_revisions(sim)
 
     def spend(run):
         usage = RunUsage(run=run.order.run, input_tokens=9, output_tokens=1, priced_tokens=10, micro_usd=600_000)
@@ -314,7 +304,7 @@ def test_requested_revisions_stay_within_the_borrowers_limits(world, is_old):
     review = send_back(sim)
     assert [(run.order.max_micro_usd, run.order.calls) for run in agents.runs] == [(10**6, True), (400_000, False)]
     assert review["cost"]["usd"] == 1.2
-    if not is_old:
+    if not by_turns:
         assert "spent the budget" in refused(sim, "beta", SendReviewBack(review=review["id"], comment="more")).message
         return
     assert send_back(sim) is None
@@ -324,7 +314,7 @@ def test_requested_revisions_stay_within_the_borrowers_limits(world, is_old):
 
 def test_a_comment_that_comes_too_late_for_the_borrowers_own_turn_gets_no_new_rights(world):
     sim, agents = world
-    like_an_older_borrower(sim)
+    allow_no_revisions(sim)
     task = request(sim, memory_prefix="notes/")
     agents.takes = SECOND // 2  # so short that the agent reads messages only at its start
     ask(sim, "alpha", TaskSay(task=task["id"], text="one more thing"))
@@ -471,20 +461,6 @@ def test_a_task_builds_only_on_changes_of_its_project(other, builds):
     first, review = request(sim), accept(sim)
     assert submit(sim, type="docs", after=(first["id"],), wait_s=30)["warnings"] == []
     assert built_on(agents) == [review] * builds
-
-
-@pytest.mark.long
-def test_an_older_lender_gets_no_task_that_builds_on_a_change(world):
-    sim, agents = world
-    sim.world.run(3 * SECOND)  # a task that is submitted before all offers have arrived is checked again
-    first = request(sim)
-    accept(sim)
-    link = sim["alpha"].machine.context.links.get(sim["beta"].peer)
-    link.features = frozenset(link.features) - {Feature.BUILDS_ON}
-    second = request(sim, after=(first["id"],))
-    assert (second["state"], len(agents.runs)) == ("QUEUED", 1)
-    assert "requires zenmesh 0.5 or newer at beta" in second["reason"]
-    assert submit(sim, after=(first["id"],), wait_s=30)["state"] == "DONE"
 
 
 def test_a_review_says_when_its_base_has_moved(sim):

@@ -10,8 +10,7 @@ from lending.protocol.borrower.coding.standby import TaskStandby
 from lending.protocol.commands.task_commands import Drain
 from lending.protocol.effects.agent_io import Pool, StartStandby
 from lending.protocol.messages.task_messages import StandbyRequest
-from mesh.protocol.features import Feature
-from tests.support.lenders import Tap, ask, coder, ended, forge, forget_feature, lenders, pool, start_at, submit
+from tests.support.lenders import Tap, ask, coder, ended, forge, lenders, pool, start_at, submit
 from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host
 from wire.time import SECOND
@@ -76,8 +75,8 @@ def test_only_a_lender_that_the_turn_may_go_to_is_asked() -> None:
     for fields in ({"swarms": ("gamma",)}, {"swarms": ("nobody",)}, {"budget": 1}, {"model": "large"}):
         assert standby(sim, **fields) is None, fields
     assert standby(sim, model="small") == "beta"
-    forget_feature(sim, "beta", Feature.STANDBY)
-    assert (standby(sim), started) == (None, ["beta"])
+    sim.world.run(SECOND)
+    assert started == ["beta"]
 
 
 @pytest.mark.long

@@ -26,7 +26,6 @@ from lending.protocol.common.task_events import Plan, encode
 from lending.protocol.effects.agent_io import Pool, Reply, RunEnded, RunOutput
 from lending.protocol.messages.task_messages import MAX_REMARKS, MAX_WAITING_S, Choices, Remark, TaskSteer
 from lending.protocol.migration.messages import MoveAnswer, MoveRequest
-from mesh.protocol.features import Feature
 from tests.support.borrower import refused
 from tests.support.lenders import (
     Row,
@@ -35,7 +34,6 @@ from tests.support.lenders import (
     coder,
     ended,
     forge,
-    forget_feature,
     lenders,
     needed,
     pool,
@@ -216,7 +214,8 @@ def test_a_message_that_no_agent_could_accept_is_rejected() -> None:
     for _ in range(2):
         ask(sim, "alpha", pictures)
     assert "25 attachments" in refused(sim, "alpha", pictures).message
-    forget_feature(sim, "beta", Feature.STEERING)
+    sim, _ = lenders(beta=pool())
+    task = start_at(sim, "beta", **REPO)
     assert failed_with(
         refused(sim, "alpha", TaskSay(task=task["id"], text="hello")),
         FailureKind.REJECTED,
@@ -419,13 +418,6 @@ def test_a_choice_that_nobody_offers_is_rejected_immediately(lent: Pool, choice:
     sim, _ = lenders(beta=lent)
     sim.world.run(SECOND)
     assert refused(sim, "alpha", TaskSubmit(type="indexer", **choice)).message == f"the indexer agent of beta {why}"
-
-
-def test_an_old_lender_gets_no_task_with_a_choice() -> None:
-    sim, _ = lenders(beta=coder())
-    sim.world.run(SECOND)
-    forget_feature(sim, "beta", Feature.STEERING)
-    assert "beta requires zenmesh 0.4" in refused(sim, "alpha", TaskSubmit(type="indexer", plan=True)).message
 
 
 @pytest.mark.long

@@ -27,10 +27,9 @@ from lending.protocol.messages.task_messages import MAX_BOOKINGS
 from mesh.api import routes
 from mesh.protocol.commands import FailureKind, Leave
 from mesh.protocol.config import VotingPolicy
-from mesh.protocol.features import Feature
 from tests.support.borrower import ask, pool, refused, running, show, sim_of, submit, wait
 from tests.support.governed import propose, result
-from tests.support.lenders import Row, coder, forget_feature, restart, shown, tell
+from tests.support.lenders import Row, coder, restart, shown, tell
 from tests.support.outcomes import failed_with, mentions, raises
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
@@ -301,8 +300,6 @@ def test_out_of_range_requests_are_refused_with_a_reason() -> None:
     for _ in range(MAX_BOOKINGS):
         book(sim, 60, within_s=24 * HOUR_S)
     assert "reached the limit" in refused(sim, "alpha", order(sim, 48 * HOUR_S)).message
-    forget_feature(sim, "beta", Feature.BOOKINGS)
-    assert "bookings require zenmesh 0.5" in refused(sim, "alpha", order(sim, 60)).message
 
 
 @pytest.mark.long

@@ -15,11 +15,10 @@ from lending.protocol.effects.agent_io import Awaited, StepQuestion, StepResult,
 from lending.protocol.messages.step_messages import StepAnswer, StepRequest
 from lending.protocol.messages.task_messages import TaskCancel, TaskResult
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox, pack
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import overhear, pool, refused, restart, running, says, show, sim_of, submit, wait
-from tests.support.lenders import ask, forget_feature
+from tests.support.lenders import ask
 from wire import cbor
 from wire.time import SECOND
 from wire.types import Channel, MessageType
@@ -239,19 +238,14 @@ def test_a_backup_inherits_a_question_and_its_suspended_task() -> None:
     assert ask(sim, SPARE, TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_task_does_not_fail_because_its_abandoned_run_was_cancelled(world, monkeypatch, is_old) -> None:
+def test_a_task_does_not_fail_because_its_abandoned_run_was_cancelled(world, monkeypatch) -> None:
     sim, agents = world
     task, run = running(sim, agents, swarms=("beta",))
     tasks = sim["alpha"].machine.services.find(Tasks)
     monkeypatch.setattr(tasks.dispatcher, "dispatch", lambda now, out: None)  # as if the queue were long
     tasks.give_up(tasks._store.active(task["id"]), "the lender stopped responding", sim.world.now, Outbox())
-    if is_old:
-        forget_feature(sim, "beta", Feature.STEPS)
-        says(sim, "beta", MessageType.TASK_RESULT, TaskResult(run, None, "the run was stopped"))
-    else:
-        results = overhear(sim, MessageType.TASK_RESULT)
-        sim.world.hear(sim["beta"], sim["alpha"], Channel.MESH, pack(MessageType.TASK_CANCEL, TaskCancel(run=run)))
-        sim.world.run(10 * SECOND)
-        assert cbor.decode_as(results[0], TaskResult).error_code == "cancelled"
+    results = overhear(sim, MessageType.TASK_RESULT)
+    sim.world.hear(sim["beta"], sim["alpha"], Channel.MESH, pack(MessageType.TASK_CANCEL, TaskCancel(run=run)))
+    sim.world.run(10 * SECOND)
+    assert cbor.decode_as(results[0], TaskResult).error_code == "cancelled"
     assert show(sim, task)["state"] == "QUEUED"

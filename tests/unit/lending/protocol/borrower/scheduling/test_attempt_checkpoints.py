@@ -38,7 +38,6 @@ from lending.protocol.lender.conversations import Conversations
 from lending.protocol.messages.task_messages import Checkpoint, LeaseRenew, TaskOrder, TaskProgress, TaskResult
 from lending.protocol.migration.source import Moves
 from lending.protocol.transfers.service import Transfers
-from mesh.protocol.features import Feature
 from tests.support.borrower import batch, name_of, refused
 from tests.support.lenders import (
     Row,
@@ -47,7 +46,6 @@ from tests.support.lenders import (
     coder,
     ended,
     forge,
-    forget_feature,
     lenders,
     pool,
     restart,
@@ -304,12 +302,10 @@ def test_the_next_turn_follows_a_held_lease() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("unfit", ["another preset", "an old node", "a plain program"])
+@pytest.mark.parametrize("unfit", ["another preset", "a plain program"])
 def test_only_the_same_coding_agent_can_resume(unfit: str) -> None:
-    gamma = {"another preset": coder(preset="codex"), "an old node": coder(), "a plain program": pool()}[unfit]
+    gamma = {"another preset": coder(preset="codex"), "a plain program": pool()}[unfit]
     sim, agents, task = in_a_turn(gamma=gamma)
-    if unfit == "an old node":
-        forget_feature(sim, "gamma", Feature.CHECKPOINTS)
     sim.world.crash(sim["beta"])
     sim.world.run(20 * SECOND)
     assert (shown(sim, task)["state"], len(agents.runs)) == ("QUEUED", 1)
@@ -472,30 +468,16 @@ def test_program_that_runs_no_commands_ignores_the_tasks_project_needs() -> None
 
 
 @pytest.mark.long
-def test_commands_go_only_to_nodes_that_support_them() -> None:
-    sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
-    forget_feature(sim, "beta", Feature.PROJECT_COMMANDS)
-    assert submit(sim, check="make test", **REPO)["swarm"] == "gamma"
-    only_beta = TaskSubmit(type="indexer", check="make test", swarm="beta", **REPO)
-    assert failed_with(refused(sim, "alpha", only_beta), FailureKind.REJECTED, "zenmesh 0.4", "at beta")
-    assert [run.host for run in agents.runs] == ["gamma"]
-
-
-@pytest.mark.long
-def test_services_go_only_to_nodes_that_support_them() -> None:
-    sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
-    forget_feature(sim, "beta", Feature.SERVICES)
+def test_services_reach_the_lender_and_need_unique_names() -> None:
+    sim, agents = lenders(beta=coder())
     services = (ServiceSetting("db", "redis-server", "redis-cli ping"),)
-    assert submit(sim, services=services, **REPO)["swarm"] == "gamma"
+    assert submit(sim, services=services, **REPO)["swarm"] == "beta"
     assert agents.runs[0].order.project == Project(services=(Service("db", "redis-server", "redis-cli ping"),))
-    only_beta = TaskSubmit(type="indexer", services=services, swarm="beta", **REPO)
-    assert failed_with(refused(sim, "alpha", only_beta), FailureKind.REJECTED, "zenmesh 0.5", "at beta")
     assert failed_with(
         refused(sim, "alpha", TaskSubmit(type="indexer", services=services * 2, **REPO)),
         FailureKind.USAGE,
         "names must be unique",
     )
-    assert submit(sim, check="make test", **REPO)["swarm"] == "beta"
 
 
 @pytest.mark.long
@@ -508,9 +490,6 @@ def test_a_task_asks_each_lender_once_for_what_its_project_needs() -> None:
     agents.ends = lambda run: unfit
     assert "it lacks uv" in ended(sim, submit(sim, tools=("uv",), **REPO))["error"]
     assert sorted(run.host for run in agents.runs) == ["beta", "beta", "gamma", "gamma"]
-    forget_feature(sim, "beta", Feature.PROJECT_NEEDS)
-    for new in ({"trial": True}, {"env": ("A=b",)}):
-        assert "0.6" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", **new, **REPO)).message
 
 
 @pytest.mark.long
@@ -526,8 +505,6 @@ def test_an_image_goes_only_to_lenders_that_allow_it() -> None:
         FailureKind.REJECTED,
         "`zenmesh lend indexer --allow-image ghcr.io/acme/dev`",
     )
-    forget_feature(sim, "beta", Feature.ROOT_IMAGES)
-    assert failed_with(refused(sim, "alpha", only_beta), FailureKind.REJECTED, "beta requires zenmesh 0.5")
 
 
 @pytest.mark.long

@@ -8,13 +8,11 @@ from lending.protocol.commands.plan_commands import CancelPlan, PlanStep, RunPla
 from lending.protocol.commands.task_commands import Drain, TaskOptions, TaskRemove, TaskSay, TaskStop, TaskSubmit
 from lending.protocol.costs.spending import micro_usd
 from lending.protocol.effects.agent_io import RunUsage
-from mesh.protocol.features import Feature
 from tests.support.borrower import refused
 from tests.support.lenders import (
     ask,
     coder,
     ended,
-    forget_feature,
     lenders,
     pool,
     restart,
@@ -142,19 +140,6 @@ def test_run_that_exhausts_its_allowance_while_disconnected_is_restarted():
     sim.world.heal()
     done = ended(sim, task)
     assert (done["state"], done["warnings"], agents.runs[1].order.max_tokens) == ("DONE", [], 500)
-
-
-@pytest.mark.long
-def test_old_lender_reserves_the_whole_limit_so_the_task_waits_for_it():
-    sim, agents = two_lenders()
-    forget_feature(sim, "beta", Feature.ALLOWANCES)
-    task = start_at(sim, "beta", max_tokens=1000)
-    assert agents.runs[0].order.allowed.tokens is None
-    cut_off(sim, "beta")
-    sim.world.run(100 * SECOND)
-    assert "reserved until beta reports" in shown(sim, task)["reason"]
-    sim.world.run(120 * SECOND)
-    assert (shown(sim, task)["state"], len(agents.runs)) == ("FAILED", 1)
 
 
 @pytest.mark.long
@@ -338,3 +323,14 @@ def test_a_draft_counts_toward_the_cost_of_a_plan_that_has_ended():
     ended(sim, draft)
     restart(sim, "alpha")
     assert ask(sim, "alpha", ShowPlan(name="p"))["usd"] == 0.25
+
+
+@pytest.mark.long
+def test_a_task_waits_for_a_lender_that_has_reserved_its_whole_limit():
+    sim, agents = two_lenders()
+    task = start_at(sim, "beta", max_tokens=1)
+    cut_off(sim, "beta")
+    sim.world.run(100 * SECOND)
+    assert "reserved until beta reports" in shown(sim, task)["reason"]
+    sim.world.run(120 * SECOND)
+    assert (shown(sim, task)["error_code"], len(agents.runs)) == ("limit_reserved", 1)

@@ -6,13 +6,11 @@ import pytest
 
 from lending.protocol.borrower.api import submission
 from lending.protocol.borrower.api.reruns import TaskRetry
-from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.scheduling import delays
 from lending.protocol.commands.task_commands import TaskList, TaskStop, TaskSubmit
-from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, batch, pool, refused, show, sim_of, submit, wait
-from tests.support.lenders import forget_feature, pass_days
+from tests.support.lenders import pass_days
 from tests.support.shared_fleet import shared_fleet
 from wire.time import SECOND
 
@@ -100,15 +98,10 @@ def test_a_shared_task_keeps_its_start_time_through_a_failover() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_old", [False, True])
-def test_only_a_backup_that_knows_delays_inherits_a_delayed_task(is_old: bool) -> None:
+def test_a_backup_inherits_a_delayed_task() -> None:
     sim, agents = backed()
-    if is_old:
-        forget_feature(sim, SPARE, Feature.REPLAY)
-        assert refused(sim, "alpha", TaskSubmit(type="indexer", delay_s=1)).message.code == "node_too_old"
-        sim.node("alpha").services.find(TaskStore).older_successor = str  # as if the backup had been offline
     task = submit(sim, delay_s=DAY_S)
     sim.world.run(5 * SECOND)
     take_over(sim)
     inherited = [row["starts_ms"] for row in ask(sim, SPARE, TaskList())["tasks"]]
-    assert (inherited, agents.runs) == ([] if is_old else [task["starts_ms"]], [])
+    assert (inherited, agents.runs) == ([task["starts_ms"]], [])

@@ -8,8 +8,7 @@ import pytest
 
 from lending.protocol.commands.task_commands import TaskStop
 from lending.protocol.effects.agent_io import AgentReady, RunEnded, RunSaved
-from mesh.protocol.features import Feature
-from tests.support.lenders import Row, ask, ended, forget_feature, lenders, needed, pool, restart, start_at, tell
+from tests.support.lenders import Row, ask, ended, lenders, needed, pool, restart, start_at, tell
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -50,11 +49,9 @@ def test_the_same_lender_learns_that_its_own_copy_is_newer() -> None:
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("why", ["an older lender", "another version", "a private pool", "an error"])
+@pytest.mark.parametrize("why", ["another version", "a private pool", "an error"])
 def test_the_next_attempt_starts_from_scratch(why: str) -> None:
     sim, agents, task = after_two_saves({"move_to": ("gamma",)} if why == "a private pool" else None, retries=1)
-    if why == "an older lender":
-        forget_feature(sim, "gamma", Feature.SAVED_PROGRESS)
     if why == "another version":
         tell(sim, "gamma", AgentReady(agent="indexer-1", type="indexer", version="another"))
     if why == "an error":
@@ -87,13 +84,3 @@ def test_a_cancelled_task_keeps_no_progress() -> None:
     sim, _, task = after_two_saves()
     ask(sim, "alpha", TaskStop(task=task["id"]))
     assert NEWER not in needed(sim, "alpha")
-
-
-@pytest.mark.long
-def test_older_borrower_gets_no_saved_progress() -> None:
-    sim, agents = lenders(beta=pool())
-    link = sim.node("beta").context.links.get(sim["alpha"].peer)
-    link.features = tuple(one for one in link.features if one != Feature.SAVED_PROGRESS)
-    start_at(sim, "beta")
-    save(sim, agents, NEWER)
-    assert (agents.runs[0].order.saves_meanwhile, NEWER in needed(sim, "alpha")) == (False, False)

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from lending.protocol.effects.agent_io import AgentReady, Mode, RunSaved
-from mesh.protocol.features import Feature
-from tests.support.lenders import ended, forget_feature, lenders, pool, restart, start_at, submit, tell
+from tests.support.lenders import ended, lenders, pool, restart, start_at, submit, tell
 from wire.time import SECOND
 
 STATE, FAILED, PROGRESS = b"s" * 32, b"f" * 32, b"p" * 32
@@ -28,12 +27,10 @@ def test_the_next_turn_leaves_a_dead_lender_also_after_a_restart_of_the_borrower
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("why", ["a private pool", "a plain program", "an older lender"])
+@pytest.mark.parametrize("why", ["a private pool", "a plain program"])
 def test_the_next_turn_waits_instead_of_starting_empty(why):
     settings = {"a private pool": {"move_to": ("gamma",)}, "a plain program": {"mode": Mode.ONCE}}
-    sim, agents, first = after_first_turn(**settings.get(why, {}))
-    if why == "an older lender":
-        forget_feature(sim, "gamma", Feature.SAVED_STATE)
+    sim, agents, first = after_first_turn(**settings[why])
     sim.world.stop(sim["beta"])
     second = submit(sim, continues=first["id"])
     sim.world.run(100 * SECOND)

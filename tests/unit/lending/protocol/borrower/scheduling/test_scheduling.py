@@ -12,21 +12,18 @@ from lending.protocol.commands.task_commands import (
     GetLeases,
     ReleaseAgent,
     RequestAgents,
-    TaskGetOutput,
     TaskList,
     TaskSubmit,
     TaskWaitMany,
 )
 from lending.protocol.messages.task_messages import LeaseRequest
-from mesh.protocol.core import pacing
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command
 from mesh.protocol.trace import TraceKind
 from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, sim_of, submit, wait
-from tests.support.outcomes import ended_with, failed_with, mentions, warns
+from tests.support.outcomes import ended_with, mentions
 from tests.support.small_swarms import SimFederation
 from wire import cbor
-from wire.errors import FailureKind
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh.client.submission import new_key
@@ -284,42 +281,6 @@ def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
     assert ("exceed the budget" in task["reason"], agents.runs) == (True, [])
     ask(sim, "alpha", ReleaseAgent(lease=held["lease"]))
     assert ended_with(wait(sim, task), "lease_ended")
-
-
-@pytest.mark.long
-def test_old_lender_gets_no_new_features_and_causes_a_warning() -> None:
-    sim, _ = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
-    sim.world.run(5 * SECOND)
-    link = sim.node("alpha").context.links.get(sim["beta"].peer)
-    link.features = frozenset()
-    assert [submit(sim, wait_s=30, **new)["swarm"] for new in ({}, {"max_tokens": 9}, {"data": b""})] == [
-        *("beta", "gamma", "gamma")
-    ]
-    assert submit(sim, wait_s=30, max_usd=1)["swarm"] == "gamma"
-    assert failed_with(
-        refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")),
-        FailureKind.REJECTED,
-        "0.3",
-        "at beta",
-    )
-    assert warns(submit(sim, swarm="beta"), "lender_too_old", "beta", "--to")
-    assert submit(sim, swarm="gamma")["warnings"] == []
-    for swarm, old in (("beta", True), ("gamma", False)):
-        output = ask(sim, "alpha", TaskGetOutput(task=submit(sim, swarm=swarm, wait_s=30)["id"]))
-        assert mentions(str(output["warnings"]), "exact output", "zenmesh 0.3") == old
-        assert ("to report deleted files" in str(submit(sim, swarm=swarm, files="ab" * 32)["warnings"])) == old
-
-
-@pytest.mark.long
-def test_batch_is_throttled_to_an_old_lenders_rate(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pacing, "BURST", 0)
-    sim, agents = sim_of({"beta": (pool(count=16),)})
-    sim.node("alpha").context.links.get(sim["beta"].peer).features = frozenset()
-    agents.takes, acks, began = 1, overhear(sim, MessageType.TASK_ACK), sim.world.now
-    done = [wait(sim, row) for row in ask(sim, "alpha", batch(200))["tasks"]]
-    assert {(row["state"], row["attempt"]) for row in done} == {("DONE", 1)}
-    sim.world.run_until(lambda: len(acks) >= 200)
-    assert sim.world.now - began > 2 * 200 * SECOND / 500  # a TASK and an ACK for each
 
 
 def test_client_generated_key_is_the_task_id_and_is_idempotent() -> None:

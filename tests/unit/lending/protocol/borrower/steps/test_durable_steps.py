@@ -24,10 +24,9 @@ from lending.protocol.effects.agent_io import (
 )
 from lending.protocol.messages.step_messages import StepRequest
 from mesh.protocol.events import Notice
-from mesh.protocol.features import Feature
 from tests.support.backed import DECOY, SPARE, backed, copy_of, has_decoy, take_over
 from tests.support.borrower import ask, name_of, pool, running, says, show, sim_of, submit, wait
-from tests.support.lenders import Tap, forget_feature, tell
+from tests.support.lenders import Tap, tell
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
@@ -185,27 +184,6 @@ def test_a_burst_of_large_results_is_sent_a_few_at_a_time(worker: Worker) -> Non
     worker.answer(calls[0])
     assert len(tap.to("alpha", MessageType.STEP, StepRequest)) < 10
     assert [worker.answer(call).error for call in calls] == [""] * 10
-
-
-def test_an_old_borrower_causes_an_immediate_error(worker: Worker) -> None:
-    link = worker.sim.node("beta").context.links.get(worker.sim["alpha"].peer)
-    link.features = frozenset(link.features) - {Feature.STEPS}
-    call = worker.send("a")
-    worker.sim.world.run(SECOND // 100)
-    assert "zenmesh 0.9 or newer" in worker.answers[call].error
-
-
-@pytest.mark.long
-def test_a_task_with_steps_avoids_old_lenders(worker: Worker) -> None:
-    sim = worker.sim
-    worker.put("a", b"1")
-    link = sim.node("beta").context.links.get(sim["gamma"].peer)
-    link.features = frozenset(link.features) - {Feature.STEPS}
-    assert "steps" in str(sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND))
-    forget_feature(sim, "gamma", Feature.STEPS)
-    sim.world.crash(sim["beta"])
-    sim.world.run(60 * SECOND)
-    assert (show(sim, worker.task)["state"], len(worker.agents.runs)) == ("QUEUED", 1)
 
 
 @pytest.mark.long
@@ -367,36 +345,13 @@ def test_a_suspended_callers_deadline_limits_its_subtask_after_the_answer() -> N
 
 # older lenders
 
-NO_STEP = "AttributeError: 'Task' object has no attribute 'step'"  # what a worker of 0.8 reports
 
-
-def test_a_first_step_at_an_old_lender_uses_no_retry() -> None:
-    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
-    forget_feature(sim, "beta", Feature.STEPS)
-    agents.fails = lambda run: NO_STEP if run.host == "beta" else ""
-    assert (wait(sim, submit(sim, retries=0))["state"], [run.host for run in agents.runs]) == (
-        "DONE",
-        ["beta", "gamma"],
-    )
-    failed = wait(sim, submit(sim, swarms=("beta",)))
-    assert (failed["error_code"], "zenmesh 0.9 or newer" in failed["error"]) == ("pool_unfit", True)
-    agents.fails = lambda run: NO_STEP
-    assert wait(sim, submit(sim, swarms=("gamma",), retries=0))["error_code"] == "run_failed"
-
-
-def test_a_run_that_fails_after_moving_to_an_old_lender_waits_for_a_newer_one() -> None:
+def test_a_moved_run_continues_its_attempt_in_the_tree() -> None:
     sim, agents = sim_of({"beta": (pool(mode=Mode.LINES),), "gamma": (pool(mode=Mode.LINES, cost_milli=1),)})
-    agents.fails = lambda run: NO_STEP if run.host == "gamma" else ""
     task, _ = running(sim, agents, 10, retries=0)
-    forget_feature(sim, "gamma", Feature.STEPS)
     sim.world.run(SECOND)
     moved = sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND)
     sim.world.run(SECOND)
     assert show(sim, task)["attempts"][0]["cause_code"] == "moved", moved
     entries = ask(sim, "alpha", ShowTree(task=task["id"]))["entries"]
     assert [one["name"] for one in entries if one["kind"] == "attempt"] == ["attempt 1", "attempt 1 (continued)"]
-    sim.world.crash(sim["beta"])
-    sim.world.run(20 * SECOND)
-    assert (show(sim, task)["state"], [run.host for run in agents.runs]) == ("QUEUED", ["beta", "gamma"])
-    sim.world.start(sim["beta"])
-    assert (wait(sim, task)["state"], agents.runs[-1].host) == ("DONE", "beta")

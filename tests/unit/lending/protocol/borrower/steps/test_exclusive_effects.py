@@ -9,10 +9,9 @@ from lending.protocol.commands.task_commands import MoveAgent, TaskStop
 from lending.protocol.effects.agent_io import Mode
 from lending.protocol.messages.task_messages import EffectRequest, TaskResult
 from mesh.protocol.effects import Send
-from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, name_of, pool, says, show, sim_of, submit, wait
-from tests.support.lenders import Row, forget_feature
+from tests.support.lenders import Row
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.frame import code_of
@@ -71,17 +70,13 @@ def test_retry_acts_only_after_a_reconnected_lender_has_stopped_its_agent() -> N
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("is_old", [False, True])
-def test_restarted_lender_frees_the_grant(is_old: bool) -> None:
-    sim, agents, task = paying(1000, polls=not is_old)
+@pytest.mark.parametrize("polls", [True, False])
+def test_restarted_lender_frees_the_grant(polls: bool) -> None:
+    sim, agents, task = paying(1000, polls=polls)
     isolate_beta(sim, agents)
     sim.restart("beta")
     sim.world.heal()
     sim.world.run_until(lambda: sim.node("alpha").context.links.established == 2)
-    if is_old:
-        forget_feature(sim, "beta", Feature.EXCLUSIVE_EFFECTS)
-        sim.world.run(10 * SECOND)
-        assert not agents.runs[1].granted, "an older lender may report a run as lost before its agent has stopped"
     assert (wait(sim, task)["state"], charged_at(agents)) == ("DONE", ["gamma"])
 
 
@@ -161,14 +156,6 @@ def test_another_lender_cannot_free_the_grant() -> None:
     for run in (first, second):
         says(sim, "gamma", MessageType.EFFECT, EffectRequest(run, "pay", 1, released=True))
     assert (wait(sim, task)["state"], charged_at(agents)) == ("DONE", ["beta"])
-
-
-def test_answer_of_an_older_borrower_is_not_trusted() -> None:
-    sim, agents, task = paying(1000)
-    link = sim.node("gamma").context.links.get(sim["alpha"].peer)
-    link.features = tuple(one for one in link.features if one != Feature.EXCLUSIVE_EFFECTS)
-    isolate_beta(sim, agents)
-    assert (wait(sim, task)["state"], agents.runs[1].granted) == ("FAILED", [("pay", False, "unconfirmed")])
 
 
 @pytest.mark.long

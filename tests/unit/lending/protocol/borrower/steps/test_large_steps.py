@@ -9,15 +9,13 @@ import pytest
 
 from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.commands.task_commands import MoveAgent
 from lending.protocol.effects.agent_io import EffectAsked, Mode, RunEnded, StepResult
 from lending.protocol.lender.step_transfers import DAMAGED, start_download, start_upload
 from lending.protocol.messages.large_steps import PARTS_MISSING
 from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
-from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, copy_of, take_over
-from tests.support.borrower import ask, name_of, pool, says, show, sim_of
-from tests.support.lenders import Tap, forget_feature, tell
+from tests.support.borrower import ask, name_of, pool, says, sim_of
+from tests.support.lenders import Tap, tell
 from tests.support.shared_fleet import SharedFleet, shared_fleet
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker, drop
 from wire.time import SECOND
@@ -49,11 +47,6 @@ class SharedWorker(Worker):
 def worker() -> Worker:
     """A task that is running at beta. gamma is more expensive, and gets the retry."""
     return Worker(*sim_of({"beta": (pool(mode=Mode.LINES),), "gamma": (pool(mode=Mode.LINES, cost_milli=1),)}))
-
-
-def make_old(sim, observer: str, node: str) -> None:
-    link = sim.node(observer).context.links.get(sim[node].peer)
-    link.features = frozenset(link.features) - {Feature.LARGE_STEPS}
 
 
 def parts_of(sim) -> list[str]:
@@ -163,37 +156,3 @@ def test_a_new_leader_has_the_stored_steps_and_completes_an_upload() -> None:
 
 
 # older nodes
-
-
-def test_an_old_borrower_is_named(worker: Worker) -> None:
-    make_old(worker.sim, "beta", "alpha")
-    assert "0.10 or newer: upgrade the borrower alpha" in worker.put("a", IMAGE).error
-    assert worker.put("a", b"1" * MIB).error == ""
-
-
-@pytest.mark.long
-def test_an_old_backup_is_named() -> None:
-    worker = Worker(*backed())
-    make_old(worker.sim, "alpha", SPARE)
-    assert f"upgrade the borrower's backup {worker.sim[SPARE].peer}" in worker.put("a", IMAGE).error
-
-
-@pytest.mark.long
-def test_an_old_leader_is_named() -> None:
-    worker = SharedWorker(fleet := shared_fleet())
-    make_old(fleet.sim, fleet.one, fleet.leader)
-    assert f"upgrade the voter {fleet.leader}" in worker.put("a", IMAGE).error
-
-
-@pytest.mark.long
-def test_a_task_with_a_large_step_avoids_old_lenders(worker: Worker) -> None:
-    sim = worker.sim
-    worker.put("a", IMAGE)
-    make_old(sim, "beta", "gamma")
-    assert "large-steps" in str(sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND))
-    make_old(sim, "alpha", "beta")
-    assert "upgrade the lender beta" in worker.answer(worker.send("a")).error
-    forget_feature(sim, "gamma", Feature.LARGE_STEPS)
-    sim.world.crash(sim["beta"])
-    sim.world.run(60 * SECOND)
-    assert (show(sim, worker.task)["state"], len(worker.agents.runs)) == ("QUEUED", 1)

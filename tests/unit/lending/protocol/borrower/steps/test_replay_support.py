@@ -11,12 +11,11 @@ from lending.protocol.borrower.api.reruns import TaskFind, TaskRetry
 from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.scheduling.cleanups import Cleanups
-from lending.protocol.commands.task_commands import CancelBatch, MoveAgent, TaskAnswer, TaskList, TaskStop
+from lending.protocol.commands.task_commands import CancelBatch, TaskAnswer, TaskList, TaskStop
 from lending.protocol.effects.agent_io import Awaited, EffectAsked, Mode, RunEnded, StepQuestion, SubtaskRequest
-from mesh.protocol.features import Feature
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, pool, refused, show, sim_of, wait
-from tests.support.lenders import forget_feature, tell
+from tests.support.lenders import tell
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MessageType
@@ -39,36 +38,21 @@ def end(worker: Worker, **fields) -> None:
     worker.sim.world.run(SECOND)
 
 
-def hide_feature(worker: Worker, peer: str) -> None:
-    link = worker.sim.node("beta").context.links.get(worker.sim[peer].peer)
-    link.features = frozenset(link.features) - {Feature.REPLAY}
-
-
 def newest(worker: Worker) -> dict:
     return ask(worker.sim, "alpha", TaskFind(key="order"))
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_worker_learns_whether_its_borrower_keeps_a_history(is_old: bool) -> None:
+def test_a_worker_learns_that_its_borrower_keeps_a_history() -> None:
     worker = start()
-    if is_old:
-        hide_feature(worker, "alpha")
-    assert worker.answer(worker.send(page_name(0))).history is not is_old
+    assert worker.answer(worker.send(page_name(0))).history
 
 
 @pytest.mark.long
-def test_a_task_with_a_history_avoids_older_lenders() -> None:
+def test_the_next_attempt_is_told_of_a_history() -> None:
     worker = start()
-    sim = worker.sim
     worker.put(page_name(0), b"{}")
-    hide_feature(worker, "gamma")
-    assert "replay" in str(sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND))
-    forget_feature(sim, "gamma", Feature.REPLAY)
-    sim.world.crash(sim["beta"])
-    sim.world.run(60 * SECOND)
-    assert (show(sim, worker.task)["state"], len(worker.agents.runs)) == ("QUEUED", 1)
-    sim.world.start(sim["beta"])
-    sim.world.run_until(lambda: len(worker.agents.runs) == 2)
+    worker.sim.world.crash(worker.sim["beta"])
+    worker.sim.world.run_until(lambda: len(worker.agents.runs) == 2)
     assert [run.order.has_history for run in worker.agents.runs] == [False, True]
 
 
@@ -83,14 +67,11 @@ def test_the_history_has_its_own_limit_and_is_not_shown(monkeypatch) -> None:
     assert [entry["name"] for entry in entries if entry["kind"] == "step"] == ["a"]
 
 
-@pytest.mark.parametrize(("is_old", "code"), [(False, "failed_permanently"), (True, "invalid_input")])
-def test_a_permanent_failure_is_not_retried(is_old: bool, code: str) -> None:
+def test_a_permanent_failure_is_not_retried() -> None:
     worker = start(retries=3)
-    if is_old:
-        hide_feature(worker, "alpha")
     end(worker, error="no such order", is_permanent=True)
     task = show(worker.sim, worker.task)
-    assert (task["state"], task["error_code"], len(worker.agents.runs)) == ("FAILED", code, 1)
+    assert (task["state"], task["error_code"], len(worker.agents.runs)) == ("FAILED", "failed_permanently", 1)
 
 
 def test_a_timer_is_invisible_survives_a_restart_and_resumes_its_task() -> None:
@@ -161,18 +142,14 @@ def test_a_cancelled_task_with_handlers_gets_one_cleanup_task(moment: str, monke
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_old", [False, True])
-def test_an_older_backup_prevents_a_new_history_and_inherits_no_cleanup_task(is_old: bool) -> None:
+def test_a_backup_inherits_a_cleanup_task() -> None:
     worker = Worker(*backed())
     worker.put(HAS_HANDLERS, b"null")
-    if is_old:
-        forget_feature(worker.sim, SPARE, Feature.REPLAY)
-    assert worker.answer(worker.send(page_name(0))).history is not is_old
     worker.cancel()
     assert cleanup_run(worker).cleanup
     take_over(worker.sim)
     states = [task["state"] for task in ask(worker.sim, SPARE, TaskList())["tasks"]]
-    assert (states.count("CANCELLED"), len(states)) == (1, 1 if is_old else 2)
+    assert (states.count("CANCELLED"), len(states)) == (1, 2)
 
 
 def test_the_retry_of_a_failed_cleanup_is_a_cleanup() -> None:

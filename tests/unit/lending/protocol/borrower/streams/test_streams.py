@@ -13,9 +13,7 @@ from lending.protocol.commands.task_commands import TaskAnswer, TaskEvents, Task
 from lending.protocol.common.streams import Written
 from lending.protocol.effects.agent_io import RunEnded, RunOutput, StepAsked, StepQuestion
 from lending.protocol.messages.task_messages import TaskOutput, TaskResult
-from mesh.protocol.discovery import handshake
 from mesh.protocol.events import Notice
-from mesh.protocol.features import FEATURES, Feature
 from tests.support.borrower import pool, refused, restart, running, says, show, sim_of
 from tests.support.lenders import Tap, ask, tell
 from wire.frame import code_of
@@ -259,16 +257,6 @@ def test_a_reader_shows_the_text_after_the_last_restart_despite_lost_messages(se
     assert shown(read + one.read()) == shown(one.read("")) == shown(said)
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_an_agent_may_restart_its_stream_only_if_the_borrower_supports_it(is_old):
-    sim, agents = sim_of({"beta": (pool(),)})
-    if is_old:
-        link = sim.node("beta").context.links.get(sim["alpha"].peer)
-        link.features = tuple(set(link.features) - {Feature.STREAM_RESTARTS})
-    running(sim, agents)
-    assert agents.runs[-1].order.restarts_stream is not is_old
-
-
 def test_a_cancelled_task_keeps_its_values():
     one = Streaming()
     one.write("a")
@@ -300,20 +288,6 @@ def test_an_invalid_stream_from_a_lender_fails_the_task(data):
         says(one.sim, "beta", kind, output if kind is MessageType.TASK_OUTPUT else result)
         assert one.read() == ["FAILED"]
         assert "invalid stream" in show(one.sim, one.task)["error"]
-
-
-def test_an_older_borrower_gets_only_the_result(monkeypatch):
-    one = Streaming()
-    monkeypatch.setattr(handshake, "FEATURES", tuple(set(FEATURES) - {"streams"}))
-    restart(one.sim)
-    one.sim.world.run(5 * SECOND)
-    tap = Tap(one.sim)
-    one.write("a")
-    one.end()
-    assert not tap.to("alpha", MessageType.TASK_OUTPUT, TaskOutput)
-    assert {(one.value, one.written) for one in tap.to("alpha", MessageType.TASK_RESULT, TaskResult)} == {
-        (b"1", None)
-    }
 
 
 def items(log, after=""):
