@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from chaos.canaries.patching import plant
 from chaos.simulator.rules import Rules
-from lending.protocol.lender.project.reviews import Reviews
+from lending.protocol.coding.lender.project.reviews import Reviews
 from lending.protocol.lender.roster import Covers
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant

@@ -8,9 +8,9 @@ from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.directory.coding.asking import Asking
-from lending.protocol.directory.coding.project_calls import ResolvedProjectCall
-from lending.protocol.directory.coding.repeats import Repeats
+from lending.protocol.coding.directory.asking import Asking
+from lending.protocol.coding.directory.project_calls import ResolvedProjectCall
+from lending.protocol.coding.directory.repeats import Repeats
 from wire.time import Instant
 
 

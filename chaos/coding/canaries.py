@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from chaos.canaries.patching import plant
 from chaos.simulator.rules import Rules
-from lending.protocol.borrower.coding.request_reports import RequestReports
-from lending.protocol.borrower.coding.reviews import AskedReviews
-from lending.protocol.borrower.coding.sent_requests import SentRequests
 from lending.protocol.borrower.records.task import Task
+from lending.protocol.coding.borrower.request_reports import RequestReports
+from lending.protocol.coding.borrower.reviews import AskedReviews
+from lending.protocol.coding.borrower.sent_requests import SentRequests
+from lending.protocol.coding.lender.project.review import Review
+from lending.protocol.coding.lender.project.reviews import Reviews
 from lending.protocol.costs.spending import NO_USAGE
-from lending.protocol.lender.project.review import Review
-from lending.protocol.lender.project.reviews import Reviews
 from lending.protocol.messages.task_messages import ReviewDecision, ReviewState
 from lending.protocol.plans.dependencies import Dependencies
 from mesh.protocol.outbox import Outbox

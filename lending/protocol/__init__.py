@@ -14,6 +14,7 @@ Features that are built on one or both sides:
     plans/        tasks that depend on other tasks, or compare their results
     copies/       disk quotas for the data that tasks leave behind, and its deletion
     directory/    which swarm offers which agents
+    coding/       conversations, steering, change requests and reviews, for coding agents
     reports/      the status of all members
 
 Declarations and components that both sides use:

@@ -19,14 +19,6 @@ from lending.protocol.borrower.api.replies import Answers
 from lending.protocol.borrower.api.reruns import Reruns
 from lending.protocol.borrower.api.stored_steps import StoredSteps
 from lending.protocol.borrower.api.submission import Submission
-from lending.protocol.borrower.coding.consents import Consents
-from lending.protocol.borrower.coding.request_reports import RequestReports
-from lending.protocol.borrower.coding.reviews import AskedReviews
-from lending.protocol.borrower.coding.sent_requests import SentRequests
-from lending.protocol.borrower.coding.standby import StandbyRequests
-from lending.protocol.borrower.coding.steering import Steering
-from lending.protocol.borrower.conversations.listing import ConversationList
-from lending.protocol.borrower.conversations.rewinding import Rewinding
 from lending.protocol.borrower.leases.borrowing import Borrowing
 from lending.protocol.borrower.leases.lease_requests import (
     LeaseRequests,
@@ -51,13 +43,24 @@ from lending.protocol.borrower.streams.groups import StreamGroups
 from lending.protocol.borrower.streams.reading import StreamPages
 from lending.protocol.borrower.task_socket.calls import Calls, OnCall
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
+from lending.protocol.coding.borrower.consents import Consents
+from lending.protocol.coding.borrower.conversations.listing import ConversationList
+from lending.protocol.coding.borrower.conversations.rewinding import Rewinding
+from lending.protocol.coding.borrower.request_reports import RequestReports
+from lending.protocol.coding.borrower.reviews import AskedReviews
+from lending.protocol.coding.borrower.sent_requests import SentRequests
+from lending.protocol.coding.borrower.standby import StandbyRequests
+from lending.protocol.coding.borrower.steering import Steering
+from lending.protocol.coding.directory.asking import Asking, AskProject, CancelQuestion, ListAskable, WaitForAnswer
+from lending.protocol.coding.directory.requesting import RequestChange, Requesting
+from lending.protocol.coding.lender.reporting import RequestReporting
+from lending.protocol.coding.lender.revisions import Revisions
+from lending.protocol.coding.lender.standby import Standby
 from lending.protocol.copies.deletions import Deletions
 from lending.protocol.copies.quota import DiskQuota
 from lending.protocol.copies.removals import Removals
 from lending.protocol.copies.requests import DeletionRequests
 from lending.protocol.costs.usage import Ledger
-from lending.protocol.directory.coding.asking import Asking, AskProject, CancelQuestion, ListAskable, WaitForAnswer
-from lending.protocol.directory.coding.requesting import RequestChange, Requesting
 from lending.protocol.directory.known_pools import KnownPools
 from lending.protocol.directory.own_agents import OwnAgents
 from lending.protocol.directory.projects import Projects
@@ -71,9 +74,6 @@ from lending.protocol.hosted.deadlocks import HostedDeadlocks
 from lending.protocol.hosted.late_costs import LateCosts
 from lending.protocol.hosted.mirror import Mirror
 from lending.protocol.hosted.owner import Hosting
-from lending.protocol.lender.coding.reporting import RequestReporting
-from lending.protocol.lender.coding.revisions import Revisions
-from lending.protocol.lender.coding.standby import Standby
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.schemas import OwnSchemas

@@ -10,8 +10,8 @@ from chaos.scenarios.actions import Cancel, Cheat, Crash, MoveConversations, Say
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
 from lending.protocol.borrower.api import submission
-from lending.protocol.borrower.coding.steering import Steering
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.coding.borrower.steering import Steering
 from lending.protocol.lender import run_outcomes, runs
 from wire.time import SECOND
 

@@ -1,9 +1,9 @@
 """Steps for tests of a small world in which the borrower alpha has a backup."""
 
+from lending.protocol.coding.lender.conversations import Conversations
 from lending.protocol.commands.task_commands import (
     TaskList,
 )
-from lending.protocol.lender.conversations import Conversations
 from mesh.protocol.commands import GetStatus
 from tests.support import images
 from tests.support.borrower import ask, pool, sim_of

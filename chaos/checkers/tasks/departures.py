@@ -17,16 +17,16 @@ from chaos.checkers.tasks.lending import honest
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from lending.protocol.borrower.leases.borrowing import Borrowing
+from lending.protocol.coding.lender.conversations import Conversation, Conversations
+from lending.protocol.coding.lender.project.drafts import Draft, Drafts
+from lending.protocol.coding.lender.project.review import Review
+from lending.protocol.coding.lender.project.reviews import Reviews
+from lending.protocol.coding.lender.unfinished import Turn
 from lending.protocol.copies.deletions import Deletion, Deletions
 from lending.protocol.copies.quota import Copy, DiskQuota
-from lending.protocol.lender.conversations import Conversation, Conversations
 from lending.protocol.lender.lending import Lending
-from lending.protocol.lender.project.drafts import Draft, Drafts
-from lending.protocol.lender.project.review import Review
-from lending.protocol.lender.project.reviews import Reviews
 from lending.protocol.lender.results import KeptResult
 from lending.protocol.lender.runs import Runs
-from lending.protocol.lender.unfinished import Turn
 from lending.protocol.migration.target import Arrivals, Staged
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import InEvent

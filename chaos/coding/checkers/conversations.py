@@ -18,9 +18,9 @@ from chaos.coding.workloads.output import CODER, EDITS, HISTORY, Lines, host_of
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from lending.protocol.borrower.records.task import Task
+from lending.protocol.coding.lender.conversations import Conversation
+from lending.protocol.coding.lender.unfinished import Turn
 from lending.protocol.commands.task_commands import TaskState
-from lending.protocol.lender.conversations import Conversation
-from lending.protocol.lender.unfinished import Turn
 from lending.protocol.messages.task_messages import Checkpoint
 from mesh.protocol.effects import Persist, RecordKind
 from wire import cbor

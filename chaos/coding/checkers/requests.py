@@ -14,10 +14,10 @@ from chaos.checkers.replication.convergence import forked
 from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
-from lending.protocol.borrower.coding.sent_requests import SentRequests
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.lender.coding.reporting import RequestReporting
-from lending.protocol.lender.project.requests import ReceivedRequests
+from lending.protocol.coding.borrower.sent_requests import SentRequests
+from lending.protocol.coding.lender.project.requests import ReceivedRequests
+from lending.protocol.coding.lender.reporting import RequestReporting
 from lending.protocol.messages.request_messages import OPEN_STATES
 from mesh.protocol.effects import Persist, RecordKind
 from wire import cbor

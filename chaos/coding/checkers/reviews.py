@@ -24,10 +24,10 @@ from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
+from lending.protocol.coding.lender.project.review import Review
 from lending.protocol.commands.review_commands import AcceptReview, RejectReview, SendReviewBack
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.archive_io import Search
-from lending.protocol.lender.project.review import Review
 from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Persist, RecordKind

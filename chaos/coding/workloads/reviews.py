@@ -16,10 +16,10 @@ from chaos.simulator.world import World
 from chaos.workloads.workers import POOL
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
+from lending.protocol.coding.lender.project.review import Review
+from lending.protocol.coding.lender.project.reviews import Reviews
 from lending.protocol.commands.review_commands import AcceptReview, RejectReview, SendReviewBack
 from lending.protocol.commands.task_commands import TaskSay, TaskStop, TaskSubmit
-from lending.protocol.lender.project.review import Review
-from lending.protocol.lender.project.reviews import Reviews
 from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.commands import Operation
 from wire.rng import Rng

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.reruns import TaskRetry
-from lending.protocol.borrower.conversations.rewinding import RewindConversation
 from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.sessions.service import RemoveSession
+from lending.protocol.coding.borrower.conversations.rewinding import RewindConversation
 from lending.protocol.commands.plan_commands import CancelPlan, RunPlan
 from lending.protocol.commands.task_commands import (
     BookAgents,

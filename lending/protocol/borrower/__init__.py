@@ -15,8 +15,5 @@ The borrower's side of what a running task can do:
     streams/         `task.write`
     task_socket/     calls to shared memory, topics and subtasks
 
-Only for coding agents:
-
-    coding/          steering, change requests and reviews
-    conversations/   listing and rewinding conversations
+The services that only coding agents need are in `lending.protocol.coding.borrower`.
 """

@@ -17,10 +17,10 @@ from typing import TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.conversations import Conversation
+from lending.protocol.coding.lender.project.drafts import Draft
 from lending.protocol.effects.agent_io import HISTORY_SHARE, KEEP_MIB, Pool, RunCopied, RunEnded
-from lending.protocol.lender.conversations import Conversation
 from lending.protocol.lender.notices import FilesCame, FilesMovedHere, KeptChanged
-from lending.protocol.lender.project.drafts import Draft
 from lending.protocol.lender.roster import Covers, Run
 from lending.protocol.lender.state import LenderState
 from lending.protocol.messages.task_messages import CONVERSATION_S, TaskOrder, TaskResult

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from lending.protocol.coding.lender.project.drafts import Draft
+from lending.protocol.coding.lender.steering import Steering
+from lending.protocol.coding.lender.unfinished import Turn
 from lending.protocol.effects.agent_io import (
     Chat,
     ExpectRun,
@@ -11,11 +14,8 @@ from lending.protocol.effects.agent_io import (
     changes_of,
     owner_of,
 )
-from lending.protocol.lender.project.drafts import Draft
 from lending.protocol.lender.roster import LentLease, Run
 from lending.protocol.lender.state import LenderState
-from lending.protocol.lender.steering import Steering
-from lending.protocol.lender.unfinished import Turn
 from lending.protocol.messages.saved_progress import LINES_AGENT, PROGRAM, is_progress, lines_agent
 from lending.protocol.messages.task_messages import (
     Checkpoint,

@@ -7,13 +7,13 @@ import re
 
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.unfinished import Turn
 from lending.protocol.effects.agent_io import (
     RunEnded,
 )
 from lending.protocol.lender.backlog import Backlogs
 from lending.protocol.lender.roster import Run
 from lending.protocol.lender.state import LenderState
-from lending.protocol.lender.unfinished import Turn
 from lending.protocol.messages.task_messages import (
     MAX_REMARKS,
     MAX_VALUE,

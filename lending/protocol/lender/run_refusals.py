@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from lending.protocol.coding.lender.conversations import ANOTHER_TURN
 from lending.protocol.effects.agent_io import (
     Pool,
 )
-from lending.protocol.lender.conversations import ANOTHER_TURN
 from lending.protocol.lender.offers import unmet_by
 from lending.protocol.lender.roster import LentLease
 from lending.protocol.lender.run_instructions import (

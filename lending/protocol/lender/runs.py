@@ -20,6 +20,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.project.drafts import Draft
+from lending.protocol.coding.lender.steering import Steering
+from lending.protocol.coding.lender.unfinished import RESTARTED, Turn, Unfinished
 from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,
@@ -40,7 +43,6 @@ from lending.protocol.effects.step_reports import RunSteps
 from lending.protocol.lender.audit.history import LentStop
 from lending.protocol.lender.backlog import Backlogs, unstarted
 from lending.protocol.lender.notices import FilesCame
-from lending.protocol.lender.project.drafts import Draft
 from lending.protocol.lender.roster import Covers, LentLease, Run, run_name, task_in
 from lending.protocol.lender.run_instructions import (
     RunInstructions,
@@ -54,10 +56,8 @@ from lending.protocol.lender.run_progress import ProgressReports
 from lending.protocol.lender.run_refusals import QuotaCheck, Refusals
 from lending.protocol.lender.run_stops import StoppedTasks
 from lending.protocol.lender.state import LenderState
-from lending.protocol.lender.steering import Steering
 from lending.protocol.lender.stopping import Stopping
 from lending.protocol.lender.streams import hear_acks
-from lending.protocol.lender.unfinished import RESTARTED, Turn, Unfinished
 from lending.protocol.messages.senders import Sender, guarded
 from lending.protocol.messages.step_messages import StepAnswer
 from lending.protocol.messages.task_messages import (

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from lending.protocol.coding.lender.conversations import Conversations
+from lending.protocol.coding.lender.project.drafts import Drafts
+from lending.protocol.coding.lender.project.reviews import Reviews
 from lending.protocol.costs.usage import Ledger
 from lending.protocol.lender.audit.history import History
 from lending.protocol.lender.availability import Availability
-from lending.protocol.lender.conversations import Conversations
 from lending.protocol.lender.destinations import Destinations
 from lending.protocol.lender.entitlement import Entitlement
 from lending.protocol.lender.keys import Keys
@@ -13,8 +15,6 @@ from lending.protocol.lender.metering import Metering
 from lending.protocol.lender.negotiation.calendar import Calendar
 from lending.protocol.lender.offers import OwnOffers
 from lending.protocol.lender.output import LiveOutput
-from lending.protocol.lender.project.drafts import Drafts
-from lending.protocol.lender.project.reviews import Reviews
 from lending.protocol.lender.questions import Questions
 from lending.protocol.lender.results import Results
 from lending.protocol.lender.roster import Roster

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.conversations import Conversation
 from lending.protocol.effects.agent_io import Mode
 from lending.protocol.lender.availability import DRAINING_REASON
-from lending.protocol.lender.conversations import Conversation
 from lending.protocol.lender.roster import Run
 from lending.protocol.lender.state import LenderState
 from lending.protocol.messages.permits import open_permit

@@ -24,11 +24,11 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from lending.protocol.coding.lender.conversations import MAX_CONVERSATIONS, Conversation
 from lending.protocol.common.transitions import Transitions
 from lending.protocol.costs.spending import NO_USAGE, Usage
 from lending.protocol.effects.agent_io import CheckDependencies, DependenciesChecked
 from lending.protocol.lender.availability import DRAINING_REASON
-from lending.protocol.lender.conversations import MAX_CONVERSATIONS, Conversation
 from lending.protocol.lender.lending import OWNER_GRACE, Lending
 from lending.protocol.lender.notices import FilesMovedHere
 from lending.protocol.lender.offers import unmet_by

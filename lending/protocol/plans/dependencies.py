@@ -17,12 +17,12 @@ from msgspec import Struct
 
 from lending.protocol.borrower.api.replies import output_of
 from lending.protocol.borrower.api.submission import MAX_BYTES
-from lending.protocol.borrower.coding.resolutions import some_paths
 from lending.protocol.borrower.notices import TaskBlocked, TaskEnded, TaskReviewed
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.views.review import Review, judged_turn
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.coding.borrower.resolutions import some_paths
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import MAX_AFTER, MAX_CONFLICTS, MAX_TEXTS, After, Earlier
 from lending.protocol.effects.chunk_io import CombineResults, EarlierFiles, ResultsCombined

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from lending.protocol.lender.conversations import Conversations
+from lending.protocol.coding.lender.conversations import Conversations
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.runs import Runs
 from lending.protocol.migration.target import Arrivals

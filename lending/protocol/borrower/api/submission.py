@@ -15,8 +15,6 @@ from lending.protocol.borrower.api.derivation import charge_to, derive, derive_r
 from lending.protocol.borrower.api.plan_step_inputs import changed_inputs, step_key
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.api.same_input import reuse_input
-from lending.protocol.borrower.conversations.chats import chat_of
-from lending.protocol.borrower.conversations.requested import add_request_outcomes
 from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from lending.protocol.borrower.notices import Attached, CheckSubmitted
 from lending.protocol.borrower.records.comparison import Comparison
@@ -32,6 +30,8 @@ from lending.protocol.borrower.scheduling.unenforced_limits import warn_of_unenf
 from lending.protocol.borrower.sessions.admission import add_superseding, check_session, is_final
 from lending.protocol.borrower.steps.started_limits import payers, subtasks_left
 from lending.protocol.borrower.steps.starts import detach, lenders_above, may_use_open_agents
+from lending.protocol.coding.borrower.conversations.chats import chat_of
+from lending.protocol.coding.borrower.conversations.requested import add_request_outcomes
 from lending.protocol.commands.plan_commands import PlanStep
 from lending.protocol.commands.priorities import lease_priority
 from lending.protocol.commands.task_commands import (

@@ -15,7 +15,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from lending.protocol.borrower.coding.resolutions import Resolutions
 from lending.protocol.borrower.monitoring.waits import Waits
 from lending.protocol.borrower.notices import RunStopped, TaskAsks
 from lending.protocol.borrower.records.attempt import Attempt, task_of
@@ -29,6 +28,7 @@ from lending.protocol.borrower.steps.grants import Grants
 from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.borrower.steps.started_limits import payers
 from lending.protocol.borrower.streams.receiving import Streams
+from lending.protocol.coding.borrower.resolutions import Resolutions
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import TALK, Cost
 from lending.protocol.costs.spending import MAX_TOKENS, Usage

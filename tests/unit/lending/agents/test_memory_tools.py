@@ -14,7 +14,7 @@ import pytest
 from lending.coding.acp import tool_server
 from lending.coding.acp.tool_server import is_own_connection
 from lending.coding.acp.turn import NO_TOOLS
-from lending.protocol.directory.coding.asking import AskProject, WaitForAnswer
+from lending.protocol.coding.directory.asking import AskProject, WaitForAnswer
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.replication.shared import SharedGet, SharedList, SharedPut
 from tests.support.fakecontrol import FakeControl, serving_in_thread

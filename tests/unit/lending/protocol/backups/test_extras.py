@@ -5,8 +5,8 @@ import pytest
 from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.backups.extras import PASSED_OVER
 from lending.protocol.backups.messages import Parcel, WorkCopy
-from lending.protocol.borrower.conversations.listing import ListConversations, ShowConversation
 from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.coding.borrower.conversations.listing import ListConversations, ShowConversation
 from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
 from lending.protocol.commands.review_commands import AcceptReview, ShowReview
 from lending.protocol.commands.task_commands import (

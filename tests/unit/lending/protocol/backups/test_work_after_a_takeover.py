@@ -5,6 +5,7 @@ import pytest
 from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.backups.copier import Copier
 from lending.protocol.backups.messages import WorkCopy
+from lending.protocol.coding.lender.conversations import Conversations
 from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
 from lending.protocol.commands.review_commands import AcceptReview, ListReviews
 from lending.protocol.commands.task_commands import (
@@ -21,7 +22,6 @@ from lending.protocol.commands.task_commands import (
 from lending.protocol.copies.removals import RemoveConversation
 from lending.protocol.effects.agent_io import Mode, PoolsChanged, RunUsage
 from lending.protocol.lender.blocks import Unblock
-from lending.protocol.lender.conversations import Conversations
 from lending.protocol.messages.task_messages import DeleteCopies
 from lending.protocol.migration.target import Arrivals
 from lending.protocol.reports.federation_status import GetFederationAgents

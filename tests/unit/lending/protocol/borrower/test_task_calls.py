@@ -7,8 +7,8 @@ import trio
 
 from bootstrap.daemon.task_worker import TaskWorker
 from crdt.owner_log import Limits
-from lending.protocol.borrower.conversations.listing import ListConversations
 from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.coding.borrower.conversations.listing import ListConversations
 from lending.protocol.commands.task_commands import (
     Drain,
     TaskAnswer,

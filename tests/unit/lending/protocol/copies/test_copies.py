@@ -6,6 +6,8 @@ import pytest
 
 from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.borrower.records.task import MAX_ATTEMPTS, Task
+from lending.protocol.coding.lender.conversations import Conversations
+from lending.protocol.coding.lender.project.drafts import Drafts
 from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
 from lending.protocol.commands.review_commands import ListReviews, RejectReview
 from lending.protocol.commands.task_commands import MoveAgent, TaskList, TaskOptions, TaskRemove
@@ -14,8 +16,6 @@ from lending.protocol.copies.removals import RemoveConversation
 from lending.protocol.effects.agent_io import DeleteKept
 from lending.protocol.effects.chunk_io import DeleteChunks
 from lending.protocol.lender.audit.history import LentList
-from lending.protocol.lender.conversations import Conversations
-from lending.protocol.lender.project.drafts import Drafts
 from lending.protocol.lender.runs import Runs
 from lending.protocol.messages.task_messages import DeleteCopies
 from mesh.protocol.commands import Leave

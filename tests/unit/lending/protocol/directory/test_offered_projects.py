@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from chaos.coding.workloads.output import MAINTAINER
+from lending.protocol.coding.directory.asking import AskProject
+from lending.protocol.coding.lender.project import drafts, reviews
 from lending.protocol.commands.review_commands import ListReviews, RejectReview
 from lending.protocol.commands.task_commands import GetAgents, TaskSubmit
-from lending.protocol.directory.coding.asking import AskProject
 from lending.protocol.effects.agent_io import ProjectSeen
 from lending.protocol.lender.audit.history import LentShow
-from lending.protocol.lender.project import drafts, reviews
 from mesh.protocol.events import Notice
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit
 from tests.support.outcomes import failed_with

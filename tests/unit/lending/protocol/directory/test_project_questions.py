@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from chaos.coding.workloads.output import CODER
-from lending.protocol.borrower.conversations.listing import ListConversations
+from lending.protocol.coding.borrower.conversations.listing import ListConversations
+from lending.protocol.coding.directory.asking import MAX_QUESTIONS, AskProject, ListAskable
 from lending.protocol.commands.task_commands import TaskAnswer, TaskEvents, TaskStop, TaskSubmit
 from lending.protocol.common.task_events import Answered, Question, encode
 from lending.protocol.costs.spending import Usage
-from lending.protocol.directory.coding.asking import MAX_QUESTIONS, AskProject, ListAskable
 from lending.protocol.effects.agent_io import Mode, PoolsChanged, ProjectSeen, RunUsage
 from lending.protocol.effects.call_io import ForTask
 from lending.protocol.messages.task_messages import OutputLine, TaskOutput, TaskProgress
@@ -194,7 +194,7 @@ def test_change_permission_adds_to_the_ask_permission_of_earlier_turns():
 
 @pytest.mark.long
 def test_the_users_own_agent_reads_more_of_an_answer_on_uncommitted_files_for_free(monkeypatch):
-    monkeypatch.setattr("lending.protocol.directory.coding.repeats.REUSED_MS", 5000)
+    monkeypatch.setattr("lending.protocol.coding.directory.repeats.REUSED_MS", 5000)
     sim, agents = sim_of({"gamma": (project(),)})
     tell(sim, "gamma", ProjectSeen(type="api", commit="c" * 40 + "-dirty"))
     for wait_s, runs in (1, 1), (2, 1), (5, 2):

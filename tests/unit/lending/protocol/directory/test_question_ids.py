@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from lending.protocol.borrower.conversations.listing import ShowConversation
-from lending.protocol.borrower.conversations.rewinding import RewindConversation
+from lending.protocol.coding.borrower.conversations.listing import ShowConversation
+from lending.protocol.coding.borrower.conversations.rewinding import RewindConversation
+from lending.protocol.coding.directory.asking import MAX_ANSWER, AskProject, CancelQuestion, WaitForAnswer
 from lending.protocol.commands.task_commands import TaskStop
 from lending.protocol.costs.spending import Usage
-from lending.protocol.directory.coding.asking import MAX_ANSWER, AskProject, CancelQuestion, WaitForAnswer
 from lending.protocol.effects.agent_io import AnswerCall, ProjectSeen, RunCall
 from lending.protocol.effects.call_io import ForTask
 from lending.protocol.messages.task_messages import TaskProgress

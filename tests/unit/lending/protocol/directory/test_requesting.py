@@ -9,12 +9,12 @@ import pytest
 from chaos.coding.workloads.output import CODER, MAINTAINER
 from frontends.mcp.tools import Tools
 from lending.coding.acp.project_tools import ProjectTools
-from lending.protocol.borrower.conversations.listing import ShowConversation
+from lending.protocol.coding.borrower.conversations.listing import ShowConversation
+from lending.protocol.coding.directory.asking import AskProject
+from lending.protocol.coding.directory.requesting import RequestChange
 from lending.protocol.commands.review_commands import AcceptReview, ListReviews, ListSentRequests, SendReviewBack
 from lending.protocol.commands.task_commands import TaskAnswer, TaskEvents, TaskList, TaskStop
 from lending.protocol.costs.spending import Usage
-from lending.protocol.directory.coding.asking import AskProject
-from lending.protocol.directory.coding.requesting import RequestChange
 from lending.protocol.effects.agent_io import PoolsChanged, RunUsage
 from lending.protocol.effects.call_io import ForTask
 from lending.protocol.effects.notify_io import Notify, NotifyConfigured

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lending.protocol.borrower.conversations.rewinding import RewindConversation
+from lending.protocol.coding.borrower.conversations.rewinding import RewindConversation
 from lending.protocol.commands.task_commands import MoveAgent, TaskSay
 from lending.protocol.copies.removals import RemoveConversation
 from lending.protocol.effects.chunk_io import DeleteChunks

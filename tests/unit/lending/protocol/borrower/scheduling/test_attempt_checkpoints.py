@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from chaos.coding.workloads.output import Lines, host_of
 from chaos.workloads.workers import Run
-from lending.protocol.borrower.conversations.rewinding import RewindConversation
 from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.coding.borrower.conversations.rewinding import RewindConversation
+from lending.protocol.coding.lender.conversations import Conversations
 from lending.protocol.commands.task_commands import (
     AgentHistory,
     Drain,
@@ -34,7 +35,6 @@ from lending.protocol.effects.agent_io import (
     RunUsage,
     Service,
 )
-from lending.protocol.lender.conversations import Conversations
 from lending.protocol.messages.task_messages import Checkpoint, LeaseRenew, TaskOrder, TaskProgress, TaskResult
 from lending.protocol.migration.source import Moves
 from lending.protocol.transfers.service import Transfers

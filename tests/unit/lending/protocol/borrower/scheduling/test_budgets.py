@@ -2,8 +2,8 @@
 
 import pytest
 
-from lending.protocol.borrower.conversations.rewinding import RewindConversation
 from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.coding.borrower.conversations.rewinding import RewindConversation
 from lending.protocol.commands.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
 from lending.protocol.commands.task_commands import Drain, TaskOptions, TaskRemove, TaskSay, TaskStop, TaskSubmit
 from lending.protocol.costs.spending import micro_usd

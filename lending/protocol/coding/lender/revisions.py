@@ -15,11 +15,11 @@ from collections.abc import Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.project.requests import ReceivedRequest, limits_for_revision
+from lending.protocol.coding.lender.project.review import Review
 from lending.protocol.costs.spending import NO_USAGE
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.notices import RequestChanged
-from lending.protocol.lender.project.requests import ReceivedRequest, limits_for_revision
-from lending.protocol.lender.project.review import Review
 from lending.protocol.lender.roster import LentLease, run_name
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.state import LenderState

@@ -319,7 +319,7 @@ def test_timeouts_are_paused_while_a_question_is_pending() -> None:
 
 @pytest.mark.long
 def test_a_question_cannot_hold_an_agent_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lending.protocol.lender.steering.MAX_WAITING_S", 50)
+    monkeypatch.setattr("lending.protocol.coding.lender.steering.MAX_WAITING_S", 50)
     sim, agents, task = working(asks=True)
     stay_attached(sim, task, 40)
     assert shown(sim, task)["question"] is not None

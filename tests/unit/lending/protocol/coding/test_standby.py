@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from lending.protocol.borrower.coding.standby import TaskStandby
+from lending.protocol.coding.borrower.standby import TaskStandby
 from lending.protocol.commands.task_commands import Drain
 from lending.protocol.effects.agent_io import Pool, StartStandby
 from lending.protocol.messages.task_messages import StandbyRequest

@@ -21,6 +21,15 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.project.drafts import Draft, Drafts, Needed
+from lending.protocol.coding.lender.project.requests import (
+    Key,
+    ReceivedRequest,
+    ReceivedRequests,
+    Terms,
+    limits_for_revision,
+)
+from lending.protocol.coding.lender.project.review import FAILED, REVIEWS, Review, answer_of, digest_of, first_of
 from lending.protocol.commands.review_commands import (
     AcceptReview,
     ListReviews,
@@ -41,15 +50,6 @@ from lending.protocol.effects.review_io import (
     NotifyReview,
 )
 from lending.protocol.lender.entitlement import Entitlement
-from lending.protocol.lender.project.drafts import Draft, Drafts, Needed
-from lending.protocol.lender.project.requests import (
-    Key,
-    ReceivedRequest,
-    ReceivedRequests,
-    Terms,
-    limits_for_revision,
-)
-from lending.protocol.lender.project.review import FAILED, REVIEWS, Review, answer_of, digest_of, first_of
 from lending.protocol.lender.roster import Covers, LentLease, Roster
 from lending.protocol.messages.senders import Sender, guarded
 from lending.protocol.messages.task_messages import (

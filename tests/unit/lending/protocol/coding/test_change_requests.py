@@ -5,8 +5,11 @@ from dataclasses import replace
 import pytest
 
 from chaos.coding.workloads.output import MAINTAINER
-from lending.protocol.borrower.coding.sent_requests import SentRequests
-from lending.protocol.borrower.conversations.listing import DismissConversation
+from lending.protocol.coding.borrower.conversations.listing import DismissConversation
+from lending.protocol.coding.borrower.sent_requests import SentRequests
+from lending.protocol.coding.directory.asking import AskProject
+from lending.protocol.coding.directory.requesting import RequestChange
+from lending.protocol.coding.lender.project import drafts
 from lending.protocol.commands.review_commands import (
     AcceptReview,
     ListReceivedRequests,
@@ -17,11 +20,8 @@ from lending.protocol.commands.review_commands import (
 from lending.protocol.commands.task_commands import TaskSay, TaskStop, TaskSubmit
 from lending.protocol.copies.removals import RemoveConversation
 from lending.protocol.costs.spending import Usage
-from lending.protocol.directory.coding.asking import AskProject
-from lending.protocol.directory.coding.requesting import RequestChange
 from lending.protocol.effects.agent_io import PoolsChanged, RunUsage
 from lending.protocol.lender.audit.history import LentList
-from lending.protocol.lender.project import drafts
 from lending.protocol.messages.request_messages import ReportedReview, RequestCancel, RequestReport
 from lending.protocol.messages.task_messages import Proposal, ReviewDecision, ReviewState
 from mesh.protocol.events import Notice

@@ -9,13 +9,13 @@ from typing import cast
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.project.requests import ReceivedRequest, Revised
+from lending.protocol.coding.lender.project.review import Review
+from lending.protocol.coding.lender.project.reviews import LOOK_AT_CLOCK, TELL_AGAIN, waiting_for_requester
+from lending.protocol.coding.lender.revisions import Revisions
 from lending.protocol.commands.review_commands import ListReceivedRequests
 from lending.protocol.common.task_events import escaped
-from lending.protocol.lender.coding.revisions import Revisions
 from lending.protocol.lender.notices import RequestChanged
-from lending.protocol.lender.project.requests import ReceivedRequest, Revised
-from lending.protocol.lender.project.review import Review
-from lending.protocol.lender.project.reviews import LOOK_AT_CLOCK, TELL_AGAIN, waiting_for_requester
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.state import LenderState
 from lending.protocol.messages.request_messages import (

@@ -12,9 +12,9 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.conversations import Conversation, Conversations
 from lending.protocol.costs.spending import NO_USAGE, Usage
 from lending.protocol.effects.agent_io import Accepted, BasePacked, Pool, RunEnded, Start
-from lending.protocol.lender.conversations import Conversation, Conversations
 from lending.protocol.lender.notices import KeptChanged
 from lending.protocol.lender.roster import Covers, Roster, Run
 from lending.protocol.messages.task_messages import CONVERSATION_S, Checkpoint, Remark, TaskOrder, TaskResult

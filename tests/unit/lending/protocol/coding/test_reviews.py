@@ -9,6 +9,9 @@ from msgspec.structs import replace
 
 from chaos.coding.workloads.output import MAINTAINER
 from lending.protocol.borrower.api.derivation import MAX_SENT_BACK
+from lending.protocol.coding.lender.conversations import Conversations
+from lending.protocol.coding.lender.project import reviews
+from lending.protocol.coding.lender.project.drafts import ASKED_BEFORE, SENT_BACK, Drafts
 from lending.protocol.commands.review_commands import (
     AcceptReview,
     ListReviews,
@@ -28,9 +31,6 @@ from lending.protocol.commands.task_commands import (
 )
 from lending.protocol.effects.agent_io import Change, RunUsage
 from lending.protocol.effects.review_io import BasesCompared, CompareBases, MakeBranch, NotifyReview
-from lending.protocol.lender.conversations import Conversations
-from lending.protocol.lender.project import reviews
-from lending.protocol.lender.project.drafts import ASKED_BEFORE, SENT_BACK, Drafts
 from lending.protocol.lender.runs import Runs
 from lending.protocol.messages.task_messages import ReviewAck, ReviewDecision, ReviewState, TaskOrder
 from mesh.protocol.commands import GetStatus, Leave
@@ -337,7 +337,7 @@ def test_turns_started_by_an_owner_are_limited(world):
 @pytest.mark.long
 def test_further_tasks_wait_once_a_borrower_reaches_the_review_limit(sim, monkeypatch):
     monkeypatch.setattr(reviews, "MAX_WAITING", 2)
-    monkeypatch.setattr("lending.protocol.lender.project.drafts.MAX_DRAFTS", 2)
+    monkeypatch.setattr("lending.protocol.coding.lender.project.drafts.MAX_DRAFTS", 2)
     first, _, third = (request(sim, wait_s=3) for _ in range(3))
     assert "2 changes that you requested are already awaiting" in third["reason"]
     assert request(sim, name="gamma")["review"]

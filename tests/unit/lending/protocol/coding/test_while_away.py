@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.borrower.conversations.listing import DismissConversation, ShowConversation
+from lending.protocol.coding.borrower.conversations.listing import DismissConversation, ShowConversation
 from lending.protocol.commands.task_commands import GetAgents, TaskAnswer, TaskEvents, TaskSubmit
 from lending.protocol.common.task_events import Answered, Field, Question, ToolEnd, encode
 from lending.protocol.effects.agent_io import Lack, RunOutput

@@ -13,10 +13,10 @@ from typing import Annotated, cast
 from msgspec import Meta
 
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.conversations.requested import requests_of
 from lending.protocol.borrower.notices import OutcomesUsed
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
+from lending.protocol.coding.borrower.conversations.requested import requests_of
 from lending.protocol.commands.task_commands import Cursor, Id
 from lending.protocol.costs.spending import NO_USAGE
 from lending.protocol.effects.archive_io import Search

@@ -22,17 +22,17 @@ from msgspec import Meta, Struct
 
 from lending.protocol.borrower.api.replies import Answers, Refused, output_of, refusable
 from lending.protocol.borrower.api.submission import Submission
-from lending.protocol.borrower.coding.consents import Consents
 from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
+from lending.protocol.coding.borrower.consents import Consents
+from lending.protocol.coding.directory.project_calls import ProjectCall, ResolvedProjectCall
+from lending.protocol.coding.directory.repeats import WITHDRAWN, Repeats
 from lending.protocol.commands.task_commands import Id, ProjectNames, TaskState, Wait
 from lending.protocol.common.task_events import Asked
-from lending.protocol.directory.coding.project_calls import ProjectCall, ResolvedProjectCall
-from lending.protocol.directory.coding.repeats import WITHDRAWN, Repeats
 from lending.protocol.directory.projects import OfferedProject, Projects
 from lending.protocol.effects.archive_io import Search
 from lending.protocol.messages.task_messages import CONVERSATION_S

@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.conversations import Conversation
 from lending.protocol.costs.spending import NO_USAGE, Usage
-from lending.protocol.lender.conversations import Conversation
 from lending.protocol.lender.roster import Roster, run_name
 from lending.protocol.messages.task_messages import TaskMoved, TaskOutput
 from mesh.protocol.effects import RecordKind

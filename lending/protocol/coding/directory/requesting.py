@@ -22,16 +22,16 @@ from msgspec import Struct
 
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.api.submission import Submission
-from lending.protocol.borrower.coding.consents import Consents
-from lending.protocol.borrower.conversations.requested import last_turn, outcome_of
 from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import Consented, TaskEnded
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.coding.borrower.consents import Consents
+from lending.protocol.coding.borrower.conversations.requested import last_turn, outcome_of
+from lending.protocol.coding.directory.project_calls import ProjectCall, ResolvedProjectCall
 from lending.protocol.commands.task_commands import ProjectNames, TaskState
 from lending.protocol.common.task_events import MAX_EVENT
-from lending.protocol.directory.coding.project_calls import ProjectCall, ResolvedProjectCall
 from lending.protocol.directory.projects import Projects
 from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.commands import FailureKind, operation

@@ -22,13 +22,13 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.api.submission import BY_OWNER, Submission
-from lending.protocol.borrower.coding.consents import Consents
 from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.notices import Attached, RunMoved
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.queue import requirements_of
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.coding.borrower.consents import Consents
 from lending.protocol.commands.task_commands import TaskAnswer, TaskSay, TaskState
 from lending.protocol.common.task_events import Plan, Question
 from lending.protocol.effects.agent_io import Reply

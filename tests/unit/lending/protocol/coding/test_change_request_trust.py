@@ -4,7 +4,8 @@ from functools import partial
 
 import pytest
 
-from lending.protocol.borrower.coding.sent_requests import SentRequests
+from lending.protocol.coding.borrower.sent_requests import SentRequests
+from lending.protocol.coding.directory.asking import AskProject
 from lending.protocol.commands.review_commands import (
     AcceptReview,
     ListReviews,
@@ -15,11 +16,10 @@ from lending.protocol.commands.review_commands import (
 )
 from lending.protocol.commands.task_commands import TaskEvents, TaskSay, TaskStop
 from lending.protocol.copies.removals import RemoveConversation
-from lending.protocol.directory.coding.asking import AskProject
 from lending.protocol.messages.request_messages import ReportedReview, RequestReport
 from lending.protocol.messages.task_messages import Proposal, ReviewDecision, ReviewState
 from tests.support.borrower import ask, refused, says, show, submit
-from tests.unit.lending.protocol.borrower.coding.test_change_requests import API, Scene
+from tests.unit.lending.protocol.coding.test_change_requests import API, Scene
 from tests.unit.lending.protocol.directory.test_requesting import Turn
 from wire.time import SECOND
 from wire.types import MessageType

@@ -12,13 +12,13 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from lending.protocol.borrower.coding.reviews import AskedReviews
-from lending.protocol.borrower.coding.sent_requests import SentRequests
 from lending.protocol.borrower.notices import TaskReviewed
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.reports import Reports, is_json
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.coding.borrower.reviews import AskedReviews
+from lending.protocol.coding.borrower.sent_requests import SentRequests
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import Reviewed, escaped
 from lending.protocol.costs.spending import NO_USAGE

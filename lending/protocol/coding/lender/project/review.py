@@ -9,11 +9,11 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.coding.lender.project.drafts import Draft
+from lending.protocol.coding.lender.project.requests import Revised, Terms
 from lending.protocol.common.transitions import Transitions
 from lending.protocol.effects.agent_io import Accepted, Change, Check, check_shown
 from lending.protocol.effects.review_io import NO_ANSWER
-from lending.protocol.lender.project.drafts import Draft
-from lending.protocol.lender.project.requests import Revised, Terms
 from lending.protocol.messages.request_messages import ReportedReview
 from lending.protocol.messages.task_messages import (
     DECIDED,

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from lending.protocol.borrower.conversations.requested import turns_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.coding.borrower.conversations.requested import turns_of
+from lending.protocol.coding.directory.project_calls import ResolvedProjectCall
 from lending.protocol.commands.task_commands import TaskState
-from lending.protocol.directory.coding.project_calls import ResolvedProjectCall
 from lending.protocol.messages.task_messages import ReviewState
 from mesh.protocol.core.context import Context
 from wire.time import Instant

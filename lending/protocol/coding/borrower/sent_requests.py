@@ -20,7 +20,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.conversations.requested import MAX_TURNS, is_untold, turns_of
 from lending.protocol.borrower.notices import (
     ChangeRequested,
     OutcomesUsed,
@@ -34,6 +33,7 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.views.review import Proposed
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.coding.borrower.conversations.requested import MAX_TURNS, is_untold, turns_of
 from lending.protocol.commands.review_commands import ListSentRequests
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import escaped

@@ -16,12 +16,12 @@ from functools import partial
 from msgspec import Struct
 
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.coding.steering import Steering
 from lending.protocol.borrower.notices import OutcomesUsed, TaskEnded, TaskReviewed, TasksHandedOver
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.views.review import judged_turn
 from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.coding.borrower.steering import Steering
 from lending.protocol.commands.review_commands import TaskReview
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import Reviewed

@@ -1,1 +1,0 @@
-"""The lender's services that only coding agents need: standbys, and revisions of change requests."""
