@@ -37,12 +37,20 @@ def test_simulator_may_import_only_the_protocol_and_storage_of_lending() -> None
     assert folders - set(simulator["forbidden_modules"]) == {"lending.protocol", "lending.storage"}
 
 
+def test_the_list_of_modules_that_import_a_coding_folder_only_shrinks() -> None:
+    contract = next(contract for contract in CONTRACTS if contract["name"].startswith("only the coding folders"))
+    folders = {source.module for source in modules(*PACKAGES) if source.path.endswith("/coding/__init__.py")}
+    importers = [line.partition(" -> ")[0] for line in contract["ignore_imports"]]
+    assert set(contract["protected_modules"]) == set(contract["allowed_importers"]) == folders
+    assert not [importer for importer in importers if "*" in importer]
+    assert len(importers) <= 80
+
+
 def test_no_front_end_reaches_a_private_attribute_of_zenmesh() -> None:
     """The import contract sees only modules."""
 
     def private(*folders: str) -> set[str]:
-        sources = (source for source in modules(*folders) if source.path != "frontends/_earlier.py")
-        nodes = (node for source in sources for node in ast.walk(source.tree))
+        nodes = (node for source in modules(*folders) for node in ast.walk(source.tree))
         return {ast.unparse(one) for one in nodes if isinstance(one, ast.Attribute) and one.attr.startswith("_")}
 
     own = {
