@@ -13,7 +13,7 @@ from frontends.cli.console import clean, on_terminal, rich_console
 from frontends.cli.work.task_questions import ask, how_to_answer
 from frontends.text.task_events import EventView, LatestResponse, Row, is_note, plain_row, styled_row
 from frontends.text.task_states import reason_text
-from zenmesh import Event, Task
+from zenmesh import Task
 from zenmesh.common.times import expected_text
 
 if TYPE_CHECKING:
@@ -190,11 +190,6 @@ def has_live_output(task: Task) -> bool:
     Older nodes do not support streaming. Such a node is recognized by the absence of `attempts` in `task.info`.
     """
     return "attempts" in task.info
-
-
-def show_event(event: Event) -> None:
-    """Print one line of live output immediately."""
-    show_events([{"seq": event.seq, "kind": event.kind, "text": event.text}])
 
 
 def _where(task: Result) -> str:

@@ -336,11 +336,6 @@ class Writer(Service):
             self._waiting.remove(waiting)
             out.reply(waiting.request_id, Success(result=waiting.result))
 
-    def acked_by_all(self, author: Author) -> int:
-        """Return the highest sequence number of our log that every other member has acknowledged."""
-        others = self._context.others()
-        return min((self._acks.get(swarm, {}).get(author, 0) for swarm in others), default=0)
-
     def _replicated(self, waiting: _Waiting) -> bool:
         chain = self._context.chain
         others = [member for member in chain.members() if member.swarm != self._context.me.swarm]
