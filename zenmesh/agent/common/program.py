@@ -1,0 +1,57 @@
+"""Tells the code of an agent's own program from that of libraries, and identifies its version."""
+
+from __future__ import annotations
+
+import sys
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import cache
+from types import CodeType, FrameType
+
+_LIBRARY_DIRECTORIES = ("site-packages", "dist-packages")
+_BELOW_A_TASK = ("zenmesh.agent.process", "asyncio.events", "trio._core._run")  # their callers are not its code
+
+_own_packages = {"__main__"}
+
+
+def register_program(module: object) -> None:
+    """Treat the package that defines an agent as its own code, even if it is installed like a library."""
+    package = str(module).partition(".")[0]
+    if package != "zenmesh" and package not in sys.stdlib_module_names:
+        _own_packages.add(package)
+
+
+def is_own_module(name: object) -> bool:
+    """Return whether a module belongs to the program, and not to Python, zenmesh or another library."""
+    return isinstance(name, str) and (name.partition(".")[0] in _own_packages or not _is_library(name))
+
+
+@cache
+def _is_library(name: str) -> bool:
+    package = name.partition(".")[0]
+    if package == "zenmesh" or package in sys.stdlib_module_names:
+        return True
+    file = getattr(sys.modules.get(name) or sys.modules.get(package), "__file__", None) or ""
+    return any(directory in file for directory in _LIBRARY_DIRECTORIES)
+
+
+def own_frames() -> Iterator[FrameType]:
+    """Yield the program's frames in the calling thread or coroutine, innermost first."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and not (module := str(frame.f_globals.get("__name__"))).startswith(_BELOW_A_TASK):
+        if is_own_module(module):
+            yield frame
+        frame = frame.f_back
+
+
+def hash_sources(codes: Iterable[CodeType]) -> str:
+    """Return a hash of the files that define some code. It does not depend on where they are installed."""
+    return f"{zlib.crc32(repr(sorted({_hash_file(code.co_filename) for code in codes})).encode()):08x}"
+
+
+@cache
+def _hash_file(path: str) -> int:
+    with suppress(OSError), open(path, "rb") as file:
+        return zlib.crc32(file.read())
+    return 0
