@@ -12,7 +12,7 @@ from typing import Any
 
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, size_of
 from zenmesh.agent.common.waiting import Runner
-from zenmesh.agent.conversion.typed_json import to_json
+from zenmesh.agent.conversion.round_trip import Use, encode
 from zenmesh.agent.errors import Failed, Interrupted
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent_contract import MAX_SUPERSEDED, SESSION_STATE, SESSION_STATE_TOO_LARGE, SUPERSEDED
@@ -95,7 +95,7 @@ class TaskSession:
         if self._start is None or self._context.replay.is_cleanup:
             return
         try:
-            value = to_json(self._state, allow_masks=False)
+            value = encode(self._state, Use.STATE).data
             size = size_of(value)
         except (TypeError, ValueError) as error:
             raise Failed(f"the session's state cannot be stored: {error}", retry=False) from None

@@ -15,9 +15,11 @@ from typing import Any, get_type_hints
 
 from zenmesh.agent.common.introspection import find_definition, read_signature
 from zenmesh.agent.common.waiting import resolve_awaitable
-from zenmesh.agent.conversion.typed_json import InvalidValue, from_json, json_schema, reads_undeclared, to_json
+from zenmesh.agent.conversion.round_trip import Use, decode, encode
+from zenmesh.agent.conversion.typed_json import json_schema, reads_undeclared
 from zenmesh.agent.errors import InvalidInput
 from zenmesh.agent.task import Task
+from zenmesh.agent.values import InvalidValue
 
 _TYPES = "_zenmesh_types"  # the attribute of an adapted function that holds its `_Types`
 
@@ -97,13 +99,13 @@ class _Types:
     def load_input(self, data: object) -> object:
         self.schema  # noqa: B018  an unsupported result type must fail before the function runs
         try:
-            return from_json(data, self._hints["input"])
+            return decode(data, self._hints["input"])
         except InvalidValue as error:
             raise InvalidInput(f"invalid input: {error}{_hint_for(data)}") from None
 
     def dump_result(self, value: object) -> object:
         try:
-            return to_json(value, self._hints["output"], exact=False)
+            return encode(value, Use.RESULT, self._hints["output"]).data
         except InvalidValue as error:
             raise InvalidValue(f"the result does not match the function's return annotation: {error}") from None
 

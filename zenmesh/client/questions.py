@@ -40,9 +40,9 @@ def wait_for_question(session: Session, timeout: float | None, shared: bool | No
 
 def json_answer(value: object, what: str = "answer") -> object:
     """Convert a typed answer or message to JSON data. Raises UsageError."""
-    from zenmesh.agent.conversion.typed_json import to_json
+    from zenmesh.agent.conversion.round_trip import Use, encode
 
     try:
-        return to_json(value, allow_masks=False)
+        return encode(value, Use.SENT).data
     except (TypeError, ValueError) as error:
         raise UsageError(f"cannot encode the {what} as JSON: {error}") from None

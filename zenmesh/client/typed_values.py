@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from zenmesh.agent.conversion.typed_json import InvalidValue, check_annotation, from_json, to_json
+from zenmesh.agent.conversion.round_trip import Use, decode, encode
+from zenmesh.agent.conversion.typed_json import check_annotation
+from zenmesh.agent.values import InvalidValue
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import TaskFailed, UsageError
 
@@ -14,7 +16,7 @@ _MAX_PROBLEMS = 1000  # characters; the names of the invalid fields come from an
 def dump_input(value: object) -> object:
     """Return a task's input as JSON data. Raises UsageError."""
     try:
-        return to_json(value, allow_masks=False)
+        return encode(value, Use.SENT).data
     except (TypeError, ValueError, RecursionError) as error:
         raise UsageError(f"cannot encode the value as JSON: {error}") from None
 
@@ -30,7 +32,7 @@ def check_result_type(result_type: Any) -> None:
 def load_result(task_id: str, value: object, result_type: Any) -> Any:
     """Return a task's result as an instance of `result_type`. Raises TaskFailed."""
     try:
-        return from_json(value, result_type)
+        return decode(value, result_type)
     except InvalidValue as error:
         problems = "".join(one if one.isprintable() else "?" for one in str(error)[:_MAX_PROBLEMS])
         message = f"the result of task {task_id[:8]} does not match result_type: {problems}"

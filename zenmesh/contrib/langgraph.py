@@ -21,6 +21,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
+from zenmesh.agent.conversion.round_trip import Use, encode
 from zenmesh.agent.conversion.typed_json import from_json, to_json
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.client.async_client import AsyncClient
@@ -117,7 +118,7 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
         replayed, recorder = False, _ModelTags()
         response = await model.ainvoke(history, merge_configs(ensure_config(), {"callbacks": [recorder]}))
         if result_type is not None:
-            return to_json(response, result_type)
+            return encode(response, Use.STEP, result_type).data
         if not isinstance(response, BaseMessage):
             raise TypeError(f"the model returned {type(response).__name__} instead of a message: pass result_type")
         return {**message_to_dict(response), "tags": list(recorder.tags)}

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 from typing import Any, get_type_hints
 
 from zenmesh.agent.common.introspection import find_definition, read_signature
-from zenmesh.agent.conversion.typed_json import InvalidValue, from_json, json_schema, to_json
+from zenmesh.agent.conversion.typed_json import from_json, json_schema, to_json
 from zenmesh.agent.errors import Failed, InvalidInput
+from zenmesh.agent.values import InvalidValue
 
 Fake = Callable[[Any], object]
 

@@ -7,14 +7,16 @@ from datetime import date
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Literal, TypedDict
 from uuid import UUID
 
 import jsonschema
 import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field, RootModel, SecretStr, create_model
 
-from zenmesh.agent.conversion.typed_json import InvalidValue, from_json, json_schema, to_json
+from zenmesh.agent.conversion.round_trip import Use, encode
+from zenmesh.agent.conversion.typed_json import from_json, json_schema, to_json
+from zenmesh.agent.values import InvalidValue
 
 
 class Color(Enum):
@@ -134,11 +136,11 @@ class Rejected:
     reason: str
 
 
-@pytest.mark.parametrize("exact", [True, False])
-def test_union_member_does_not_become_another_member(exact):
-    assert to_json([Approved("")], list[Approved | Rejected], exact=exact) == [{"reason": ""}]
+@pytest.mark.parametrize("use", [Use.STEP, Use.RESULT])
+def test_union_member_does_not_become_another_member(use):
+    assert encode([Approved("")], use, list[Approved | Rejected]).data == [{"reason": ""}]
     with pytest.raises(InvalidValue, match="0: Rejected would be read back as Approved"):
-        to_json([Rejected("")], list[Approved | Rejected], exact=exact)
+        encode([Rejected("")], use, list[Approved | Rejected])
 
 
 @pytest.mark.parametrize(
@@ -148,12 +150,12 @@ def test_union_member_does_not_become_another_member(exact):
 def test_field_that_would_change_is_refused(field, data):
     login = create_model("Login", token=field)
     with pytest.raises(InvalidValue, match=r"^token: ") as caught:
-        to_json(login(**data), login)
+        encode(login(**data), Use.STEP, login)
     assert "hunter2" not in str(caught.value)
-    assert "token" in to_json(login(**data), login, exact=False)
+    assert "token" in encode(login(**data), Use.RESULT, login).data
 
 
-def test_declared_losses_are_accepted():
-    base = create_model("Base", extra=(Any, None), cache=(int, Field(0, exclude=True)))
-    value = create_model("Derived", __base__=base, more=(int, 1))(extra=(Color.RED, ORDER), cache=5)
-    assert to_json(value, base) == {"extra": ["red", ORDER_DATA]}
+def test_result_is_filtered_by_its_annotation():
+    base = create_model("Base", name=(str, ...), cache=(int, Field(0, exclude=True)))
+    value = create_model("Derived", __base__=base, more=(int, 1))(name="a", cache=5)
+    assert encode(value, Use.RESULT, base) == ({"name": "a"}, "")

@@ -12,8 +12,8 @@ from pydantic import BaseModel
 
 import zenmesh.agent
 from zenmesh.agent import InvalidInput, agent
-from zenmesh.agent.conversion.typed_json import InvalidValue
 from zenmesh.agent.typed_function import describe_function
+from zenmesh.agent.values import InvalidValue
 from zenmesh.testing import run_with_crashes, run_worker
 
 if TYPE_CHECKING:

@@ -1,149 +1,398 @@
-"""Guards against pydantic's JSON output being read back as a different value.
+"""The round-trip check: a value that is stored or sent as JSON comes back unchanged, or is refused.
 
-pydantic configures serialization and validation separately, and does not promise that one reverses the other.
+`encode` converts a value, reads the JSON back, and compares the two. It records a difference that it can undo as a
+hint, and raises `InvalidValue` for any other, with the part's path but never its value. `decode` applies the hints.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
-from decimal import Decimal
-from enum import Enum
-from typing import Any
+import json
+import marshal
+import math
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from datetime import datetime
+from enum import Enum, auto
+from typing import Any, NamedTuple
 
-_SCALARS = (str, int, float, bytes, Decimal, Enum)
-_SEQUENCES = (list, tuple, deque)
+from zenmesh.agent.conversion import hints, typed_json
+from zenmesh.agent.conversion.hints import Hint
+from zenmesh.agent.conversion.parts import (
+    ABSENT,
+    SEQUENCES,
+    SETS,
+    Field,
+    Path,
+    config_of,
+    describe_at,
+    fields_of,
+    is_root_model,
+    is_secret,
+    item_at,
+    pair_items,
+    pair_keys,
+)
+from zenmesh.agent.conversion.typed_json import PLAIN, is_any
+from zenmesh.agent.values import InvalidValue
+
 _MAX_DEPTH = 5  # of the nested models that are checked in advance; a model may contain itself
 _MASK = "*" * 10  # how pydantic serializes a secret
-_SECRET = "a secret would be stored as asterisks: obtain it outside the step, or return it as a plain string"
+_JSON_SCALARS = (str, int, bool, type(None))
+_SECRET = (
+    "a secret would be sent as asterisks: obtain it where it is used, give the field exclude=True, or declare it as"
+    " a plain `str`"
+)
+_NOT_FINITE = "JSON has no infinity or NaN: use None instead, and annotate it as `float | None`"
+_CHANGED = "the value would change in its conversion to JSON and back: check its aliases, validators and serializers"
 
 
-def use_validation_names(data: object, value: object) -> None:
-    """Rename the keys in `data`, the JSON form of `value`, to those that its models accept.
+class Use(Enum):
+    """Why a value is converted. This decides which conversions are expected, and therefore not refused."""
 
-    Validation ignores a key that is only a serialization alias, and silently uses the field's default.
+    STEP = auto()
+    """Its own agent reads it back with the same annotation. Without an annotation, it becomes JSON data."""
+    SENT = auto()
+    """An input, an answer or a message. The receiver's type is unknown, so a model must survive as its own class."""
+    RESULT = auto()
+    """An agent's result. Its annotation may filter out the fields of a subclass, and a serializer may mask values."""
+    STATE = auto()
+    """A session's state or saved progress. It becomes JSON data, but its keys must not change."""
+
+
+class Encoded(NamedTuple):
+    """A value as JSON data, and the text that describes what the data cannot express."""
+
+    data: Any
+    hints: str = ""
+
+
+def encode(value: object, use: Use, annotation: Any = Any) -> Encoded:
+    """Validate a value against `annotation`, and convert it to JSON data from which `decode` can restore it.
+
+    Raises:
+        InvalidValue: The value does not match `annotation`, or would not be read back unchanged.
+        TypeError: The value has no JSON form, or `annotation` is not supported.
+        ValueError: The value contains itself.
     """
-    if not isinstance(data, (dict, list)):
-        return
-    if getattr(value, "__pydantic_root_model__", False):
-        use_validation_names(data, getattr(value, "root", None))
-    elif isinstance(data, dict) and (fields := _fields(value)) is not None:
-        keys: dict[str, str] = {}
-        for name, field in fields.items():
-            if (key := getattr(field, "serialization_alias", None) or name) in data:
-                use_validation_names(data[key], getattr(value, name, None))
-                if (accepted := _accepted_names(value, name, field)) and key not in accepted:
-                    keys[key] = accepted[0]
-        items = [(keys.get(key, key), item) for key, item in data.items()]  # in the same order
-        data.clear()
-        data.update(items)
-    elif isinstance(data, dict) and isinstance(value, Mapping) and len(data) == len(value):
-        use_validation_names(list(data.values()), list(value.values()))
-    elif isinstance(data, list) and isinstance(value, (*_SEQUENCES, set, frozenset)) and len(data) == len(value):
-        for index, item in enumerate(value):
-            use_validation_names(data[index], item)
+    if is_any(annotation) and (data := copy_if_plain(value)) is not ABSENT:
+        return Encoded(data)
+    value, text = typed_json.serialize(value, annotation)
+    hint = _Comparison(use).compare_whole(value, data := json.loads(text), annotation)
+    json.dumps(data, allow_nan=False)  # a serializer may have produced what the comparison has not seen
+    is_read_as_json = use is Use.STATE or (use is Use.STEP and is_any(annotation) and annotation is not PLAIN)
+    return Encoded(data, "" if is_read_as_json else hints.pack(hint))
 
 
-def find_change(before: Any, after: Any, *, exact: bool, path: tuple[object, ...] = ()) -> str:
-    """Describe how a value has changed in its conversion to JSON and back, without quoting it, or return "".
+def encode_model(value: object) -> Any:
+    """Return a model or a dataclass in an untyped result as JSON data, like a `default` for `json.dumps`."""
+    if not any(hasattr(type(value), name) for name in ("__pydantic_serializer__", "__dataclass_fields__")):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    return encode(value, Use.RESULT).data
 
-    These changes are expected, and are ignored: an untyped value becomes JSON data, an instance of a subclass becomes
-    one of the declared class, and excluded fields are reset. Unless `exact` is true, only classes are compared.
+
+def decode(data: object, annotation: Any = Any, hints_text: str = "", use: Use = Use.SENT) -> Any:
+    """Validate JSON data, and return it as an instance of `annotation`. Without an annotation, return the data.
+
+    Raises:
+        InvalidValue: The data does not match `annotation`.
+        TypeError: `annotation` is not supported.
     """
-    problem = ""
-    if _fields(before) is not None and _fields(after) is not None and not _are_related(before, after):
-        problem = (
-            f"{type(before).__name__} would be read back as {type(after).__name__}: give each member of the union a"
-            " Literal field that identifies it"
-        )
-    elif exact and _is_secret(before) and not (_is_secret(after) and before == after):
-        problem = _SECRET
-    elif exact and _differs(before, after):
-        problem = "the value would change in its conversion to JSON and back: check its aliases and validators"
-    if problem:
-        return f"{'.'.join(map(str, path))}: {problem}" if path else problem
-    changes = (find_change(old, new, exact=exact, path=(*path, key)) for key, old, new in _pairs(before, after))
-    return next(filter(None, changes), "")
+    if is_any(annotation) and not (annotation is PLAIN and hints_text):
+        return data
+    hint = hints.unpack(hints_text)
+    value = (
+        json.loads(json.dumps(data)) if annotation is PLAIN else _load(data, hint, typed_json.from_json, annotation)
+    )
+    return hints.restore(value, data, hint, with_types=use is Use.STEP)
 
 
-def find_masked_secret(data: object, original: object, path: tuple[object, ...] = ()) -> str:
-    """Describe a secret that is only asterisks in JSON `data`, or return "". `original` is its Python form."""
-    if _is_secret(original) and data == _MASK:
-        problem = "a secret would be sent as asterisks: send it as a plain string, or exclude the field"
-        return f"{'.'.join(map(str, path))}: {problem}" if path else problem
-    parts: Iterable[tuple[object, object, object]] = ()
-    if isinstance(data, dict) and isinstance(original, dict) and len(data) == len(original):
-        items = list(original.values())
-        parts = ((key, item, items[index]) for index, (key, item) in enumerate(data.items()))
-    elif (
-        isinstance(data, list) and isinstance(original, (*_SEQUENCES, set, frozenset)) and len(data) == len(original)
-    ):
-        parts = ((index, data[index], item) for index, item in enumerate(original))
-    return next(filter(None, (find_masked_secret(new, old, (*path, key)) for key, new, old in parts)), "")
+def decode_answer(data: object, annotation: Any, hints_text: str = "") -> Any:
+    """Like `decode`, for an answer or a message, which a person may have typed. See `typed_json.read_answer`."""
+    if is_any(annotation):
+        return data
+    hint = hints.unpack(hints_text)
+    return hints.restore(_load(data, hint, typed_json.read_answer, annotation), data, hint, with_types=False)
+
+
+def _load(data: object, hint: Hint, read: Any, annotation: Any) -> Any:
+    """Read data, including the values of its unset fields, which a default factory could not produce again."""
+    try:
+        return read(data, annotation)
+    except InvalidValue:  # a model may reject an explicit null, although its default is None
+        if (pruned := hints.without_unset_nulls(data, hint)) == data:
+            raise
+    return read(pruned, annotation)
+
+
+def copy_if_plain(value: object) -> Any:
+    """Return a copy of a value that consists only of JSON data, or else `ABSENT`. All the work is done in C."""
+    if type(value) in _JSON_SCALARS:
+        return value
+    with suppress(TypeError, ValueError):
+        marshal.dumps(value)  # type: ignore[arg-type]  # raises for subclasses, such as a `StrEnum`
+        if (copy := json.loads(json.dumps(value, allow_nan=False))) == value:  # no tuples, and only string keys
+            return copy
+    return ABSENT
 
 
 def find_certain_change(annotation: Any, path: tuple[str, ...] = ()) -> str:
     """Describe why no value of a type can be converted to JSON and back, or return "" if one might be."""
     if isinstance(annotation, type) and hasattr(annotation, "get_secret_value"):
-        return f"{'.'.join(path)}: {_SECRET}" if path else _SECRET
+        return describe_at(path, _SECRET)
     hooks = getattr(annotation, "__pydantic_decorators__", None)
     if hooks is None or hooks.field_serializers or hooks.model_serializers or hooks.model_validators:
         return ""
-    if (
-        len(path) > _MAX_DEPTH
-        or hooks.root_validators
-        or getattr(annotation, "model_config", {}).get("json_encoders")
-    ):
+    if len(path) > _MAX_DEPTH or hooks.root_validators or config_of(annotation).get("json_encoders"):
         return ""
     for name, field in getattr(annotation, "__pydantic_fields__", {}).items():
         if field.exclude and field.is_required():
-            return f"{'.'.join((*path, name))}: a required field is excluded from JSON: give it a default"
+            return describe_at((*path, name), "a required field is excluded from JSON: give it a default")
         if not (field.exclude or field.metadata) and (change := find_certain_change(field.annotation, (*path, name))):
             return change
     return ""
 
 
-def _fields(value: object) -> Mapping[str, Any] | None:
-    """Return the fields of a model or a dataclass, or None for any other value."""
-    fields = getattr(type(value), "__pydantic_fields__", None)
-    return getattr(type(value), "__dataclass_fields__", None) if fields is None else fields
+class _Comparison:
+    """Compares a value with its JSON `data`, and with what is `loaded` from that. Each method returns a hint.
+
+    `loaded` is `ABSENT` where only the receiver knows the type, and `data` where a serializer has changed the shape.
+    """
+
+    def __init__(self, use: Use) -> None:
+        self._use = use
+        self._models = 0  # how many models enclose the current part
+        self._unreadable: set[type] = set()  # the classes that cannot be used as an annotation
+
+    def compare_whole(self, value: object, data: object, annotation: Any) -> Hint:
+        loaded = data if annotation is PLAIN else ABSENT
+        if not is_any(annotation):
+            try:
+                loaded = self._load(value, data, annotation)
+            except InvalidValue as error:
+                if self._use is not Use.RESULT:
+                    raise InvalidValue(f"its JSON form is invalid for its type: {error}") from None
+        return self._compare(value, data, loaded, ())
+
+    def _load(self, value: object, data: object, annotation: Any) -> object:
+        try:
+            return typed_json.from_json(data, annotation)
+        except InvalidValue:
+            # This finds the cause if it is a secret or an infinity, and the fields that were never set.
+            hint = _Comparison(Use.RESULT if self._use is Use.RESULT else Use.STEP).compare_whole(value, data, Any)
+        return _load(data, hint, typed_json.from_json, annotation)
+
+    def _compare(self, value: Any, data: Any, loaded: Any, path: Path) -> Hint:
+        kind = type(value)
+        if kind in _JSON_SCALARS and (loaded is ABSENT or (type(loaded) is kind and loaded == value)):
+            return {}
+        if kind in (list, dict) and is_same_json(value, data, loaded):
+            return {}
+        if is_secret(value):
+            is_kept = data != _MASK if loaded is ABSENT else is_secret(loaded) and loaded == value
+            if not is_kept and self._use is not Use.RESULT:
+                raise InvalidValue(describe_at(path, _SECRET))
+            return {}
+        is_not_finite = isinstance(value, float) and not math.isfinite(value)
+        if is_not_finite and (isinstance(data, float) or (data is None and loaded != value)):
+            raise InvalidValue(describe_at(path, _NOT_FINITE))
+        if (fields := fields_of(kind)) is not None:
+            return self._compare_model(value, fields, data, loaded, path)
+        if isinstance(value, Mapping):
+            return self._compare_mapping(value, data, loaded, path)
+        if isinstance(value, (*SEQUENCES, *SETS)):
+            return self._compare_items(value, data, loaded, path)
+        return self._compare_scalar(value, loaded, path)
+
+    def _compare_model(self, value: Any, fields: tuple[Field, ...], data: Any, loaded: Any, path: Path) -> Hint:
+        if loaded is ABSENT and self._use is Use.SENT and not self._models:
+            loaded = self._load_as_own_class(value, data)
+        if loaded is not ABSENT and not self._is_same_class(value, loaded):
+            loaded = self._refuse_class(value, loaded, path)
+        if loaded is not ABSENT:
+            fields = fields_of(type(loaded)) or ()
+        self._models += 1
+        try:
+            if is_root_model(value):
+                return self._compare(value.root, data, getattr(loaded, "root", ABSENT), path)
+            return self._compare_fields(value, fields, data, loaded, path)
+        finally:
+            self._models -= 1
+
+    def _load_as_own_class(self, value: object, data: object) -> object:
+        """Return `ABSENT` if the class cannot read its own JSON. The receiver then has another type, or fails."""
+        kind = type(value)
+        if kind not in self._unreadable and not getattr(kind, "__parameters__", ()):
+            try:
+                return self._load(value, data, kind)
+            except InvalidValue:
+                pass
+            except TypeError:
+                self._unreadable.add(kind)
+        return ABSENT
+
+    def _is_same_class(self, value: object, loaded: object) -> bool:
+        if self._use is Use.RESULT:
+            return isinstance(value, _origin(loaded))
+        return _origin(value) is _origin(loaded)
+
+    def _refuse_class(self, value: object, loaded: object, path: Path) -> Any:
+        if fields_of(type(loaded)) is None:
+            self._refuse_type(value, loaded, path)
+            return ABSENT
+        old, new = type(value).__name__, type(loaded).__name__
+        remedy = f"annotate it as `{old} | {new}`, and " if isinstance(value, type(loaded)) else ""
+        problem = (
+            f"{old} would be read back as {new}: {remedy}give each member of the union a Literal field that"
+            " identifies it"
+        )
+        raise InvalidValue(describe_at(path, problem))
+
+    def _compare_fields(self, value: Any, fields: tuple[Field, ...], data: Any, loaded: Any, path: Path) -> Hint:
+        assigned = getattr(value, "__pydantic_fields_set__", None)
+        parts = [
+            (one.name, one.key_in(data), getattr(value, one.name, None), getattr(loaded, one.name, ABSENT))
+            for one in fields
+            if not one.is_excluded
+        ]
+        if extra := getattr(value, "__pydantic_extra__", None):
+            loaded_extra = getattr(loaded, "__pydantic_extra__", None) or {}
+            keys = data if isinstance(data, dict) else ()
+            parts += [(key, key, item, loaded_extra.get(key, ABSENT)) for key, item in extra.items() if key in keys]
+        unset, inner = [], {}
+        for name, key, part, loaded_part in parts:
+            is_unset = assigned is not None and name not in assigned
+            if key is None and (loaded is ABSENT or self._use is Use.RESULT):
+                continue  # a serializer or the annotation has left it out
+            if is_unset and isinstance(part, Enum) and _is_equal(part, loaded_part):
+                part = loaded_part  # pydantic does not apply `use_enum_values` to a default
+            hint = self._compare(part, item_at(data, key), loaded_part, (*path, name))
+            if key is None and hint.keys() - {"unset"}:
+                raise InvalidValue(describe_at((*path, name), _CHANGED))
+            if key is not None:
+                inner[key] = hint
+                unset += [key] * is_unset
+        return _without_empty({"unset": unset, "fields": _without_empty(inner)})
+
+    def _compare_mapping(self, value: Mapping[Any, Any], data: Any, loaded: Any, path: Path) -> Hint:
+        if loaded is not ABSENT and not isinstance(loaded, Mapping):
+            self._refuse_type(value, loaded, path)
+            loaded = ABSENT
+        if isinstance(data, dict) and len(data) < len(value) and not all(isinstance(key, str) for key in value):
+            raise InvalidValue(describe_at(path, "two of its keys would become the same string: use strings as keys"))
+        if loaded is not ABSENT and len(loaded) != len(value) and self._use is not Use.RESULT:
+            raise InvalidValue(describe_at(path, _CHANGED))
+        places, counterparts = dict(pair_keys(value, data)), dict(pair_keys(value, loaded))
+        inner = {
+            places[key]: self._compare(
+                item, item_at(data, places[key]), item_at(loaded, counterparts[key]), (*path, key)
+            )
+            for key, item in value.items()
+            if places[key] is not ABSENT or counterparts[key] is not ABSENT
+        }
+        items = [inner.get(place, {}) for place in data] if isinstance(data, dict) else []
+        return _without_empty({"keys": self._compare_keys(value, loaded, path), "items": items * any(items)})
+
+    def _compare_keys(self, value: Mapping[Any, Any], loaded: Any, path: Path) -> str:
+        """Return the name of the type to which the keys must be restored, or ""."""
+        if any(map(is_secret, value)):
+            raise InvalidValue(describe_at(path, _SECRET))
+        if loaded is ABSENT and self._use is not Use.STATE:
+            return ""
+        kept = {key for key in value if isinstance(key, str)} if loaded is ABSENT else set(loaded)
+        exact = {key: key for key in kept}
+        changed = [key for key in value if not _is_same_scalar(key, exact.get(key, ABSENT))]
+        if not changed or (self._use is Use.RESULT and all(isinstance(key, str) for key in changed)):
+            return ""
+        name = type(changed[0]).__name__
+        if self._use is Use.STATE:
+            raise InvalidValue(describe_at(path, f"its {name} keys would become strings: use strings as keys"))
+        pairs = pair_keys(value, loaded)
+        if self._use is Use.STEP and all(_is_same_scalar(key, hints.restore_type(name, text)) for key, text in pairs):
+            return name
+        if name == "str":
+            raise InvalidValue(describe_at(path, _CHANGED))
+        problem = f"its {name} keys would be read back as other keys: annotate it as `dict[{name}, ...]`"
+        raise InvalidValue(describe_at(path, problem))
+
+    def _compare_items(self, value: Any, data: Any, loaded: Any, path: Path) -> Hint:
+        hint: Hint = {}
+        is_same_type = type(loaded) is type(value) or (type(loaded) is list and isinstance(value, list))
+        if loaded is not ABSENT and not is_same_type:
+            if self._use is Use.STEP and type(loaded) is list and type(value) in (*SEQUENCES, *SETS):
+                hint["type"] = type(value).__name__
+            elif self._use is Use.STEP or not (isinstance(value, tuple) and type(loaded) is list):
+                self._refuse_type(value, loaded, path)
+        items = typed_json.sort_as_json(value) if isinstance(value, SETS) else list(value)
+        loaded = typed_json.sort_as_json(loaded) if isinstance(loaded, SETS) else loaded
+        if isinstance(loaded, SEQUENCES) and len(loaded) != len(items) and self._use is not Use.RESULT:
+            raise InvalidValue(describe_at(path, _CHANGED))
+        parts = zip(items, pair_items(items, data), pair_items(items, loaded), strict=True)
+        inner = [self._compare(*part, (*path, index)) for index, part in enumerate(parts)]
+        return {**hint, "items": inner} if any(inner) else hint
+
+    def _compare_scalar(self, value: Any, loaded: Any, path: Path) -> Hint:
+        hint: Hint = {}
+        if isinstance(value, Iterator):  # the conversion has consumed it
+            return hint
+        is_text = self._use is Use.STEP and type(loaded) is str and not isinstance(value, (str, int))
+        if is_text and type(restored := hints.restore_type(type(value).__name__, loaded)) is type(value):
+            hint["type"], loaded = type(value).__name__, restored
+        if loaded is not ABSENT and not _is_same_scalar(value, loaded):
+            if type(loaded) is not type(value) and not (value is None or loaded is None):
+                self._refuse_type(value, loaded, path)
+            elif self._use is not Use.RESULT:
+                raise InvalidValue(describe_at(path, _CHANGED))
+            if isinstance(loaded, datetime):  # a serializer has masked it
+                return hint
+        if isinstance(value, datetime) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None:
+            if isinstance(zone := getattr(value.tzinfo, "key", None), str):
+                hint["zone"] = zone
+            elif isinstance(loaded, datetime):
+                problem = "its time zone would become a fixed offset: use a `zoneinfo.ZoneInfo`"
+                raise InvalidValue(describe_at(path, problem))
+        return hint
+
+    def _refuse_type(self, value: object, loaded: object, path: Path) -> None:
+        """Raise InvalidValue for a part that changes its type, unless a result may be converted in this way."""
+        if self._use is Use.RESULT and (loaded is None or not self._models or type(value) in _JSON_SCALARS):
+            return
+        old, new = type(value).__name__, "None" if loaded is None else type(loaded).__name__
+        problem = f"{old} would be read back as {new}: declare its type, with an annotation such as `{old}`"
+        raise InvalidValue(describe_at(path, problem))
 
 
-def _accepted_names(model: object, name: str, field: object) -> list[str]:
-    """Return the keys from which validation reads a field, starting with the one in the model's JSON Schema."""
-    config = getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", {})
-    if (alias := getattr(field, "validation_alias", None)) is None or config.get("validate_by_alias") is False:
-        return [name]
-    paths = [getattr(choice, "path", [choice]) for choice in getattr(alias, "choices", [alias])]
-    return [path[0] for path in paths if len(path) == 1]
+def is_same_json(value: object, *others: object) -> bool:
+    """Return True if a container is plain JSON data, and its other forms that are known are identical."""
+    with suppress(ValueError):
+        text = marshal.dumps(value, 2)  # type: ignore[arg-type]  # later versions also record object identity
+        if all(one is ABSENT or marshal.dumps(one, 2) == text for one in others):  # type: ignore[arg-type]
+            return copy_if_plain(value) is not ABSENT
+    return False
 
 
-def _are_related(before: object, after: object) -> bool:
-    generic = getattr(after, "__pydantic_generic_metadata__", {}).get("origin")
-    return isinstance(before, generic or type(after))
+def _is_same_scalar(value: Any, loaded: Any) -> bool:
+    """An instance of a subclass, such as numpy's float, may come back as its base class. An enum may not."""
+    if type(value) is type(loaded):
+        has_no_equality = getattr(type(value), "__eq__", None) is object.__eq__ and not isinstance(value, Enum)
+        return has_no_equality or _is_equal(value, loaded)
+    is_number = type(value) in (int, float) and type(loaded) in (int, float)
+    is_subclass = isinstance(value, type(loaded)) and not isinstance(value, (Enum, bool))
+    return (is_number or is_subclass) and _is_equal(value, loaded)
 
 
-def _is_secret(value: object) -> bool:
-    return hasattr(type(value), "get_secret_value")
+def _is_equal(value: Any, loaded: Any) -> bool:
+    if isinstance(value, datetime) and isinstance(loaded, datetime):  # `==` is false for an ambiguous local time
+        return (value.replace(tzinfo=None), value.utcoffset()) == (loaded.replace(tzinfo=None), loaded.utcoffset())
+    try:
+        return bool(value == loaded or (value != value and loaded != loaded))  # NaN
+    except (TypeError, ValueError, ArithmeticError):  # it has no single answer, like an array
+        return True
 
 
-def _differs(before: object, after: object) -> bool:
-    if before is None or after is None:
-        return before is not after
-    if type(before) is not type(after):
-        return False
-    if isinstance(before, (list, tuple, dict)) and isinstance(after, (list, tuple, dict)):
-        return len(before) != len(after)
-    return isinstance(before, _SCALARS) and before != after
+def _origin(model: object) -> type:
+    """Return a model's class, without the arguments of a generic one."""
+    return getattr(model, "__pydantic_generic_metadata__", {}).get("origin") or type(model)
 
 
-def _pairs(before: object, after: object) -> Iterator[tuple[object, object, object]]:
-    """Yield the name or index of each part of a value, and that part before and after the conversion."""
-    if _fields(before) is not None and (fields := _fields(after)) is not None:
-        for name, field in fields.items():
-            if not getattr(field, "exclude", False):
-                yield name, getattr(before, name, None), getattr(after, name, None)
-    elif isinstance(before, Mapping) and isinstance(after, Mapping):
-        yield from ((key, item, after[key]) for key, item in before.items() if key in after)
-    elif isinstance(before, _SEQUENCES) and isinstance(after, _SEQUENCES) and len(before) == len(after):
-        yield from ((index, item, after[index]) for index, item in enumerate(before))
+def _without_empty(members: dict[str, Any]) -> Hint:
+    return {name: member for name, member in members.items() if member}

@@ -7,40 +7,67 @@ requires only the standard library.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any
 
-from zenmesh.agent.conversion.round_trip import find_change, find_masked_secret, use_validation_names
+from zenmesh.agent.conversion.parts import describe_at, use_validation_names
 from zenmesh.agent.conversion.timestamps import find_timestamp, has_digit_string, needs_strict_mode
-from zenmesh.agent.values import InvalidValue
-
-__all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "read_answer", "to_json"]
+from zenmesh.agent.values import InvalidValue as InvalidValue
 
 _MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
 _OBJECTS = ("model", "model-fields", "dataclass", "dataclass-args", "typed-dict", "definition-ref")  # core schemas
+_QUOTED_VALUE = re.compile(r"(input_value=|with value `).*")  # how pydantic's serializer quotes a value
 
 
-def to_json(value: object, annotation: Any = Any, *, exact: bool = True, allow_masks: bool = True) -> Any:
-    """Return a copy of `value` that consists only of JSON data. With an `annotation`, validate the value first.
+class PLAIN:
+    """Stands for an annotation such as `dict` or `str`. It is not validated, but unlike `Any`, declares a type."""
 
-    With an `annotation`, the data must also convert back to the same value. If `exact` is false, only the classes of
-    its models and dataclasses must be the same, so that a serializer can mask or round a field. If
-    `allow_masks` is false, as for a task's input, a secret that would be replaced with asterisks is an error.
+
+def to_json(value: object, annotation: Any = Any) -> Any:
+    """Return a value's JSON form, without checking that it can be read back. To store it, use `round_trip.encode`.
 
     Raises:
-        InvalidValue: The value does not match `annotation`, or would not convert back.
+        InvalidValue: The value does not match `annotation`.
         TypeError: The value has no JSON form, or `annotation` is not supported.
         ValueError: The value contains NaN, an infinity or a reference to itself.
     """
-    if _is_any(annotation):
+    return json.loads(serialize(value, annotation, allow_nan=False)[1])
+
+
+def serialize(value: object, annotation: Any, *, allow_nan: bool = True) -> tuple[Any, str]:
+    """Return a value as validated against `annotation`, and its JSON text."""
+    if is_any(annotation):
         try:
-            return _copy(value)
+            return value, json.dumps(value, allow_nan=allow_nan)
         except TypeError:
-            if isinstance(value, Iterator) or not _has_pydantic():  # pydantic would consume a generator or a file
+            if isinstance(value, Iterator):  # pydantic would consume a generator or a file
                 raise
-    return _copy(_converter(annotation).dump(value, exact, allow_masks))
+            if not has_pydantic():
+                return value, json.dumps(value, allow_nan=allow_nan, default=_dump_dataclass)
+    value, data = _converter(Any if is_any(annotation) else annotation).dump(value)
+    return value, json.dumps(data, allow_nan=allow_nan)
+
+
+def sort_as_json(items: Iterable[object]) -> list[Any]:
+    """Return the items of a set in the order of its JSON form."""
+    return sorted(items, key=_sort_key)
+
+
+def _sort_key(item: object) -> str:
+    with suppress(TypeError, ValueError):  # otherwise, only its field's serializer can convert it
+        return serialize(item, Any)[1]
+    return ""
+
+
+def _dump_dataclass(value: Any) -> object:
+    import dataclasses
+
+    if not dataclasses.is_dataclass(value) or isinstance(value, type):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    return dataclasses.asdict(value)
 
 
 def from_json(data: object, annotation: Any = Any) -> Any:
@@ -50,7 +77,7 @@ def from_json(data: object, annotation: Any = Any) -> Any:
         InvalidValue: The data does not match `annotation`.
         TypeError: `annotation` is not supported.
     """
-    return data if _is_any(annotation) else _converter(annotation).load(json.dumps(data))
+    return data if is_any(annotation) else _converter(annotation).load(json.dumps(data))
 
 
 def read_answer(data: object, annotation: Any) -> Any:
@@ -59,7 +86,7 @@ def read_answer(data: object, annotation: Any) -> Any:
     `bool`, `int`, `float` and `str` do not require pydantic.
     """
     if annotation not in (bool, int, float, str):
-        return data if _is_any(annotation) else _converter(annotation).load_without_timestamps(data)
+        return data if is_any(annotation) else _converter(annotation).load_without_timestamps(data)
     if type(data) is annotation:
         return data
     if annotation is int and type(data) is float and data.is_integer() and abs(data) <= 2**53:
@@ -80,12 +107,12 @@ def json_schema(annotation: Any, *, mark_decimals: bool = False) -> dict[str, An
     Raises:
         TypeError: `annotation` is not supported.
     """
-    return {} if _is_any(annotation) else _converter(annotation).schema(mark_decimals)
+    return {} if is_any(annotation) else _converter(annotation).schema(mark_decimals)
 
 
 def reads_undeclared(annotation: Any) -> bool:
     """Return True if `from_json` may read a field that `json_schema` does not show, such as a second alias."""
-    converter = None if _is_any(annotation) else _converter(annotation)
+    converter = None if is_any(annotation) else _converter(annotation)
     return isinstance(converter, _Pydantic) and _reads_undeclared(converter.core_schema)
 
 
@@ -101,27 +128,12 @@ def _reads_undeclared(part: object) -> bool:
 
 def check_annotation(annotation: Any) -> None:
     """Raise TypeError if `annotation` is not supported."""
-    if not _is_any(annotation):
+    if not is_any(annotation):
         _converter(annotation)
 
 
-def dump_model(value: object) -> Any:
-    """Return a pydantic model or a dataclass as JSON data. This is a `default` function for `json.dumps`."""
-    if not any(hasattr(type(value), name) for name in ("__pydantic_serializer__", "__dataclass_fields__")):
-        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
-    if not _has_pydantic():
-        import dataclasses
-
-        return dataclasses.asdict(value)  # type: ignore[call-overload]
-    return to_json(value)
-
-
-def _is_any(annotation: Any) -> bool:
-    return annotation is Any or annotation is object
-
-
-def _copy(data: object) -> Any:
-    return json.loads(json.dumps(data, allow_nan=False))
+def is_any(annotation: Any) -> bool:
+    return annotation is Any or annotation is object or annotation is PLAIN
 
 
 def _sort_sets(data: object, original: object) -> None:
@@ -138,7 +150,7 @@ def _sort_sets(data: object, original: object) -> None:
             _sort_sets(item, original[index])
 
 
-def _has_pydantic() -> bool:
+def has_pydantic() -> bool:
     try:
         from pydantic import TypeAdapter  # noqa: F401  pydantic 1 does not have it
     except ImportError:
@@ -157,7 +169,7 @@ def _converter(annotation: Any) -> _Pydantic | _Msgspec:
 
 @lru_cache(maxsize=256)
 def _build_converter(annotation: Any, spelling: str) -> _Pydantic | _Msgspec:
-    if not _has_pydantic():
+    if not has_pydantic():
         raise TypeError(f"the type {annotation!r} requires pydantic 2: install it in this Python environment")
     from pydantic import PydanticUserError
 
@@ -175,7 +187,7 @@ class _Pydantic:
     def __init__(self, annotation: Any) -> None:
         from pydantic import TypeAdapter
 
-        self._is_any = _is_any(annotation)
+        self._is_any = is_any(annotation)
         # By default, pydantic silently turns NaN into null in an untyped value.
         self._adapter = TypeAdapter(annotation, config={"ser_json_inf_nan": "constants"} if self._is_any else None)
         self._adapter.json_schema()  # fails now if the type refers to an undefined name or has no JSON form
@@ -193,34 +205,18 @@ class _Pydantic:
             raise InvalidValue(f"{path}: {problem}" if path else problem)
         return value
 
-    def dump(self, value: object, exact: bool, allow_masks: bool) -> Any:
+    def dump(self, value: object) -> tuple[Any, Any]:
         with self._naming_fields():
             value = self._adapter.validate_python(value)
         try:
             data = self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings="error")
         except ValueError as error:
-            reason = " ".join(str(error).split())
+            reason = _QUOTED_VALUE.sub("...", " ".join(str(error).split()))
             raise (TypeError if self._is_any else InvalidValue)(f"not JSON serializable: {reason}") from None
         use_validation_names(data, value)
-        original = None
         with suppress(TypeError, ValueError):  # a set of models has no form as Python data
-            original = self._adapter.dump_python(value, by_alias=True, round_trip=True, warnings=False)
-            _sort_sets(data, original)
-        if not allow_masks and (problem := find_masked_secret(data, original)):
-            raise InvalidValue(problem)
-        if not self._is_any:
-            self._check_round_trip(value, json.dumps(data, allow_nan=False), exact)
-        return data
-
-    def _check_round_trip(self, value: object, text: str, exact: bool) -> None:
-        try:
-            loaded = self.load(text)
-        except InvalidValue as error:
-            if exact:
-                raise InvalidValue(f"its JSON form is invalid for its type: {error}") from None
-            return
-        if change := find_change(value, loaded, exact=exact):
-            raise InvalidValue(change)
+            _sort_sets(data, self._adapter.dump_python(value, by_alias=True, round_trip=True, warnings=False))
+        return value, data
 
     def schema(self, mark_decimals: bool) -> dict[str, Any]:
         from pydantic.json_schema import GenerateJsonSchema
@@ -247,10 +243,7 @@ class _Pydantic:
         try:
             yield
         except ValidationError as error:
-            problems = [
-                f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}" if problem["loc"] else problem["msg"]
-                for problem in error.errors()[:_MAX_PROBLEMS]
-            ]
+            problems = [describe_at(problem["loc"], problem["msg"]) for problem in error.errors()[:_MAX_PROBLEMS]]
             if (more := error.error_count() - _MAX_PROBLEMS) > 0:
                 problems.append(f"and {more} more")
             raise InvalidValue("; ".join(problems)) from None
@@ -275,8 +268,11 @@ class _Msgspec:
     def load_without_timestamps(self, data: object) -> Any:
         return self.load(json.dumps(data), strict=has_digit_string(data))  # its schemas do not identify datetimes
 
-    def dump(self, value: object, exact: bool, allow_masks: bool) -> Any:
-        return self._msgspec.to_builtins(self.load(json.dumps(self._msgspec.to_builtins(value))))
+    def dump(self, value: object) -> tuple[Any, Any]:
+        loaded = self.load(json.dumps(self._msgspec.to_builtins(value)))
+        with suppress(self._msgspec.ValidationError):  # it refuses a dataclass for a struct, for example
+            return self._msgspec.convert(value, self._annotation, strict=False), self._msgspec.to_builtins(loaded)
+        return loaded, self._msgspec.to_builtins(loaded)
 
     def schema(self, mark_decimals: bool = True) -> dict[str, Any]:  # msgspec always marks them
         schema = self._msgspec.json.schema(self._annotation)

@@ -13,13 +13,13 @@ from functools import cache
 from typing import Any, BinaryIO
 
 from zenmesh.agent.common.waiting import Changes
-from zenmesh.agent.conversion.typed_json import dump_model
+from zenmesh.agent.conversion.round_trip import encode_model
 from zenmesh.agent.process.line_writer import LineWriter
 from zenmesh.agent.task import Task
 
 _LAST_WRITE_S = 1.0  # how long a process that is exiting waits for its task's history to be stored
 
-_encode = json.JSONEncoder(allow_nan=False, ensure_ascii=False, default=dump_model).encode
+_encode = json.JSONEncoder(allow_nan=False, ensure_ascii=False, default=encode_model).encode
 
 
 def encode_message(op: str, members: dict[str, object]) -> bytes:

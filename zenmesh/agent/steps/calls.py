@@ -14,13 +14,15 @@ from typing import Any, NamedTuple
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, Answer, size_of
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Runner, Signal
-from zenmesh.agent.conversion.typed_json import InvalidValue, check_annotation, from_json, to_json
+from zenmesh.agent.conversion.round_trip import Use, decode, encode
+from zenmesh.agent.conversion.typed_json import check_annotation
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.replay.path_checks import CALL_GROUP
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.step_results import check_same
+from zenmesh.agent.values import InvalidValue
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import TaskCancelled, TaskFailed
 from zenmesh.tracing.spans import current_headers
@@ -63,7 +65,7 @@ class Call(NamedTuple):
 
 def describe_input(call: Call) -> tuple[object, str, str]:
     """Return a call's input as JSON data, the hash of its arguments, and the hash for its default name."""
-    if size_of(value := to_json(call.input, allow_masks=False)) > MAX_SMALL:
+    if size_of(value := encode(call.input, Use.SENT).data) > MAX_SMALL:
         raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_SMALL >> 20} MiB for a call")
     work = (call.type, call.input) if call.session is None else (call.type, call.input, call.session)
     arguments = hash_arguments(work, with_paths=True)
@@ -99,7 +101,7 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
         raise failure
     check_same(name, stored, "call", arguments)
     try:
-        return from_json(stored["value"], call.result_type)
+        return decode(stored["value"], call.result_type, stored.get("hints", ""))
     except InvalidValue as error:
         message = f"the result of {call.type!r} does not match its type: {error}"
         raise TaskFailed(Coded(Code.INVALID_RESULT, message)) from None

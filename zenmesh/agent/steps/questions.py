@@ -10,11 +10,13 @@ from typing import Any
 from zenmesh.agent.attempt.step_requests import Answer
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Runner
-from zenmesh.agent.conversion.typed_json import InvalidValue, json_schema, read_answer
+from zenmesh.agent.conversion.round_trip import decode_answer
+from zenmesh.agent.conversion.typed_json import json_schema
 from zenmesh.agent.errors import AnswerTimeout, Failed, unstored
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.watch import Watch
+from zenmesh.agent.values import InvalidValue
 from zenmesh.tracing.spans import span
 
 MAX_TEXT = 8000  # characters; the node allows more, for the note about an invalid answer
@@ -112,7 +114,7 @@ class _Question:
         if stored.get("failed"):
             return True
         try:
-            self.value = read_answer(stored["value"], self._type)
+            self.value = decode_answer(stored["value"], self._type, stored.get("hints", ""))
         except InvalidValue as error:  # a schema cannot express every rule, such as a custom validator
             self._fields["text"] = self._text + INVALID_NOTE + str(error)[:1000]
             self._step = next(self._later_steps)

@@ -30,8 +30,10 @@ def result_type_of(function: Callable[..., object], given: Any) -> Any:
     Raises TypeError for a type that cannot be stored, so that a step fails before its function has cost anything.
     """
     annotation = _return_annotation(function) if given is INFER else given
-    if given is INFER and (annotation in _PLAIN or not values._has_pydantic()):
+    if given is INFER and (annotation is inspect.Signature.empty or values.is_any(annotation)):
         return Any
+    if given is INFER and (annotation in _PLAIN or not values.has_pydantic()):
+        return values.PLAIN
     values.check_annotation(annotation)
     return annotation
 
@@ -179,6 +181,7 @@ def _is_omitted(item: object, field: Any, describe: Callable[[object], str], wit
 
 def _is_generated(model: object, name: str, field: object) -> bool:
     """Return True if a model's default factory has produced an immutable value, such as a UUID or a timestamp."""
-    is_unset = name not in getattr(model, "__pydantic_fields_set__", (name,))
+    assigned = getattr(model, "__pydantic_fields_set__", (name,))
+    is_unset = name not in assigned and name not in getattr(assigned, "unset", ())  # see `ReceivedFields`
     item = getattr(model, name, None)
     return is_unset and getattr(field, "default_factory", None) is not None and isinstance(item, Hashable)

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 from contextlib import suppress
 from typing import Any
 
 from zenmesh.agent.attempt.step_requests import MAX_RESULT, Answer, size_of
-from zenmesh.agent.conversion.typed_json import InvalidValue, from_json, to_json
+from zenmesh.agent.conversion.round_trip import Use, decode, encode
+from zenmesh.agent.conversion.typed_json import serialize
 from zenmesh.agent.errors import Failed
+from zenmesh.agent.values import InvalidValue
 
 WITH_WRITES = "streamed"  # the kind of a step whose stored value is the pair of its result and its writes
 # The kind of a once-only step whose result does not survive its conversion to JSON and back. The stored value is like
 # that of `WITH_WRITES`, but its first item is an object with the `problem` and, if there is one, the result's `json`.
+# If even that would be wrong, as with a masked secret, it is under `partial`, where only a person reads it.
 INEXACT = "inexact"
 
 
@@ -51,7 +55,7 @@ def _check_size(name: str, value: object) -> None:
 def load_result(name: str, value: object, result_type: Any) -> Any:
     """Convert a step's JSON data to `result_type`."""
     try:
-        return from_json(value, result_type)
+        return decode(value, result_type, use=Use.STEP)
     except InvalidValue as error:
         raise InvalidValue(f"the stored result of step {name!r} does not match its type: {error}") from None
 
@@ -61,7 +65,7 @@ def describe_result(
 ) -> Answer:
     """Return the fields of the `put_step` message for a function's result."""
     try:
-        _check_size(name, value := to_json(result, result_type))
+        _check_size(name, value := encode(result, Use.STEP, result_type).data)
     except (TypeError, ValueError) as error:
         kind = InvalidValue if isinstance(error, ValueError) else TypeError
         raise kind(f"cannot store the result of step {name!r}: {error}") from None
@@ -93,7 +97,14 @@ def describe_action(
         )
     candidates: list[list[object]] = [[record, list(writes)], [record, []]]
     with suppress(Exception):
-        size_of(data := to_json(result))  # raises for invalid Unicode
-        candidates.insert(0, [{**record, "json": data}, list(writes)])
+        size_of(form := _describe_json_form(result))  # raises for invalid Unicode
+        candidates.insert(0, [record | form, list(writes)])
     value = next(one for one in candidates if size_of(one) <= MAX_RESULT)
     return {**describe_result(name, Any, arguments, [], None, began), "value": value, "kind": INEXACT}
+
+
+def _describe_json_form(result: object) -> Answer:
+    try:
+        return {"json": encode(result, Use.STEP).data}
+    except InvalidValue:
+        return {"partial": json.loads(serialize(result, Any)[1], parse_constant=str)}
