@@ -16,6 +16,8 @@ class StepRecord(TypedDict):
     """The result as JSON text, in base64; null if it has none."""
     arguments: str
     """The hash of its arguments."""
+    captures: str
+    """The hashes of the variables that its function used."""
     kind: str
     """What has stored it, such as `step`, `call` or `ask`."""
     failed: bool

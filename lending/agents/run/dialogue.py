@@ -116,6 +116,7 @@ class _Line(msgspec.Struct):
     name: Any = None
     once: Any = None
     arguments: Any = None
+    captures: Any = None
     failed: Any = None
     duration_ms: Any = None
     options: Any = None

@@ -33,6 +33,7 @@ from lending.protocol.effects.agent_io import (
     AnswerStep,
     RunTask,
     StepArguments,
+    StepCaptures,
     StepAsked,
     StepDuration,
     StepKind,
@@ -55,7 +56,8 @@ _ACTIONS: dict[str, Literal["start", "wait", "cancel"]] = {
     "cancel_timer": "cancel",
 }
 OPS = ("get_step", "put_step", *_ACTIONS)
-FIELDS = ("name", "once", "arguments", "failed", "duration_ms", "options", "question")  # besides `kind` and `value`
+# Besides `kind` and `value`.
+FIELDS = ("name", "once", "arguments", "captures", "failed", "duration_ms", "options", "question")
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
 
@@ -75,6 +77,7 @@ class _Request(msgspec.Struct):
     name: Annotated[str, Meta(min_length=1, max_length=256)]
     once: bool = False
     arguments: StepArguments = ""
+    captures: StepCaptures = ""
     kind: StepKind = "step"
     failed: bool = False
     duration_ms: StepDuration = 0
@@ -123,7 +126,7 @@ class DurableSteps:
         except (ValueError, msgspec.ValidationError, RecursionError) as error:
             self._reply(waiting, error=str(error))
             return
-        details = request.arguments, request.kind, request.failed, request.duration_ms
+        details = request.arguments, request.kind, request.failed, request.duration_ms, request.captures
         result = StepResult(text, *details) if op == "put_step" else None
         self.is_used = True
         self.has_history |= result is not None and request.name.startswith(HISTORY)

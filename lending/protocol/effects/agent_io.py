@@ -676,6 +676,7 @@ class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
 
 
 StepArguments = Annotated[str, Meta(max_length=64)]
+StepCaptures = Annotated[str, Meta(max_length=256)]
 StepKind = Annotated[str, Meta(max_length=16)]
 StepDuration = Annotated[int, Meta(ge=0, le=1 << 40)]
 
@@ -688,6 +689,7 @@ class StepResult(msgspec.Struct, frozen=True, array_like=True):
     kind: StepKind = "step"  # or "call" for a subtask, or "ask" for a question
     failed: bool = False  # `value` describes a failure
     duration_ms: StepDuration = 0
+    captures: StepCaptures = ""  # like `arguments`, for the other data that the step used. A 0.11 borrower drops it
 
 
 class SubtaskRequest(msgspec.Struct, frozen=True, array_like=True):

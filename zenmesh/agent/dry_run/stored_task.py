@@ -10,7 +10,7 @@ from zenmesh.agent.attempt.step_requests import Answer
 from zenmesh.agent.replay.history import FAILED
 from zenmesh.agent_contract import CANCELLED, page_name
 
-_FIELDS = ("arguments", "kind", "failed", "index")
+_FIELDS = ("arguments", "captures", "kind", "failed", "index")
 
 
 class StoredTask:
@@ -26,7 +26,7 @@ class StoredTask:
         self.count = sum(not one["once"] for one in data["steps"])
         for one in data["steps"]:
             if one["value"] is not None and not (one["failed_in"] and one["failed_in"] != self.id):
-                self.steps[one["once"], one["name"]] = {"text": one["value"], **{key: one[key] for key in _FIELDS}}
+                self.steps[one["once"], one["name"]] = {"text": one["value"], **_read_fields(one)}
         if data["state"] in ("FAILED", "CANCELLED") and not as_retry:
             self._rewind()
 
@@ -38,7 +38,7 @@ class StoredTask:
             value = json.loads(base64.b64decode(step["text"]))
         except (ValueError, RecursionError):
             return {"error": "the stored result is not valid JSON"}
-        return {"found": True, "count": self.count, "value": value, **{key: step[key] for key in _FIELDS}}
+        return {"found": True, "count": self.count, "value": value, **_read_fields(step)}
 
     def put(self, name: str, value: object, *, failed: bool = False) -> None:
         """Store one of the engine's own records, such as a page of the history."""
@@ -62,3 +62,7 @@ class StoredTask:
         if last["entries"] and last["entries"][-1]["kind"] == FAILED:
             text = json.dumps({**last, "entries": last["entries"][:-1]}).encode()
             self.steps[False, page_name(own[-1])]["text"] = base64.b64encode(text)
+
+
+def _read_fields(step: Answer) -> Answer:
+    return {key: step[key] for key in _FIELDS if key in step}  # a 0.11 node has no `captures`

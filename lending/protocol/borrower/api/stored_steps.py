@@ -135,6 +135,7 @@ class StoredSteps(Service):
             "done": effect.done,
             "value": b64encode(value).decode() if value else None,
             "arguments": result.arguments,
+            "captures": result.captures,
             "kind": result.kind,
             "failed": result.failed,
             "failed_in": failed_in,
