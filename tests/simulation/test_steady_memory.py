@@ -20,13 +20,13 @@ from tests.support.daily_use import BORROWER, LENDER, MEMBERS, NOT_MEMORY, OWNER
 from tests.support.sizes import memory_of
 
 BOUNDS = (
-    "borrower.coding.sent_requests.MAX_REQUESTS",
+    "coding.borrower.sent_requests.MAX_REQUESTS",
     "lender.grants.MAX_RUNS",
     "lender.lending.MAX_ANSWERS",
     "lender.runs.RECENT",
-    "lender.conversations.MAX_CONVERSATIONS",
-    "lender.project.drafts.MAX_DRAFTS",
-    "lender.project.reviews.MAX_DECIDED",
+    "coding.lender.conversations.MAX_CONVERSATIONS",
+    "coding.lender.project.drafts.MAX_DRAFTS",
+    "coding.lender.project.reviews.MAX_DECIDED",
     "copies.quota.MAX_COPIES",
     "migration.source.KEEP",
     "plans.plans.KEPT",
