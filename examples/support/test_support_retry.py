@@ -37,7 +37,7 @@ def test_failed_tickets_are_rerun_without_repeating_refunds_or_model_calls(servi
     with Federation("support", "billing") as mesh:
 
         def zenmesh(*arguments, swarm="support"):
-            command = Path(sys.executable).with_name("zenmesh"), *arguments, "--home", mesh.directory / swarm
+            command = sys.executable, "-m", "frontends.cli", *arguments, "--home", mesh.directory / swarm
             return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
         def listed(*filters):
