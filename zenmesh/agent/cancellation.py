@@ -13,8 +13,8 @@ from collections.abc import Callable
 from zenmesh.agent.common.variables import setting
 from zenmesh.agent.common.waiting import Runner
 from zenmesh.agent.errors import Failed, UnknownOutcome
-from zenmesh.agent.replay import history
-from zenmesh.agent.replay.replay import IN_HANDLER, requires_history
+from zenmesh.agent.replay import events
+from zenmesh.agent.replay.replay import IN_HANDLER
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.steps import Step, run_step
 from zenmesh.agent_contract import HAS_HANDLERS
@@ -52,21 +52,19 @@ class CancelHandlers:
             if not (self._steps or context.replay.is_cleanup):
                 context.requests.start("put_step", HAS_HANDLERS, value=None, kind="history")
             self._steps[name] = Step(f"on_cancel: {name}", function, args, keeps_result=False)
-            context.replay.when_loaded(lambda: self._record(name, history.REGISTERED))
+            context.replay.when_loaded(lambda: self._record(name, events.REGISTERED))
         return CancelHandler(lambda: self._withdraw(name))
 
     def _withdraw(self, name: str) -> None:
         with self._context.attempt.changes:
             self._steps[name] = None
-            self._context.replay.when_loaded(lambda: self._record(name, history.WITHDRAWN))
+            self._context.replay.when_loaded(lambda: self._record(name, events.WITHDRAWN))
 
     def _record(self, name: str, kind: str) -> None:
         replay = self._context.replay
         is_registered = replay.history.handlers.get(name)
-        if not replay.store.is_durable:
-            self._context.attempt.abort(requires_history("on_cancel"))
-        elif is_registered is None or (is_registered and kind == history.WITHDRAWN):
-            replay.store.add(history.Entry(kind, ((name, 0),)))
+        if is_registered is None or (is_registered and kind == events.WITHDRAWN):
+            replay.store.add(events.Entry(kind, ((name, 0),)))
 
     # in a cleanup task
 
@@ -111,7 +109,7 @@ class CancelHandlers:
         with attempt.changes:
             if replay.warnings.failure is not None and (self._missing() or replay.checks.expects_actions):
                 raise replay.warnings.failure  # it is the reason why the function has not reached them
-            replay.checks.check_actions(is_strict=replay.is_strict)
+            replay.checks.check_actions()
         attempt.check()
         if replay.store.error:
             raise Failed(replay.store.error)

@@ -11,7 +11,6 @@ from functools import partial, wraps
 from typing import Any, Literal, overload
 
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
-from zenmesh.agent.errors import Failed
 from zenmesh.agent.process.attempt_span import AttemptSpan
 from zenmesh.agent.process.conclusion import call_function, report_result
 from zenmesh.agent.process.connection import Connection
@@ -31,12 +30,12 @@ class Agent:
         work: Callable[..., object],
         ready: dict[str, object],
         loop: str = "asyncio",
-        strict: bool = False,
-        on_warning: str = "warn",
+        strict: bool = True,
+        on_warning: str = "fail",
     ) -> None:
         self.is_hosted = ready.get("hosted") is True
         """Whether the function runs only as a hosted agent."""
-        self.work = _with_checks(adapt_function(work), self.is_hosted, strict, on_warning)
+        self.work = _with_checks(adapt_function(work), strict, on_warning)
         """The decorated function. It takes only the task, because a typed function is wrapped."""
         self.__name__: str = getattr(work, "__name__", type(work).__name__)
         self.__doc__ = work.__doc__
@@ -153,21 +152,16 @@ class Agent:
             await asyncio.to_thread(old.shutdown)
 
 
-def _with_checks(
-    work: Callable[[Task], object], is_hosted: bool, is_strict: bool, on_warning: str
-) -> Callable[[Task], object]:
-    if not ((parameter := find_default_parameter(work)) or is_strict):
+def _with_checks(work: Callable[[Task], object], is_strict: bool, on_warning: str) -> Callable[[Task], object]:
+    if not (parameter := find_default_parameter(work)) and is_strict and on_warning == "fail":
         return work
 
     @wraps(work)
     def call(task: Task) -> object:
         __tracebackhide__ = True
-        if is_hosted and not task._context.is_hosted:
-            raise Failed("this agent must be hosted, but its node is too old: the lender must upgrade zenmesh")
-        task._context.replay.is_strict |= is_strict
+        task._context.is_strict = is_strict
         task._input.parameter = parameter
-        if on_warning == "fail":
-            task._context.replay.warnings.make_fatal()
+        task._context.replay.warnings.are_fatal = on_warning == "fail"
         return work(task)
 
     return call
@@ -188,9 +182,9 @@ def agent(
     variables: Sequence[str] = (),
     loop: Literal["asyncio", "trio"] = "asyncio",
     concurrency: int = 1,
-    strict: bool = False,
+    strict: bool = True,
     hosted: bool = False,
-    on_warning: Literal["warn", "fail"] = "warn",
+    on_warning: Literal["warn", "fail"] = "fail",
 ) -> Callable[[AgentFunction], Agent]: ...
 
 
@@ -203,9 +197,9 @@ def agent(
     variables: Sequence[str] = (),
     loop: Literal["asyncio", "trio"] = "asyncio",
     concurrency: int = 1,
-    strict: bool = False,
+    strict: bool = True,
     hosted: bool = False,
-    on_warning: Literal["warn", "fail"] = "warn",
+    on_warning: Literal["warn", "fail"] = "fail",
 ) -> Agent | Callable[[AgentFunction], Agent]:
     """Turn a function, plain or async, into an `Agent`. Use it as `@agent`, or with options as `@agent(...)`.
 
@@ -216,12 +210,11 @@ def agent(
         loop: The event loop in which `Agent.run` runs an async function.
         concurrency: How many tasks each process runs concurrently, unless the pool sets its own `concurrency`. More
             than 1 requires an async function.
-        strict: Fail a task before it acts again if it skips a once-only step that an earlier attempt has started.
-            Otherwise, that is only a warning.
+        strict: The default for `strict` in the agent's ordinary steps. See `Task.step`.
         hosted: Run each request from another swarm as this node's own task, whose steps, questions and subtasks the
-            caller can neither see nor change. It implies `strict`.
-        on_warning: With "fail", a replay warning fails the task before its next step, call or result. Use it for
-            anything that handles money. It implies `strict`.
+            caller can neither see nor change.
+        on_warning: By default, a replay warning stops the task before its next action. With "warn", the task
+            continues, and may repeat an action or return a wrong result.
     """
     if work is not None and not callable(work):
         raise TypeError(f"the options of `agent` are keyword arguments, as in `@agent(version=...)`, not {work!r}")
@@ -242,7 +235,7 @@ def agent(
             ready["concurrency"] = concurrency
         elif concurrency > 1:
             raise TypeError(f"concurrency={concurrency} requires an async function: use `async def`, or raise count")
-        return Agent(work, ready, loop, strict or hosted or on_warning == "fail", on_warning)
+        return Agent(work, ready, loop, strict, on_warning)
 
     return decorate if work is None else decorate(work)
 

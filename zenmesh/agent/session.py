@@ -21,7 +21,7 @@ _NO_SESSION = "this task has no session: submit it with --session (in Python: se
 _IN_STEP = "a session's state cannot be set inside a step, which a replay would skip: set it from the step's result"
 _NO_SUPERSEDED = (
     f"the inputs that this task has superseded are unavailable: they exceed {MAX_SUPERSEDED} inputs or 256 KiB, one"
-    " is not text or JSON, or a node that handled them is older than 0.11 or has lost them"
+    " is not text or JSON, or a node that handled them has lost them"
 )
 
 
@@ -35,7 +35,6 @@ class TaskSession:
         self._state: Any = None
         self._superseded: list[Any] | None = None
         self._start: str | None = None  # the state as JSON, once it has been read
-        context.replay.is_strict |= name is not None
         context.show_session_state = lambda: repr(self._state)
 
     def __bool__(self) -> bool:
@@ -70,7 +69,7 @@ class TaskSession:
         Each is JSON data, like `Task.input`.
 
         Raises:
-            Failed: The inputs exceed the limit of 100 inputs or 256 KiB, or a node is too old to provide them.
+            Failed: The inputs exceed the limit of 100 inputs or 256 KiB, or a node has lost them.
         """
         if self.name is None:
             raise Failed(_NO_SESSION, retry=False)
@@ -83,7 +82,7 @@ class TaskSession:
         return self.name is not None and self._start is None
 
     async def _read(self, runner: Runner) -> None:
-        self._context.replay.when_loaded(lambda: None)  # a strict task needs its history, so read both concurrently
+        self._context.replay.when_loaded(lambda: None)  # the task needs its history, so read both concurrently
         requests = self._context.requests
         superseded = requests.start("get_step", SUPERSEDED)
         self._state = (await requests.request("get_step", SESSION_STATE, runner))["value"]

@@ -17,7 +17,6 @@ from zenmesh.agent.attempt.step_reports import Try
 from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.common.waiting import Runner, resolve_awaitable, run_blocking
 from zenmesh.agent.conversion.typed_json import to_json
-from zenmesh.agent.errors import Failed
 from zenmesh.agent.replay.task_input import TaskInput
 from zenmesh.agent.saved_state import SavedState
 from zenmesh.agent.session import TaskSession
@@ -188,13 +187,10 @@ class Task:
         The value arrives exactly as written, after conversion to JSON. This does not wait for the reader.
 
         Raises:
-            Failed: The value exceeds 256 KiB as JSON, this attempt's stream would exceed 1 MiB, or the lender's node
-                is too old.
+            Failed: The value exceeds 256 KiB as JSON, or this attempt's stream would exceed 1 MiB.
             TypeError: The value has no JSON form.
             ValueError: The value contains NaN, an infinity or invalid Unicode.
         """
-        if not self._context.has_steps:
-            raise Failed("the lender's node is too old to forward a stream: the lender must upgrade zenmesh")
         self._context.stream.write(value if isinstance(value, str) else to_json(value))
 
     def event(self, kind: str, **fields: object) -> None:
@@ -263,8 +259,6 @@ class Task:
         """
         import hashlib
 
-        if not self._idempotency_key:
-            raise Failed("the lender's node is too old to provide idempotency keys: the lender must upgrade zenmesh")
         return hashlib.sha256(f"{self._idempotency_key}:{key}".encode()).hexdigest()[:32]
 
     def once(
@@ -350,6 +344,7 @@ class Task:
         timeout: float | None = None,
         result_type: Any = INFER,
         retries: int = 0,
+        strict: bool | None = None,
     ) -> T:
         """Call `function(*args)`, store its result at the borrower, and return the result.
 
@@ -365,9 +360,9 @@ class Task:
             *args: The function's arguments. Their data must be the same in every attempt.
             once: Run `function` at most once, like `Task.once`. Otherwise, a crash before the result has been
                 stored repeats the call.
-            happened: Used with `once`, if an earlier attempt started `function` but stored no result. It receives
-                `args`, unless it has no parameters. It returns the result, or `None` or `False` if the action has not
-                taken effect.
+            happened: Used with `once`, if `function` raises an exception, or an earlier attempt started it but stored
+                no result. It receives `args`, unless it has no parameters. It returns the result, or `None` or
+                `False` if the action has not taken effect. Any other falsy value is an `UnknownOutcome`.
             timeout: The time limit in seconds. With `once`, the agent is killed when it expires, as in `Task.once`.
                 Without `once`, it requires `step_async`, which cancels `function` and raises `TimeoutError`.
             result_type: The type of the result. Defaults to the return annotation of `function`. If there is none,
@@ -375,10 +370,12 @@ class Task:
             retries: How many times to call `function` again after an exception or a timeout. The delay doubles from
                 about a second to a minute, and is at least the exception's `retry_after_s`. `Failed(retry=False)` is
                 not retried. With `once`, this requires `happened`, which is called before each retry.
+            strict: `False` declares that the task's path does not depend on this step, as with an alert, a login or
+                a log entry. Its data may then differ between attempts, an attempt may add or skip it, and it never
+                blocks a retry. It cannot be used with `once`. The default is that of the agent.
 
         Raises:
-            Failed: The result exceeds a limit, the borrower's node is too old, or an earlier attempt stored this
-                step with different arguments.
+            Failed: The result exceeds a limit.
             UnknownOutcome: See `Task.once`.
             TypeError: The result has no JSON form, or `function` is async. Use `step_async` for async functions.
             ValueError: `name` is invalid or already used, or the result does not match its type. With `once`, a
@@ -388,7 +385,7 @@ class Task:
             raise TypeError(_NEEDS_AWAIT.format("step"))
         if timeout is not None and not once:
             raise ValueError("a blocking function cannot be cancelled, so `timeout` requires step_async or once=True")
-        step = Step(name, function, args, once, happened, timeout, result_type, retries)
+        step = Step(name, function, args, once, happened, timeout, result_type, retries, strict=strict)
         return cast("T", run_blocking(self._step(step, blocking_runner("step"))))
 
     @overload
@@ -402,6 +399,7 @@ class Task:
         timeout: float | None = None,  # noqa: ASYNC109
         result_type: Any = INFER,
         retries: int = 0,
+        strict: bool | None = None,
     ) -> T: ...
 
     @overload
@@ -415,6 +413,7 @@ class Task:
         timeout: float | None = None,  # noqa: ASYNC109
         result_type: Any = INFER,
         retries: int = 0,
+        strict: bool | None = None,
     ) -> T: ...
 
     async def step_async(
@@ -427,13 +426,14 @@ class Task:
         timeout: float | None = None,  # noqa: ASYNC109  with `once`, the node enforces it
         result_type: Any = INFER,
         retries: int = 0,
+        strict: bool | None = None,
     ) -> Any:
         """Like `step`, but without blocking the event loop. `function` and `happened` may return awaitables.
 
         Steps can run concurrently. A plain function runs in a thread, with a copy of the caller's context variables.
         If the task is cancelled or moves, `function` is cancelled or its thread is abandoned, unless `once` is set.
         """
-        step = Step(name, function, args, once, happened, timeout, result_type, retries)
+        step = Step(name, function, args, once, happened, timeout, result_type, retries, strict=strict)
         return await self._step(step, ASYNC_RUNNER)
 
     @overload
@@ -624,7 +624,7 @@ class Task:
 
         Raises:
             AnswerTimeout: There was no answer within `timeout`. Later attempts raise it too.
-            Failed: A limit was exceeded, a node is too old, or the answer `name` was given to a different text.
+            Failed: A limit was exceeded, or the answer `name` was given to a different text.
             ValueError: An argument is invalid, or this attempt has already asked the question.
         """
         return run_blocking(ask(self._context, text, answer_type, name, timeout, to, blocking_runner("ask")))
@@ -670,7 +670,7 @@ class Task:
 
         Raises:
             MessageTimeout: No message arrived within `timeout`.
-            Failed: A limit was exceeded, or a node is too old.
+            Failed: A limit was exceeded.
             ValueError: An argument is invalid, or the caller is inside a step.
         """
         return run_blocking(self._inbox.receive(name, sender, message_type, timeout, blocking_runner("receive")))

@@ -28,7 +28,7 @@ from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import run_blocking
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.errors import unstored
-from zenmesh.agent.replay.history import STARTED, Entry
+from zenmesh.agent.replay.events import STARTED, Entry
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.step_results import split_value
 from zenmesh.agent.steps.steps import Step

@@ -300,6 +300,7 @@ class Execution:
             pause()  # raises if an asynchronous caller was cancelled
             try:
                 value = _call(self.submission, node.task)
+                _refuse_foreseen(node.task)
                 node.reach("before_result", "")
                 node.send("result", value=value)
             except BaseException as error:
@@ -339,7 +340,8 @@ class Execution:
     def _note_warnings(self, task: Task) -> None:
         replay = task._context.replay
         self.skipped += replay.checks.skipped
-        self.run.warnings += [one for one in replay.warnings.issued.values() if one not in self.run.warnings]
+        found = [*replay.warnings.issued.values(), *replay.warnings.foreseen.values()]
+        self.run.warnings += [one for one in found if one not in self.run.warnings]
 
     def _record_or_raise(self, error: BaseException, task: Task) -> None:
         """Record the worker's exception if the submission allows it, and otherwise raise it."""
@@ -374,7 +376,7 @@ class _SimulatedNode:
             check_value_depth(decoded := json.loads(text))
         except ValueError as error:
             raise UsageError(f"a node would reject the input: {error}") from None
-        flags = {"steps": True, "large_steps": True, "restarts_stream": True, "cleanup": execution.run.cancelled}
+        flags = {"cleanup": execution.run.cancelled}
         flags["hosted"] = submission.hosted or submission.agent.is_hosted
         flags["has_history"] = (False, page_name(0)) in execution.steps
         execution.waits.begin_attempt()
@@ -453,7 +455,7 @@ class _SimulatedNode:
             if execution.waits.is_cancelled and not execution.run.cancelled:
                 self.task._attempt.dismiss(is_cancelled=True)
         if (stored := execution.steps.get((once, name))) is not None:
-            return {**copy.deepcopy(stored), "found": True, "count": execution.tally.repeatable, "history": True}
+            return {**copy.deepcopy(stored), "found": True, "count": execution.tally.repeatable}
         if "value" in message and (
             error := execution.tally.check(size_of(message["value"]), is_history=name.startswith(HISTORY))
         ):
@@ -465,7 +467,7 @@ class _SimulatedNode:
             execution.store(once, name, message)
         elif message["op"] == "put_step":
             self._store_result(message, once)
-        return {"found": False, "count": execution.tally.repeatable, "history": True}
+        return {"found": False, "count": execution.tally.repeatable}
 
     def _store_result(self, message: dict[str, Any], once: bool) -> None:
         execution, name = self.execution, message["name"]
@@ -624,6 +626,14 @@ class _TestHooks(Hooks):
     @contextmanager
     def enforce(self, timeout: float | None) -> Iterator[None]:
         yield  # the real watchdog would end the test process, for example at a breakpoint
+
+
+def _refuse_foreseen(task: Task) -> None:
+    """Fail a test for a mistake that would stop the task on a node, if it were replayed there."""
+    __tracebackhide__ = True
+    warnings = task._context.replay.warnings
+    if warnings.are_fatal and warnings.foreseen:
+        raise Failed(f"a replay would stop this task: {next(iter(warnings.foreseen))}", retry=False)
 
 
 def _describe_failure(error: Exception) -> dict[str, Any]:

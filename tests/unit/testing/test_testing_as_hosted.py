@@ -5,10 +5,10 @@ from zenmesh.testing import run_with_crashes, run_worker
 
 def describe(task):
     task.step("work", int)
-    return [task._context.is_hosted, task._context.replay.is_strict]
+    return task._context.is_hosted
 
 
 def test_an_undecorated_function_can_be_run_as_a_hosted_agent():
-    assert run_worker(describe).result == [False, False]
-    assert run_worker(describe, hosted=True).result == [True, True]
-    assert {tuple(run.result) for run in run_with_crashes(describe, hosted=True)} == {(True, True)}
+    assert run_worker(describe).result is False
+    assert run_worker(describe, hosted=True).result is True
+    assert {run.result for run in run_with_crashes(describe, hosted=True)} == {True}

@@ -46,8 +46,7 @@ class Hooks:
     def enforce(self, timeout: float | None) -> Iterator[None]:
         """Exit the process if a once-only action takes longer than `timeout`, plus a grace period.
 
-        This is a fallback. The node normally enforces the timeout, but the node may hang, or run a version that does
-        not support timeouts.
+        This is a fallback. The node normally enforces the timeout, but the node may hang.
         """
         if timeout is None:
             yield

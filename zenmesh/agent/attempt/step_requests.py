@@ -14,10 +14,8 @@ from zenmesh.agent.errors import Failed, unstored
 from zenmesh.agent_contract import SESSION_STATE, SUPERSEDED, is_reserved, page_name
 
 MAX_RESULT = 8 << 20  # bytes of JSON
-MAX_SMALL = 1 << 20  # of a call's input, and of a result at a lender before 0.10
+MAX_SMALL = 1 << 20  # of a call's input
 _MAX_OPEN = 8  # unanswered requests; further ones are queued
-_NO_STEPS = "the lender's node is too old to store steps: the lender must upgrade zenmesh"
-_NO_LARGE_STEPS = "a result of more than 1 MiB requires zenmesh 0.10 or newer: upgrade the lender's node"
 
 Answer = dict[str, Any]  # the node's `step` message
 OnAnswer = Callable[[Answer], None]
@@ -45,10 +43,8 @@ class Reply:
 class StepRequests:
     """The requests of one attempt. Each answer wakes only the step that is waiting for it."""
 
-    def __init__(self, attempt: Attempt, *, is_supported: bool, max_result: int) -> None:
+    def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
-        self.is_supported = is_supported
-        self._max_result = max_result
         self._ids = itertools.count(1)
         # `attempt.changes` guards the fields below.
         self._queued: deque[_Request] = deque()
@@ -64,7 +60,7 @@ class StepRequests:
         """Take the state from the `task` message, which has it only if nothing is stored for the task."""
         self._inherited = 0
         self._answered = {
-            page_name(0): {"found": False, "history": True},
+            page_name(0): {"found": False},
             SUPERSEDED: {"found": True, "value": []},
             SESSION_STATE: {"found": True, "value": state},
         }
@@ -125,14 +121,9 @@ class StepRequests:
 
     def send(self, op: str, name: str, on_answer: OnAnswer, **fields: object) -> None:
         """Send a request. Any thread may call `on_answer`, which holds the task's lock."""
-        if not self.is_supported:  # an old lender forwards only this text: see `old_sentences.py`
-            raise unstored(Failed(_NO_STEPS))
         request = _Request(op, name, fields, on_answer)
-        is_too_large = self._max_result < MAX_RESULT and size_of(fields.get("value")) > self._max_result
         with self._attempt.changes:
-            if is_too_large:  # that lender would kill this process
-                on_answer({"error": _NO_LARGE_STEPS})
-            elif op == "get_step" and name in self._answered:
+            if op == "get_step" and name in self._answered:
                 on_answer(self._answered.pop(name))
             elif fields.get("once") and op == "put_step":  # it must precede the end of the permission to act
                 self._send_now(request)

@@ -51,9 +51,8 @@ def recording_writes() -> Iterator[Recording]:
 class Stream:
     """The stream of one attempt. `send` writes a message about its task to the node."""
 
-    def __init__(self, send: Callable[..., None], *, can_restart: bool) -> None:
+    def __init__(self, send: Callable[..., None]) -> None:
         self._send = send
-        self._can_restart = can_restart
         self._lock = threading.RLock()
         self._writes: list[_Write] = []
         self._size = 0
@@ -73,8 +72,8 @@ class Stream:
     def withdraw(self, recording: Recording) -> None:
         """Remove what a failed step has written, by starting the stream again without it."""
         with self._lock:
-            has_values, recording.is_withdrawn = bool(recording.values), self._can_restart
-            if has_values and self._can_restart:
+            has_values, recording.is_withdrawn = bool(recording.values), True
+            if has_values:
                 remaining = [write for write in self._writes if not write.is_withdrawn]
                 self._writes, self._size = [], 0
                 self._send("restart_stream")

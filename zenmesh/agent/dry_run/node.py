@@ -44,7 +44,7 @@ class DryNode:
         self._answers: deque[Answer] = deque()
         data = stored.data
         message = {name: data[name] for name in ("key", "idempotency_key", "caller", "user", "session", "input")}
-        message |= {"steps": True, "large_steps": True, "restarts_stream": True, "has_history": True}
+        message["has_history"] = True
         message |= {"id": stored.id, "hosted": is_hosted or data["is_request"], "request": data["is_request"]}
         for name in ("dir", "out", "state"):
             (directory / name).mkdir()

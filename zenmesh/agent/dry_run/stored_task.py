@@ -7,7 +7,7 @@ import json
 from typing import Any
 
 from zenmesh.agent.attempt.step_requests import Answer
-from zenmesh.agent.replay.history import FAILED
+from zenmesh.agent.replay.events import FAILED
 from zenmesh.agent_contract import CANCELLED, page_name
 
 _FIELDS = ("arguments", "captures", "kind", "failed", "index")

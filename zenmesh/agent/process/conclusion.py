@@ -14,7 +14,6 @@ from zenmesh.agent.process.failures import ends_process
 from zenmesh.agent.task import Task, blocking_runner
 
 _LAST_WRITE_S = 1.0
-_MAX_WARNING = 480  # characters; the node cuts longer ones
 
 Outcome = Callable[[], object]  # returns the function's result, or raises its exception
 
@@ -59,8 +58,8 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
     """End the attempt, check its path, and record a failure in its history. Return the outcome to report."""
     __tracebackhide__ = True
     attempt, context = task._attempt, task._context
-    needs_history = context.has_history or context.replay.is_strict or task._input.is_ignored
-    if (needs_history or context.replay.warnings.issued) and context.has_steps and not attempt.is_stopping:
+    needs_history = context.has_history or context.is_hosted or task.session or task._input.is_ignored
+    if (needs_history or context.replay.warnings.issued) and not attempt.is_stopping:
         await context.replay.await_loaded(runner)  # the function may have skipped all its steps
     attempt.end()
     await runner.wait(attempt.changes, lambda: not attempt.granted)
@@ -81,9 +80,9 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
     except BaseException as error:
         if task.suspended:
             return partial(raise_error, error)
-        failure = context.replay.record_end(error)
+        context.replay.record_end(error)
         await _await_history(task, runner)
-        return partial(raise_error, failure)
+        return partial(raise_error, error)
     return lambda: value
 
 
@@ -95,9 +94,7 @@ async def _await_history(task: Task, runner: Runner) -> None:
 
 
 def report_result(task: Task, value: object) -> None:
-    """Send the function's result to the node, with the warnings that an older borrower has not shown."""
-    warning = "; ".join(task._context.replay.warnings.unshown)[:_MAX_WARNING]
-    task._attempt.send("result", value=value, **({"warning": warning} if warning else {}))
+    task._attempt.send("result", value=value)
 
 
 def raise_error(error: BaseException) -> NoReturn:

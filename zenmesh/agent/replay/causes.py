@@ -49,7 +49,11 @@ class FailureCauses:
     def being_handled(self) -> list[str]:
         """Return the steps whose failures the calling code is handling."""
         error = sys.exc_info()[1]
-        return [] if error is None else self._trace(error, BaseException)
+        return [] if error is None else self.context_of(error)
+
+    def context_of(self, error: BaseException, outside: BaseException | None = None) -> list[str]:
+        """Like `of`, but include every step in whose `except` block `error` was raised."""
+        return self._trace(error, BaseException, outside)
 
     def _trace(self, error: BaseException, with_context: type | tuple[()], outside: object = None) -> list[str]:
         steps: list[str] = []

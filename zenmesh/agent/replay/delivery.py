@@ -25,7 +25,7 @@ from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.step_requests import StepRequests
 from zenmesh.agent.common.waiting import Runner, Signal, settle
 from zenmesh.agent.errors import Failed, Interrupted, unstored
-from zenmesh.agent.replay.history import CANCELLED, OK, SKIPPED, STARTED, Entry, Key
+from zenmesh.agent.replay.events import CANCELLED, OK, SKIPPED, STARTED, Entry, Key
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.idle import await_idle
 
@@ -47,6 +47,8 @@ class Turn:
     rank: Rank | None = None
     is_delivering: bool = False
     may_be_nested: bool = False  # see `Entry`
+    after: str = ""  # see `Entry`
+    failures: int = 0  # how many the function had received when this began
     began: float = field(default_factory=time.monotonic)
     signal: Signal = field(default_factory=Signal)
 
@@ -292,7 +294,7 @@ class Turns:
         has_handlers = bool(self._store.history.handlers)  # a cleanup must know how far to replay
         return (
             outcome.kind == OK
-            and not (outcome.paths or outcome.cancellations or has_handlers)
+            and not (outcome.paths or outcome.causes or outcome.cancellations or has_handlers)
             and (is_ranked or not outcome.is_concurrent)
         )
 

@@ -1,122 +1,47 @@
 """A task's history: the outcomes that its function has received, in order.
 
-A successful result is stored under its step's name, so its entry only marks its position. A failure is stored in its
-entry. A name can be used again after a failure, so an entry identifies its step by a `Key`.
-
 When the function or an enclosing step has failed, the next try must run the failed steps again. Its entries are then
-*retired*: most failures are forgotten, and the rest of the order is only a preference. This module has no I/O.
+*retired*: `retry_rules.py` decides which failures are forgotten, and the rest of the order is only a preference.
+This module has no I/O.
 """
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field, fields, replace
-from typing import Any, NamedTuple
+from dataclasses import replace
+from functools import partial
 
-# The name of each enclosing step and of the step itself, with the number of earlier uses of that name.
-Key = tuple[tuple[str, int], ...]
-Place = tuple[object, ...]
-Scope = tuple[str, ...]  # the names of the enclosing steps
-
-# Entries about a step.
-OK = "ok"
-ERROR = "error"
-CANCELLED = "cancelled"  # by the function's own code
-UNSTORED = "unstored"  # an exception that is not replayed, because its cause may have passed
-STARTED = "started"  # a once-only step
-ACTED = "acted"  # `Task.once` after a failure. A replay need not repeat the call, so it has no position
-SKIPPED = "skipped"  # an attempt stopped waiting for the function to ask for this step
-# Notes, which only `path_checks.py` and `warnings.py` use. They have no position.
-CALLED = "called"  # a call or a model request has started
-ASKED = "asked"  # the function has begun to wait for an answer or a message. `causes` are the results before that
-CHANGED = "changed"  # a step has changed something that outlives it. `group` says what, and `causes` has hashes
-WARNED = "warned"
-INPUT_READ = "input_read"
-# Entries about a cancellation handler.
-REGISTERED = "registered"
-WITHDRAWN = "withdrawn"
-# Entries about the whole function.
-SAVED = "saved"  # it called `Task.save`
-RESUMED = "resumed"  # an attempt started from saved state, so it skips an unknown number of steps
-FAILED = "failed"
-STOPPED = "stopped"  # its node has ended it in order to retry the task, or the task has ended
-DIVERGED = "diverged"  # a strict agent failed, and a retry must follow the same history
-
-_RAISING = (ERROR, CANCELLED, UNSTORED)
-
-
-@dataclass(eq=False)
-class Entry:
-    """One event in a task's history."""
-
-    kind: str
-    key: Key = ()
-    # For a failure, the steps whose failures caused it. For a once-only step, those that were being handled.
-    causes: list[str] = field(default_factory=list)
-    error: dict[str, Any] | None = None  # see `stored_errors.py`
-    traces: dict[str, Any] | None = None  # the effects of a failed step on its attempt, such as its writes
-    seconds: float = 0  # how long a cancelled step had been running
-    paths: str = ""  # a hash of the paths among a step's arguments
-    is_answer: bool = False  # to a question
-    is_concurrent: bool = False  # another step was in progress
-    overtakes: bool = False  # it blocked the event loop, so it was delivered before the outcomes that were waiting
-    group: str = ""  # describes the calls that can take each other's place, such as those to one agent type
-    arguments: str = ""  # a hash of a named call's input
-    after: str = ""  # the step whose outcome preceded this call or once-only step
-    saved: str = ""  # a hash of the saved value that the function had read or written last before this call
-    warning: dict[str, Any] | None = None  # see `warnings.py`
-    # For the failure of the function or of an enclosing step:
-    raised: list[str] = field(default_factory=list)  # the causes that have ended it, instead of being handled
-    unreached: list[str] = field(default_factory=list)  # the values of `History.followers` that it did not ask for
-    is_cautious: bool = False  # its exception must not be taken for a report of the failures that it collected
-    is_strict: bool = False  # a once-only step that was followed by a `Fallback` must not run again
-    is_batch: bool = False  # it is an exception group
-    keeps_answered: bool = False  # since 0.11. The retries that earlier releases have begun keep their rule
-    may_be_nested: bool = False  # the step began in a thread, perhaps of a step that a replay skips
-    cancellations: int = 0  # how many the step's function has caught
-    times: int = 1  # the number of consecutive uses that have failed in the same way
-
-    @property
-    def name(self) -> str:
-        return self.key[-1][0]
-
-    @property
-    def is_failure(self) -> bool:
-        return self.kind in (ERROR, CANCELLED)
-
-    def repeats(self, earlier: Entry) -> bool:
-        """Return True if this is the same error as `earlier`, in the next use of the same step."""
-        if self.kind != ERROR or earlier.kind != ERROR:
-            return False
-        return self.key == _next_use(earlier.key, earlier.times) and self._content == earlier._content
-
-    @property
-    def _content(self) -> object:
-        return self.causes, self.error, self.traces
-
-    def to_json(self) -> dict[str, Any]:
-        """Return the fields that do not have their default values."""
-        values = ((one.name, getattr(self, one.name), one.default) for one in fields(self))
-        return {name: value for name, value, default in values if value and value != default}
-
-    @classmethod
-    def from_json(cls, data: dict[str, Any]) -> Entry:
-        """The inverse of `to_json`. It ignores fields that a later release has added."""
-        entry = cls(**{one.name: data[one.name] for one in fields(cls) if one.name in data})
-        entry.key = tuple((str(name), int(use)) for name, use in entry.key)
-        return entry
-
-
-class Fallback(NamedTuple):
-    """A once-only action that started in the `except` block of a failed once-only step, and did not fail itself.
-
-    It may have replaced that step, as a second card does, or only have reported its failure, as an alert does.
-    """
-
-    failed: str
-    action: str
-    handled: list[str]  # `failed`, the steps that its exception has passed through, and any earlier failures
+from zenmesh.agent.replay.earlier_retries import judge_earlier
+from zenmesh.agent.replay.events import (
+    ACTED,
+    ASKED,
+    CALLED,
+    CANCELLED,
+    CHANGED,
+    DIVERGED,
+    ERROR,
+    EXCLUSIVE,
+    FAILED,
+    INPUT_READ,
+    OK,
+    RAISING,
+    REGISTERED,
+    RESUMED,
+    SAVED,
+    SKIPPED,
+    STARTED,
+    STOPPED,
+    UNSTORED,
+    WARNED,
+    WITHDRAWN,
+    Entry,
+    Key,
+    Place,
+    next_use,
+    place_of,
+)
+from zenmesh.agent.replay.retry_rules import Verdict, judge
 
 
 class History:
@@ -125,10 +50,10 @@ class History:
     def __init__(self) -> None:
         self.ordered: dict[tuple[Key, bool], Entry] = {}  # the entries to replay, by key and whether they are a start
         self.started: dict[str, Key] = {}  # the once-only steps that a replay must ask for
-        self.completed_earlier: set[str] = set()  # the once-only steps of failed tries, unless they were used again
+        self.completed_earlier: set[str] = set()  # the steps of failed tries that a retry must ask for again
         self.paths: dict[str, str] = {}  # `Entry.paths` of the results that the current try has received
         self.handlers: dict[str, bool] = {}  # whether each cancellation handler is still registered
-        # By the `_place` of a failure: the next step that was once-only, or contained such a step.
+        # By the `place_of` of a failure: the next step that was once-only, or contained such a step.
         self.followers: dict[Place, str] = {}
         self.once_only: set[str] = set()  # a replay may skip their starts, together with an enclosing step
         self.calls: dict[str, Entry] = {}  # of all tries
@@ -141,11 +66,13 @@ class History:
         self.changes: dict[str, Entry] = {}  # by step
         self.lasting_warnings: dict[str, str] = {}  # their codes, by text
         self.stops: dict[str, set[str]] = {}  # by `warning_id`: the warnings that have stopped a task
+        self.continued: set[str] = set()  # the warnings that an attempt has continued after
         self.has_read_input = False
+        self.is_exclusive = False  # see `EXCLUSIVE`
         self.failed_tries = 0  # of the function
         self.has_unsaved_failure = False  # a step has failed since the last `Task.save`
         self._ranks: dict[str, int] = {}  # the order of the results that are no longer in `ordered`
-        self._failures: dict[Place, tuple[int, Entry]] = {}  # the same for failures, by `_place`
+        self._failures: dict[Place, tuple[int, Entry]] = {}  # the same for failures, by `place_of`
         self._acted_on: dict[Place, str] = {}  # the forgotten failures that an action or an answer has followed
         self._scopes: dict[Key, list[Entry]] = {}  # by unfinished step: the entries inside it. () is the function
         self._retired: set[Entry] = set()
@@ -166,25 +93,24 @@ class History:
     def has_entries_in(self, scope: Key) -> bool:
         return scope in self._scopes
 
-    def fallback_before(self, end: Entry) -> Fallback | None:
-        """Return a fallback for a failure that was then raised again, and has ended a step or the function."""
-        fallbacks = _fallbacks(self._scopes.get(end.key, []), self.once_only)
-        return next((one for one in fallbacks if not set(one.handled).isdisjoint(end.raised)), None)
+    def needs_rules(self, end: Entry) -> bool:
+        """Return True if a retry of the try that ends here does more than run its failed steps again."""
+        return self._judge(self._scopes.get(end.key, []), end) != Verdict()
 
     def kept_failure(self, key: Key) -> tuple[int, Entry] | None:
         """Return a failure that is not in `ordered` but must still be replayed, with its preferred position."""
-        return self._failures.get(_place(key))
+        return self._failures.get(place_of(key))
 
     def acted_on(self, key: Key) -> str | None:
         """Return the action or the question that has followed a failure of this step, if a retry forgot it."""
-        return self._acted_on.get(_place(key))
+        return self._acted_on.get(place_of(key))
 
     def add(self, entry: Entry) -> None:
         """Apply the next entry. Unknown kinds are ignored."""
         kind, self._has_diverged = entry.kind, entry.kind == DIVERGED
         if entry.times > 1:
             for number in range(entry.times):
-                self.add(replace(entry, key=_next_use(entry.key, number), times=1))
+                self.add(replace(entry, key=next_use(entry.key, number), times=1))
         elif kind in (OK, ERROR, CANCELLED, UNSTORED, STARTED):
             self._add_step(entry)
         elif kind == ACTED:
@@ -215,6 +141,8 @@ class History:
             self.answered_after.update(entry.causes)
         elif entry.kind == CHANGED:
             self.changes[entry.name] = entry
+        elif entry.kind == EXCLUSIVE:
+            self.is_exclusive = True
         elif entry.kind == INPUT_READ:
             self.has_read_input = True
         elif entry.kind == WARNED and (warning := entry.warning) is not None:
@@ -222,6 +150,8 @@ class History:
                 self.lasting_warnings[str(warning["text"])] = str(warning["code"])
             if warning["stopped"]:
                 self.stops.setdefault(str(warning["stopped"]), set()).add(warning["text"])
+            else:
+                self.continued.add(warning["text"])
 
     def _enter(self, entry: Entry) -> None:
         for length in range(len(entry.key)):
@@ -230,7 +160,7 @@ class History:
     def change_task(self) -> None:
         """Continue with a task that reruns the previous one, which may have ended without its function failing."""
         if not self._has_diverged:
-            self._retire((), Entry(STOPPED))
+            self._retire((), Entry(STOPPED, is_exact=any(one.is_exact for one in self._scopes.get((), ()))))
 
     def _add_step(self, entry: Entry) -> None:
         key, is_start = entry.key, entry.kind == STARTED
@@ -247,8 +177,8 @@ class History:
         elif entry.kind != UNSTORED and key in self._scopes:
             self._retire(key, entry)
         if not is_start:
-            self._failures.pop(_place(key), None)
-            self._acted_on.pop(_place(key), None)
+            self._failures.pop(place_of(key), None)
+            self._acted_on.pop(place_of(key), None)
             if (replaced := self.ordered.pop((key, False), None)) is not None:
                 self._retired.add(replaced)
         if entry.kind == OK and entry.paths:
@@ -262,7 +192,7 @@ class History:
     def _follow_failures(self, key: Key) -> None:
         failures, self._unfollowed = self._unfollowed, []
         for failure in failures:
-            place, pairs = _place(failure.key), enumerate(zip(key, failure.key, strict=False))
+            place, pairs = place_of(failure.key), enumerate(zip(key, failure.key, strict=False))
             depth = next((depth for depth, ((name, _), (failed, _)) in pairs if name != failed), None)
             if failure not in self._retired and depth is not None and place not in self.followers:
                 self.followers[place], self._shared_depths[place] = key[depth][0], depth
@@ -274,14 +204,14 @@ class History:
     def _retire(self, scope: Key, end: Entry) -> None:
         """Take the entries inside a step, or inside the function, out of the order. `end` is how it has ended."""
         entries = self._scopes.pop(scope, [])
-        fallbacks = [] if end.kind == OK else _fallbacks(entries, self.once_only)
-        kept = set() if end.kind == OK else _failures_to_keep(entries, end, fallbacks)
+        verdict = Verdict() if end.kind == OK else self._judge(entries, end)
+        kept = verdict.kept
         if unreached := set(end.unreached):  # for example, new code no longer catches the exception
-            kept.update(one for one in entries if one.is_failure and self.followers.get(_place(one.key)) in unreached)
+            kept.update(
+                one for one in entries if one.is_failure and self.followers.get(place_of(one.key)) in unreached
+            )
         if end.kind != OK:
-            forgotten = {one for one in entries if one.is_failure and one not in kept and one not in self._retired}
-            forgotten.update(one for one in entries if one.kind == UNSTORED and one.name in end.raised)
-            self._note_forgotten(entries, forgotten, end)
+            self._note_forgotten(entries, verdict, end)
         if not scope:
             self.call_arguments.clear()
         if not scope and end.kind != RESUMED:
@@ -295,8 +225,8 @@ class History:
             if entry.kind == STARTED:
                 self.started.pop(entry.name, None)
             elif entry.is_failure and entry not in kept:
-                self._failures.pop(_place(entry.key), None)
-                self.followers.pop(_place(entry.key), None)
+                self._failures.pop(place_of(entry.key), None)
+                self.followers.pop(place_of(entry.key), None)
             elif end.kind != OK:
                 self._keep(entry)
             if entry.kind == OK and end.kind != RESUMED:
@@ -306,91 +236,43 @@ class History:
             self._retired.clear()
             self._unfollowed.clear()
 
-    def _note_forgotten(self, entries: Sequence[Entry], forgotten: set[Entry], end: Entry) -> None:
+    def _judge(self, entries: Sequence[Entry], end: Entry) -> Verdict:
+        failures = {one for one in entries if one.kind in RAISING and one not in self._retired}
+        if not failures:
+            return Verdict()
+        if end.is_exact:
+            return judge(entries, failures, end)
+        return judge_earlier(entries, failures, end, self.once_only, self.calls, partial(self._find_follower, end))
+
+    def _find_follower(self, end: Entry, failure: Entry) -> str | None:
+        """Code outside the step that has ended cannot have seen a failure inside it."""
+        place = place_of(failure.key)
+        return (
+            self.followers[place] if place in self.followers and self._shared_depths[place] >= len(end.key) else None
+        )
+
+    def _note_forgotten(self, entries: Sequence[Entry], verdict: Verdict, end: Entry) -> None:
         """Remember what has followed the failures that the next try will not see."""
         is_deferring, reported = False, set(end.causes)
         for entry in entries:
-            is_deferring |= entry in forgotten and (entry.name in reported or not reported)
+            is_raised = entry.is_failure or (entry.kind == UNSTORED and entry.name in end.raised)
+            if is_raised and entry not in verdict.kept and entry not in self._retired:
+                is_deferring |= entry.name in reported or not reported
             if is_deferring and entry.kind in (CALLED, STARTED):
                 self.deferred.add(entry.name)
-        reactions: dict[str, str] = {}  # by failed step: an action in its `except` block
-        later: dict[str, list[str]] = {}  # the next two calls by group, and the next two actions or answers by ""
-        raised = set(end.raised)
-        for entry in reversed(entries):
-            if entry.kind in (STARTED, ACTED, CALLED):
-                reactions.update((name, entry.name) for name in entry.causes if name != entry.name)
-            if entry.kind in (STARTED, ACTED, CALLED) or entry.is_answer:
-                others = [name for name in later.get(entry.group, ()) if name != entry.name]
-                later[entry.group] = [entry.name, *others[:1]]
-            elif entry in forgotten:
-                place, call = _place(entry.key), self.calls.get(entry.name)
-                followers = [*later.get("", ()), *(later.get(call.group, ()) if call else ())]
-                # Code outside the step that has ended cannot have seen the failure.
-                if place in self.followers and self._shared_depths[place] >= len(end.key):
-                    followers.append(self.followers[place])
-                if end.is_batch and (entry.name in raised or entry.kind == CANCELLED):
-                    followers = []
-                follower = reactions.get(entry.name) or next((one for one in followers if one != entry.name), None)
-                if follower is not None:
-                    self._acted_on[place] = follower
+        self._acted_on |= {
+            place_of(one.key): name for one, name in verdict.blocked.items() if one not in verdict.kept
+        }
+        for entry in () if end.key else verdict.expected:
+            self.completed_earlier.add(entry.name)
+            self.after.setdefault(entry.name, entry.after)
+            self.deferred.update([entry.name] if entry.is_concurrent else ())
 
     def _keep(self, outcome: Entry) -> None:
         if outcome.kind == OK:
             self._ranks[outcome.name] = next(self._counter)
         elif outcome.is_failure:
-            self._failures[_place(outcome.key)] = next(self._counter), outcome
-
-
-def _failures_to_keep(entries: Sequence[Entry], end: Entry, fallbacks: Iterable[Fallback]) -> set[Entry]:
-    """Return the failures that the next try must see again, because the code may have acted on them.
-
-    For example, if a second card was charged after the first was declined, a retry must not charge the first. This
-    is assumed for a failure that did not end the try, if a once-only step started in its `except` block, or if one
-    started after it and before whatever stopped the try. A function that raises its own exception may be reporting
-    the failures that it has collected, so those are forgotten, unless `end` is cautious. A strict agent also keeps
-    the failure of a once-only step that has a fallback, even if that failure ended the try. An answer counts like a
-    once-only step, but only if a later step's failure ended the try.
-    """
-    starts = [entry for entry in entries if entry.kind in (STARTED, ACTED)]
-    handled = {name for entry in starts for name in entry.causes} - _ending(starts, end)
-    if end.is_strict:
-        handled.update(name for fallback in fallbacks for name in fallback.handled)
-    kept = {entry for entry in entries if entry.is_failure and entry.name in handled}
-    if end.kind == RESUMED:  # the saved state does not reflect what came after it
-        unsaved = entries if end.is_cautious else itertools.takewhile(_is_not_save, reversed(entries))
-        kept.update(one for one in unsaved if one.is_failure)
-    fatal = (index for index, entry in enumerate(entries) if entry.kind in _RAISING and entry.name in end.causes)
-    was_stopped = end.is_cautious or end.kind in (CANCELLED, STOPPED, RESUMED)
-    stop = next(fatal, None)
-    keeps_answered = end.keeps_answered and stop is not None
-    started_later: set[str] = set()
-    for entry in reversed(entries if stop is None and was_stopped else entries[: stop or 0]):
-        if entry.kind in (STARTED, ACTED) or (keeps_answered and entry.is_answer):
-            started_later.add(entry.name)
-        elif entry.is_failure and len(started_later) > (entry.name in started_later):
-            kept.add(entry)
-    return kept
-
-
-def _fallbacks(entries: Sequence[Entry], once_only: set[str]) -> list[Fallback]:
-    errors = {entry.key for entry in entries if entry.kind == ERROR}
-    actions = (entry for entry in entries if entry.kind in (STARTED, ACTED) and entry.key not in errors)
-    return [
-        Fallback(failed, action.name, action.causes)
-        for action in actions
-        for failed in action.causes
-        if failed in once_only and failed != action.name
-    ]
-
-
-def _ending(starts: Iterable[Entry], end: Entry) -> set[str]:
-    """Return the steps whose failures have ended a try.
-
-    An `except` block that raises `Failed` without `from` may report the failure, or a later problem in its fallback.
-    The former is assumed only for an ordinary step, and not if `end` is cautious.
-    """
-    assumed = set() if end.is_cautious else set(end.causes) - {entry.name for entry in starts}
-    return assumed | set(end.raised)
+            self._failures[place_of(outcome.key)] = next(self._counter), outcome
 
 
 def _expected_again(entries: Iterable[Entry], end: Entry) -> set[str]:
@@ -402,20 +284,3 @@ def _expected_again(entries: Iterable[Entry], end: Entry) -> set[str]:
         elif entry.kind == STARTED and not raised.isdisjoint(entry.causes):
             reactions.add(entry.name)
     return succeeded - reactions
-
-
-def scope_of(key: Key) -> Scope:
-    return tuple(name for name, _ in key[:-1])
-
-
-def _is_not_save(entry: Entry) -> bool:
-    return entry.kind != SAVED
-
-
-def _next_use(key: Key, count: int) -> Key:
-    return (*key[:-1], (key[-1][0], key[-1][1] + count))
-
-
-def _place(key: Key) -> Place:
-    """Identify a use of a step independently of how often its enclosing steps have been tried."""
-    return *(name for name, _ in key), key[-1][1]

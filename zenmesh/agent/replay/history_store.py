@@ -14,7 +14,8 @@ from functools import partial
 from typing import Any
 
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, Answer, StepRequests, size_of
-from zenmesh.agent.replay.history import Entry, History
+from zenmesh.agent.replay.events import EXCLUSIVE, Entry
+from zenmesh.agent.replay.history import History
 from zenmesh.agent_contract import ACCEPTED, CANCELLED, page_name
 
 _PAGE_BYTES = MAX_SMALL // 2  # a page is full at this size. A single entry may be larger
@@ -28,7 +29,7 @@ class HistoryStore:
     def __init__(self, requests: StepRequests, task_id: str, on_change: Callable[[], None]) -> None:
         self.history = History()
         self.is_loaded = False
-        self.is_durable = False  # if false, the borrower is too old, and nothing is written
+        self.is_read_only = False
         self.was_cancelled = False  # the task's key belongs to a task whose cancellation handlers were started
         self.accepted: set[str] = set()  # the warnings that a person has allowed the task to continue after
         self.error = ""  # why the history cannot be read or written
@@ -58,7 +59,7 @@ class HistoryStore:
     def add(self, entry: Entry, *, is_derivable: bool = False) -> None:
         """Append an entry, and start storing it unless a replay would derive it."""
         self.history.add(entry)
-        if not self.is_durable:
+        if self.is_read_only:
             return
         was_counting = self._repeats >= _STORED_REPEATS
         self._repeats = self._repeats + 1 if self._last is not None and entry.repeats(self._last) else 0
@@ -73,8 +74,13 @@ class HistoryStore:
     def note(self, entry: Entry) -> None:
         """Append a note, and start storing it."""
         self.history.add(entry)
-        if self.is_durable:
+        if not self.is_read_only:
             self._require([entry])
+
+    def exclude_previous_release(self) -> None:
+        """Keep a 0.11 worker from continuing the task."""
+        if not self.history.is_exclusive:
+            self.note(Entry(EXCLUSIVE))
 
     def flush(self) -> bool:
         """Start storing the failures that were only counted. Return True if a replay has all that it needs."""
@@ -101,8 +107,6 @@ class HistoryStore:
             self._pages.append(answer["value"])
             self._requests.send("get_step", page_name(len(self._pages)), self._on_page)
         else:
-            # A history that has begun continues at any borrower, for example at an older leader of a fleet.
-            self.is_durable = bool(self._pages or answer.get("history"))
             self._next_page = len(self._pages)
             self._apply(self._pages)
             self._pages.clear()

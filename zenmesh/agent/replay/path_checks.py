@@ -8,15 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from zenmesh.agent.replay import history
-from zenmesh.agent.replay.history import Entry, History, Key, Scope, scope_of
+from zenmesh.agent.replay import events
+from zenmesh.agent.replay.events import CALL_GROUP, Entry, Key, Scope, scope_of
+from zenmesh.agent.replay.history import History
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.warnings import Warnings
 from zenmesh.codes import Code, Coded
 
-CALL_GROUP = "call to "  # starts the group of a subtask, as opposed to that of a model request
 _NAMED = 3  # steps in one message
-_DECIDE_IN_STEPS = "Compute whatever varies, such as the time, in a step"
+_DECIDE_IN_STEPS = 'Compute whatever varies in a step, as in `now = task.step("now", time.time)`'
+_END_ROLLBACK = 'end it with `raise Failed("...", retry=False)`'
 
 
 class PathChecks:
@@ -106,14 +107,14 @@ class PathChecks:
 
     # once-only steps
 
-    def check_actions(self, *, is_strict: bool) -> None:
+    def check_actions(self) -> None:
         """Report the once-only steps that an earlier attempt has started, and that this attempt has skipped."""
         if not self._unasked:
             return
         self.skipped += (skipped := sorted(self._unasked))
         self._unasked.clear()
         text = f"the task has taken a different path: it skipped {_list(skipped)}, which an earlier attempt started"
-        self._warn(Code.ACTION_SKIPPED, f"{text}. {_DECIDE_IN_STEPS}", is_fatal=is_strict)
+        self._warn(Code.ACTION_SKIPPED, f"{text}. {_DECIDE_IN_STEPS}")
 
     def check_new_action(self, name: str) -> None:
         """Before a once-only step starts in a retry, report those that it may replace."""
@@ -122,8 +123,9 @@ class PathChecks:
 
     def _report_earlier_actions(self) -> None:
         if skipped := sorted(self._unasked_earlier):
-            text = f"this retry has skipped {_list(skipped)}, which an earlier attempt completed"
-            self._warn(Code.ACTION_SKIPPED, f"{text}. {_DECIDE_IN_STEPS}")
+            kind = "once-only step" if self._history.once_only.issuperset(skipped) else "step"
+            text = f"this retry has skipped {_list(skipped, kind)}, which an earlier attempt completed"
+            self._warn(Code.ACTION_SKIPPED, f"{text}. {_DECIDE_IN_STEPS}. If it was a rollback, {_END_ROLLBACK}")
 
     def _is_due(self, name: str) -> bool:
         """Return False for a step that a retry may ask for later, after the work that has failed before it."""
@@ -173,7 +175,7 @@ class PathChecks:
         if not self._warnings.has_stopped:
             self._extended.add(group)
             after, saved = self.last, self._saved
-            entry = Entry(history.CALLED, key, handling, group=group, arguments=arguments, after=after, saved=saved)
+            entry = Entry(events.CALLED, key, handling, group=group, arguments=arguments, after=after, saved=saved)
             self._store.note(entry)
 
     def check_number(self, name: str) -> None:
@@ -196,8 +198,8 @@ class PathChecks:
         if (follower := self._history.acted_on(key)) is not None:
             text = (
                 f"a retry runs the failed step {key[-1][0]!r} again, although {follower!r} has followed its failure."
-                " Put work that can fail in a step, end a rollback with Failed(retry=False), send an alert in an"
-                " ordinary step, and raise an ExceptionGroup to retry a batch"
+                f" If {follower!r} only reports the failure, make it an ordinary step with strict=False. If it is a"
+                f" rollback, {_END_ROLLBACK}. If both are items of a batch, raise an ExceptionGroup of their errors"
             )
             self._warn(Code.FAILURE_RETRIED, text)
 
@@ -206,7 +208,7 @@ class PathChecks:
     def record_wait(self, key: Key) -> None:
         """Record the results that the function has received before it waits for an answer or a message."""
         if key[-1][0] not in self._history.preceding and (names := self._list_fresh(key)):
-            self._store.note(Entry(history.ASKED, key, names))
+            self._store.note(Entry(events.ASKED, key, names))
             for length in range(len(key)):
                 self._fresh.pop(scope_of(key)[:length], None)
 
@@ -251,16 +253,16 @@ class PathChecks:
             )
             self._warn(Code.CHANGE_LOST, text)
 
-    def check_result(self, *, is_strict: bool) -> None:
+    def check_result(self) -> None:
         """Check the path of a function that has returned."""
-        self.check_actions(is_strict=is_strict)
+        self.check_actions()
         self._report_earlier_actions()
         for group, names in self._calls.get((), {}).items():
             if names and group in self._extended:
                 self._report_call(group, next(iter(names)), is_lasting=True)
 
-    def _warn(self, code: Code, text: str, *, is_lasting: bool = False, is_fatal: bool = False) -> None:
-        self._warnings.issue(Coded(code, text), is_lasting=is_lasting, is_fatal=is_fatal)
+    def _warn(self, code: Code, text: str, *, is_lasting: bool = False) -> None:
+        self._warnings.issue(Coded(code, text), is_lasting=is_lasting)
 
 
 def _describe_call(group: str, replaced: str) -> str:
@@ -270,6 +272,6 @@ def _describe_call(group: str, replaced: str) -> str:
     )
 
 
-def _list(names: list[str]) -> str:
+def _list(names: list[str], kind: str = "once-only step") -> str:
     more = f" and {len(names) - _NAMED} more" if names[_NAMED:] else ""
-    return f"the once-only step{'s' if names[1:] else ''} {', '.join(map(repr, names[:_NAMED]))}{more}"
+    return f"the {kind}{'s' if names[1:] else ''} {', '.join(map(repr, names[:_NAMED]))}{more}"

@@ -21,17 +21,19 @@ from zenmesh.agent.attempt.step_requests import Answer, StepRequests
 from zenmesh.agent.common.variables import setting
 from zenmesh.agent.common.waiting import Runner, Signal, blocks_loop, count_cancellations, is_cancellation
 from zenmesh.agent.errors import Failed, Interrupted, is_group, is_storable, unwrap_group
-from zenmesh.agent.replay import history
+from zenmesh.agent.replay import events
 from zenmesh.agent.replay.causes import FailureCauses
 from zenmesh.agent.replay.delivery import Turn, Turns
-from zenmesh.agent.replay.history import Entry, History, Key
+from zenmesh.agent.replay.events import Entry, Key
+from zenmesh.agent.replay.history import History
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.idle import current_trio_task
 from zenmesh.agent.replay.path_checks import PathChecks
+from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.warnings import Warnings
 from zenmesh.codes import Code, Coded, code_in
 
-_STRICT_PATIENCE = 6
+_ACTION_PATIENCE = 6
 _POLL_S = 0.05
 _WAS_CANCELLED = (
     "an earlier task with this key was cancelled, and its `on_cancel` handlers undo its steps, so it cannot be"
@@ -39,11 +41,6 @@ _WAS_CANCELLED = (
 )
 
 IN_HANDLER: ContextVar[bool] = ContextVar("zenmesh_in_handler", default=False)  # its steps have no history
-
-
-def requires_history(what: str) -> Failed:
-    nodes = "the borrower and the lender, at the borrower's backups, and for a shared task at most of the voters"
-    return Failed(f"{what} requires zenmesh 0.10 or newer at {nodes}: upgrade them", retry=False)
 
 
 @dataclass(kw_only=True)
@@ -55,6 +52,7 @@ class Work:
     check: Callable[[Answer], None] = lambda stored: None  # raises if the stored step is a failure
     is_once: bool = False
     is_question: bool = False
+    is_strict: bool = True  # otherwise, the path does not depend on it
     answer: str = ""  # describes the answer or the message that it waits for
     group: str = ""  # see `Entry`
     paths: str = ""  # see `Entry`
@@ -82,7 +80,6 @@ class Replay:
     def __init__(
         self, attempt: Attempt, requests: StepRequests, patience_s: float, *, has_state: bool, is_cleanup: bool
     ) -> None:
-        self.is_strict = False
         self.is_cleanup = is_cleanup  # the attempt starts nothing new, except in cancellation handlers
         self.is_closed = False  # only cancellation handlers may use steps
         self.parked: list[Key] = []  # the steps that would start something new; () for `Task.once`
@@ -100,6 +97,7 @@ class Replay:
         self._uses: Counter[tuple[Key, str]] = Counter()
         self._when_loaded: list[Callable[[], None]] | None = []
         self._has_new_error = False
+        self._failures: list[Key] = []  # those that the function has received
         self._polls_left = patience_s / _POLL_S  # see `_await_replaced_call`
 
     @property
@@ -148,12 +146,11 @@ class Replay:
 
     async def prepare_action(self, key: str, runner: Runner) -> None:
         """Before `Task.once`, store the failures that have led to it, so that no later attempt forgets them."""
-        if self.warnings.are_fatal:  # the history may have a warning
-            await self.await_loaded(runner)
+        await self.await_loaded(runner)  # the history may have a warning
         with self._attempt.changes:
             self.checks.asked.add(key)
             if self.history.has_unfollowed_failure and not self.is_cleanup:
-                self.store.add(Entry(history.ACTED, (*self.current_key, (key, 0)), self._list_handled()))
+                self.store.add(Entry(events.ACTED, (*self.current_key, (key, 0)), self._list_handled()))
         await runner.wait(self._attempt.changes, lambda: self.store.flush() or self._attempt.is_stopping)
 
     async def run(self, name: str, runner: Runner, work: Work) -> Answer:
@@ -166,6 +163,7 @@ class Replay:
             own = (*key, (name, self._uses[key, name]))
             turn = Turn(own, runner, blocks_loop(runner), partial(self._is_around, own))
             self._uses[key, name] += 1
+            turn.after, turn.failures = self.checks.last, len(self._failures)
         with setting(_SCOPE, _Scope(self, turn.key, handling)):
             if self.is_closed:
                 work.check(stored := await work.look_up() or await work.perform())
@@ -196,8 +194,8 @@ class Replay:
             await self.turns.await_store(turn, lambda: self._when_loaded is None)
             start = None
             if work.is_once:
-                start = Entry(history.STARTED, turn.key, handling, after=self.checks.last)
-                start.may_be_nested = turn.may_be_nested
+                start = Entry(events.STARTED, turn.key, handling, after=self.checks.last)
+                start.may_be_nested, start.began_before = turn.may_be_nested, self._find_overlap(turn)
             caught = turn.recorded.cancellations if turn.recorded else 0
             while True:
                 try:
@@ -207,6 +205,7 @@ class Replay:
                     if (caught := caught - 1) < 0 or self._attempt.is_stopping or not is_cancellation(error):
                         raise
         except BaseException as error:
+            self._failures.append(turn.key)
             if not self._attempt.is_stopping and any(map(is_cancellation, unwrap_group(error))):
                 self._record_cancellation(turn, work, error)
             raise
@@ -215,6 +214,10 @@ class Replay:
                 self.turns.close(turn)
                 self.checks.note_end(turn.key)
                 self.outcomes += len(turn.key) == 1
+
+    def _find_overlap(self, turn: Turn) -> str:
+        """Return `Entry.began_before`."""
+        return next((key[-1][0] for key in self._failures[turn.failures :] if key[: len(turn.key)] != turn.key), "")
 
     def _is_in_thread(self, turn: Turn) -> bool:
         return turn.runner.blocks and not turn.cannot_wait and threading.get_ident() != self.function_thread
@@ -230,7 +233,7 @@ class Replay:
         if (failure := turn.recorded or (kept and kept[1])) is None or not failure.is_failure:
             return
         self._add_start(start, is_derivable=True)
-        if failure.kind == history.CANCELLED:
+        if failure.kind == events.CANCELLED:
             work.restore_traces(failure.traces or {})
             await self.turns.await_cancellation(turn, failure.seconds)
             return
@@ -272,28 +275,29 @@ class Replay:
                 entry.cancellations = count_cancellations() - cancellations
                 await self._deliver(turn, entry, index)
             raise
-        entry = Entry(history.OK, turn.key, paths=work.paths, cancellations=count_cancellations() - cancellations)
-        entry.is_answer = work.is_question
+        entry = Entry(events.OK, turn.key, paths=work.paths, cancellations=count_cancellations() - cancellations)
+        entry.is_answer, entry.is_lenient = work.is_question, not work.is_strict
+        if self._failures:  # for `retry_rules.py`
+            entry.causes, entry.after, entry.began_before = handling, turn.after, self._find_overlap(turn)
         await self._deliver(turn, entry, index)
         if index is not None:
             self._check_skipped(turn)
         with self._attempt.changes:
             if work.answer:
                 self.checks.check_answer(turn.key, work.answer)
-            else:
+            elif work.is_strict:
                 self.checks.note_result(turn.key, may_be_nested=turn.may_be_nested)
             self._check_stopped()
         return stored
 
     async def _deliver(self, turn: Turn, outcome: Entry, index: int | None) -> None:
-        if turn.recorded is not None and turn.recorded.kind == history.UNSTORED != outcome.kind:
+        if turn.recorded is not None and turn.recorded.kind == events.UNSTORED != outcome.kind:
             problem = "first raised an error that is not stored, such as UnknownOutcome, and now has another outcome"
             self._warn_of_outcome(turn, f"{problem}. Let such errors fail the task")
         await self.turns.deliver(turn, outcome, index)
 
     def _warn_of_outcome(self, turn: Turn, problem: str) -> None:
-        self.warn(Coded(Code.OUTCOME_CHANGED, f"step {turn.name!r} {problem}"))
-        self._check_stopped()
+        self.stop(Coded(Code.OUTCOME_CHANGED, f"step {turn.name!r} {problem}"))
 
     def _check_skipped(self, turn: Turn) -> None:
         with self._attempt.changes:
@@ -320,7 +324,7 @@ class Replay:
         with self._attempt.changes:
             checks.check_rerun(turn.key)
             if start is not None and is_new:
-                checks.check_actions(is_strict=self.is_strict)
+                checks.check_actions()
                 checks.check_new_action(turn.name)
             if (work.group or start is not None) and not self._is_in_thread(turn):  # threads start in any order
                 checks.check_other_action(turn.key, work.group)
@@ -360,34 +364,40 @@ class Replay:
     def _describe_error(self, turn: Turn, work: Work, error: Exception, outside: BaseException | None) -> Entry:
         if not all(map(is_storable, unwrap_group(error))):
             self.causes.note(error, [*self.causes.of(error, outside).certain, turn.name])
-            return Entry(history.UNSTORED, turn.key)
+            return Entry(events.UNSTORED, turn.key, is_exact=True)
         from zenmesh.agent.replay.redaction import redact_error
         from zenmesh.agent.replay.stored_errors import describe_error
 
         redact_error(error, outside)
         with self._attempt.changes:
             self._has_new_error = True
-            entry = self._describe_end(history.ERROR, turn.key, error, outside)
+            entry = self._describe_end(events.ERROR, turn.key, error, outside)
         self.causes.note(error, [*entry.raised, turn.name])
         return replace(entry, error=describe_error(error, outside), traces=work.describe_traces())
 
     def _describe_end(self, kind: str, key: Key, error: BaseException, outside: BaseException | None) -> Entry:
         """Return the entry for the exception of a step or of the function."""
         likely, certain = self.causes.of(error, outside)
-        entry = Entry(kind, key, likely, raised=certain)
+        entry = Entry(kind, key, likely, raised=certain, is_exact=True)
         if self.history.has_entries_in(key):
-            entry.is_strict, entry.is_batch, entry.keeps_answered = self.is_strict, is_group(error), True
-            entry.is_cautious = self.is_strict or isinstance(error, TimeoutError)
+            entry.context, entry.is_batch = self.causes.context_of(error, outside), is_group(error)
+            entry.is_strict = entry.is_cautious = entry.keeps_answered = True
+            if kind == events.FAILED and any(
+                isinstance(one, Failed) and not one.retry for one in unwrap_group(error)
+            ):
+                entry.is_final, entry.raised, entry.context = True, [], []  # it may follow a rollback
             if not self._has_state:
                 entry.unreached = sorted(set(self.history.followers.values()) - self.checks.asked)
+            if self.history.needs_rules(entry):
+                self.store.exclude_previous_release()
         return entry
 
     def _record_cancellation(self, turn: Turn, work: Work, error: BaseException) -> None:
         self.causes.note(error, [turn.name])
         self.checks.note_cancelled(turn.key)
-        if turn.recorded is None or turn.recorded.kind != history.CANCELLED:
+        if turn.recorded is None or turn.recorded.kind != events.CANCELLED:
             seconds = round(time.monotonic() - turn.began, 3)
-            entry = Entry(history.CANCELLED, turn.key, traces=work.describe_traces(), seconds=seconds)
+            entry = Entry(events.CANCELLED, turn.key, traces=work.describe_traces(), seconds=seconds, is_exact=True)
             self.when_loaded(lambda: self.store.add(entry))
 
     # the whole attempt
@@ -403,23 +413,21 @@ class Replay:
 
     def _begin_replay(self) -> None:
         if self.store.was_cancelled and not self.is_cleanup:
-            self.store.is_durable = False  # the history belongs to the task that runs the handlers
+            self.store.is_read_only = True  # the history belongs to the task that runs the handlers
             self._attempt.abort(Failed(_WAS_CANCELLED, retry=False))
-        elif self.is_strict and not self.store.is_durable:
-            self._attempt.abort(requires_history("a strict agent"))
         elif self._has_state:
-            self.store.add(Entry(history.RESUMED, is_cautious=self.is_strict), is_derivable=True)
+            self.store.add(Entry(events.RESUMED, is_cautious=True, is_exact=True), is_derivable=True)
         # A cleanup runs no step's function.
         self.turns.begin([one for one in self.history.ordered.values() if not (self.is_cleanup and one.key[1:])])
         self.checks.begin(has_state=self._has_state, is_cleanup=self.is_cleanup)
-        if self.is_strict and self.checks.expects_actions:  # giving up on a slow branch would fail the task
-            self.turns.patience_s *= _STRICT_PATIENCE
+        if self.checks.expects_actions:  # giving up on a slow branch would fail the task
+            self.turns.patience_s *= _ACTION_PATIENCE
 
     def note_save(self) -> None:
         """Record a call of `Task.save`, whose state may make a later attempt skip the failures so far."""
         with self._attempt.changes:
             if self.history.has_unsaved_failure:
-                self.store.add(Entry(history.SAVED))
+                self.store.add(Entry(events.SAVED))
 
     def note_saved_value(self, text: str) -> None:
         """Record the JSON value that the function has saved, or has read from `Task.saved`."""
@@ -434,7 +442,7 @@ class Replay:
 
         `hashes` are the new values of `Work.hash_data`. Without them, a replay that skips the step always warns.
         """
-        entry = Entry(history.CHANGED, self.current_key, sorted(hashes), group=what)
+        entry = Entry(events.CHANGED, self.current_key, sorted(hashes), group=what)
         with self._attempt.changes:
             if (earlier := self.history.changes.get(entry.name)) is not None:
                 if earlier.causes in ([], entry.causes):
@@ -447,49 +455,35 @@ class Replay:
         """Check the path of a function that has returned."""
         with self._attempt.changes:
             if not self.is_cleanup:
-                self.checks.check_result(is_strict=self.is_strict)
+                self.checks.check_result()
 
     def is_stored(self) -> bool:
         """Return True if the borrower has all that a later attempt needs, and the warnings. Requires the lock."""
         return self.store.flush() and not self.warnings.unconfirmed
 
-    def record_end(self, error: BaseException) -> BaseException:
-        """Record why the function has no result, and return the exception that fails the task.
-
-        If the task is going to be retried, its failed steps run again.
-        """
+    def record_end(self, error: BaseException) -> None:
+        """Record why the function has no result, which decides what a retry runs again."""
         attempt, leaves = self._attempt, unwrap_group(error)
         with attempt.changes:
             if self.is_cleanup or not (self.store.is_loaded and self.store.has_pages):
-                return error
+                return
             # A framework may have replaced `Interrupted` with an exception of its own.
             was_interrupted = attempt.is_unwinding or any(isinstance(one, Interrupted) for one in leaves)
             if self.warnings.has_stopped:
-                self.store.add(Entry(history.DIVERGED))
+                self.store.add(Entry(events.DIVERGED))
             elif not attempt.is_dismissed or (attempt.is_failed_by_node and not was_interrupted):
-                entry = self._describe_end(history.FAILED, (), error, None)
-                if any(isinstance(one, Failed) and not one.retry for one in leaves):  # it may follow a rollback
-                    entry.raised, entry.is_cautious = [], True
-                if self.is_strict and (fallback := self.history.fallback_before(entry)):
-                    error = _refuse_retry(fallback, error)
-                self.store.add(entry)
+                self.store.add(self._describe_end(events.FAILED, (), error, None))
             elif attempt.is_failed_by_node and self._has_new_error:
                 # A lender stops a task whose model is failing, and that error must not end the retry.
-                self.store.add(Entry(history.STOPPED))
-        return error
+                self.store.add(Entry(events.STOPPED, is_exact=True))
 
-    def warn(self, warning: str, *, is_lasting: bool = False) -> None:
+    def warn(self, warning: str, *, is_lasting: bool = False, remedy: Remedy | None = None) -> None:
         """Add a warning to the task. See `Warnings.issue`."""
-        self.warnings.issue(Coded(code_in(warning) or Code.OUTCOME_CHANGED, warning), is_lasting=is_lasting)
+        self.warnings.issue(
+            Coded(code_in(warning) or Code.OUTCOME_CHANGED, warning), is_lasting=is_lasting, remedy=remedy
+        )
 
-
-def _refuse_retry(fallback: history.Fallback, error: BaseException) -> Failed:
-    step, action = fallback.failed, fallback.action
-    failure = Failed(
-        f"the once-only step {step!r} failed with {type(error).__name__}, and a strict agent does not run it again"
-        f" because {action!r} may have replaced it. If so, do not raise that error again. If {action!r} only reports"
-        " the failure, make it an ordinary step. Then retry the task",
-        retry=False,
-    )
-    failure.__cause__ = error
-    return failure
+    def stop(self, warning: str, *, is_lasting: bool = False, remedy: Remedy | None = None) -> None:
+        """Like `warn`, but raise `Interrupted` if the warning has stopped the attempt."""
+        self.warn(warning, is_lasting=is_lasting, remedy=remedy)
+        self._check_stopped()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zenmesh.agent.replay.history import INPUT_READ, Entry
+from zenmesh.agent.replay.events import INPUT_READ, Entry
 from zenmesh.agent.replay.replay import Replay
 from zenmesh.codes import Code, Coded
 

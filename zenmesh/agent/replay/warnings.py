@@ -1,4 +1,4 @@
-"""Reports that an attempt may have left its recorded path, and stops it if its agent has asked for that.
+"""Reports that an attempt may have left its recorded path, and stops it unless its agent has `on_warning="warn"`.
 
 A warning is stored twice. The borrower adds the copy in a reserved step to the task, and the copy in the history
 tells later attempts what has happened. Its text identifies it, so that must be the same in every attempt.
@@ -6,6 +6,7 @@ tells later attempts what has happened. Its text identifies it, so that must be 
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,16 +15,14 @@ from functools import partial
 from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.step_requests import Answer, StepRequests
 from zenmesh.agent.errors import Failed
-from zenmesh.agent.replay.history import WARNED, Entry
+from zenmesh.agent.replay.events import WARNED, Entry
 from zenmesh.agent.replay.history_store import HistoryStore
+from zenmesh.agent.replay.remedies import Remedy, describe_remedy
 from zenmesh.agent_contract import MAX_WARNING, MAX_WARNINGS, WARNING, warning_id
 from zenmesh.codes import Code, Coded
 
+_FIRST_SENTENCE = re.compile(r"""(?:\B'[^']*'|"[^"]*"|(?!\. ).)*""")  # a quoted name may contain a full stop
 _HARMLESS = (Code.MESSAGE_SKIPPED,)  # any sender can cause it, and the path is unchanged
-_HOW_TO_CONTINUE = (
-    "The task was stopped. Correct its code and retry it, or check what it has done and continue it with"
-    " `zenmesh task retry ID --accept-warnings`"
-)
 
 
 class Warnings:
@@ -36,38 +35,28 @@ class Warnings:
         store: HistoryStore,
         when_loaded: Callable[[Callable[[], None]], None],
     ) -> None:
-        self.are_fatal = False  # `on_warning="fail"`
+        self.are_fatal = True
         self.failure: Failed | None = None  # with which a warning has failed this attempt
         self.cause = ""  # the text of that warning
         self.issued: dict[str, Coded] = {}  # by text
+        self.foreseen: dict[str, Coded] = {}  # see `foresee`
         self.earlier: set[str] = set()  # those that earlier attempts have continued after
         self.unconfirmed = 0  # how many the borrower has yet to store
         self._attempt = attempt
         self._requests = requests
         self._store = store
         self._when_loaded = when_loaded
-        self._shown: set[str] = set()  # those that the borrower has added to the task
 
     @property
     def has_stopped(self) -> bool:
         return self.failure is not None
 
-    @property
-    def unshown(self) -> list[str]:
-        """The warnings that must be sent with the result, because the borrower is older than 0.11."""
-        return [text for text in self.issued if text not in self._shown]
-
     def is_accepted(self, text: str) -> bool:
-        return _shorten(text) in self._store.accepted
+        """Return True if a person has accepted this warning, or an earlier attempt has continued after it."""
+        continued = self._store.history.continued
+        return _shorten(text) in self._store.accepted or _problem_in(text) in map(_problem_in, continued)
 
-    def make_fatal(self) -> None:
-        """Apply `on_warning="fail"`. A session's history is read before that, and may have had warnings."""
-        with self._attempt.changes:
-            self.are_fatal = True
-            for warning in list(self.issued.values()):
-                self._when_loaded(partial(self._record, warning, False, False))
-
-    def issue(self, warning: Coded, *, is_lasting: bool = False, is_fatal: bool = False) -> None:
+    def issue(self, warning: Coded, *, is_lasting: bool = False, remedy: Remedy | None = None) -> None:
         """Report a warning. If it stops the attempt, the caller must call `Attempt.check` before it acts.
 
         A warning `is_lasting` if a retry would not detect its cause again. Later attempts then repeat it.
@@ -77,41 +66,63 @@ class Warnings:
             if text in self.issued or self._attempt.is_interrupted:
                 return
             self.issued[text] = warning = Coded(warning.code, text)
-            if self._requests.is_supported:
-                self._when_loaded(partial(self._record, warning, is_lasting, is_fatal))
-        with suppress(Exception):  # the function may have closed or replaced sys.stderr
-            sys.stderr.write(f"warning: {text}\n")
+            self._when_loaded(partial(self._record, warning, is_lasting, remedy))
+        _print(text)
+
+    def foresee(self, warning: Coded) -> None:
+        """Report a mistake that has done no harm yet, but would stop a replay. The test tools fail on it."""
+        text = _shorten(warning)
+        with self._attempt.changes:
+            if text in self.foreseen or len(self.foreseen) >= MAX_WARNINGS or self._attempt.is_stopping:
+                return
+            self.foreseen[text] = warning = Coded(warning.code, text)
+            self._show(warning)
+        _print(text)
 
     def repeat_earlier(self) -> None:
         """Issue the warnings that earlier attempts have continued after, since the result depends on them too."""
         for text, code in list(self._store.history.lasting_warnings.items()):
             self.earlier.add(text)
-            self.issue(Coded(code, text))
+            self.issue(Coded(code, text), is_lasting=True)
 
-    def _record(self, warning: Coded, is_lasting: bool, is_fatal: bool) -> None:
+    def _record(self, warning: Coded, is_lasting: bool, remedy: Remedy | None) -> None:
+        text, attempt = str(warning), self._attempt
+        is_fatal = self.are_fatal and warning.code not in _HARMLESS and not self.is_accepted(text)
+        stops = is_fatal and not attempt.is_interrupted
+        if is_fatal != stops or (len(self.issued) > MAX_WARNINGS and not stops):
+            return  # an attempt that is ending does not continue after it
+        self._show(warning)
+        if stops:
+            self._store.exclude_previous_release()
+        if stops or text not in self._store.history.lasting_warnings:
+            stopped = warning_id(attempt.task_id, text) if stops else ""
+            fields = {"code": str(warning.code), "text": text, "stopped": stopped}
+            self._store.note(Entry(WARNED, warning={**fields, "is_lasting": is_lasting or not stops}))
+        if stops:
+            advice = describe_remedy(warning.code, attempt.task_id, remedy, is_lasting=is_lasting)
+            self.cause, self.failure = text, Failed(f"{text}. {advice}", retry=False)
+            attempt.abort(self.failure)
+
+    def _show(self, warning: Coded) -> None:
         import hashlib
 
-        text, store = str(warning), self._store
-        is_fatal = is_fatal or (self.are_fatal and warning.code not in _HARMLESS)
-        stops = is_fatal and text not in store.accepted and not self._attempt.is_interrupted
-        if len(self.issued) > MAX_WARNINGS and not stops:
-            return
-        fields = {"code": str(warning.code), "text": text}
-        if store.is_durable:
-            self.unconfirmed += 1
-            name = WARNING + hashlib.sha256(text.encode()).hexdigest()[:16]
-            self._requests.send("put_step", name, partial(self._on_stored, text), value=fields, kind="history")
-        if stops or text not in store.history.lasting_warnings:
-            stopped = warning_id(self._attempt.task_id, text) if stops else ""
-            store.note(Entry(WARNED, warning={**fields, "stopped": stopped, "is_lasting": is_lasting or not stops}))
-        if stops:
-            self.cause, self.failure = text, Failed(f"{text}. {_HOW_TO_CONTINUE}", retry=False)
-            self._attempt.abort(self.failure)
+        self.unconfirmed += 1
+        name = WARNING + hashlib.sha256(warning.encode()).hexdigest()[:16]
+        fields = {"code": str(warning.code), "text": str(warning)}
+        self._requests.send("put_step", name, self._on_shown, value=fields, kind="history")
 
-    def _on_stored(self, text: str, answer: Answer) -> None:
+    def _on_shown(self, answer: Answer) -> None:
         self.unconfirmed -= 1
-        if answer.get("found"):
-            self._shown.add(text)
+
+
+def _print(text: str) -> None:
+    with suppress(Exception):  # the function may have closed or replaced sys.stderr
+        sys.stderr.write(f"warning: {text}\n")
+
+
+def _problem_in(text: str) -> str:
+    """Return a warning's first sentence, without its advice, which differs between releases."""
+    return _FIRST_SENTENCE.match(_shorten(text))[0]  # type: ignore[index]
 
 
 def _shorten(text: str) -> str:

@@ -17,7 +17,7 @@ from zenmesh.agent.common.waiting import Runner, Signal
 from zenmesh.agent.conversion.round_trip import Use, decode, encode
 from zenmesh.agent.conversion.typed_json import check_annotation
 from zenmesh.agent.errors import Failed
-from zenmesh.agent.replay.path_checks import CALL_GROUP
+from zenmesh.agent.replay.events import CALL_GROUP
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.step_inspection import hash_arguments

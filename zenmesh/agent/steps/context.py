@@ -9,10 +9,10 @@ from typing import Any
 from zenmesh.agent.attempt.directories import Directories
 from zenmesh.agent.attempt.hooks import Hooks
 from zenmesh.agent.attempt.lifetime import Attempt
-from zenmesh.agent.attempt.step_requests import MAX_RESULT, MAX_SMALL, StepRequests
+from zenmesh.agent.attempt.step_requests import StepRequests
 from zenmesh.agent.attempt.stream import Recording, Stream
 from zenmesh.agent.attempt.suspension import Suspension
-from zenmesh.agent.replay.history import Key
+from zenmesh.agent.replay.events import Key
 from zenmesh.agent.replay.replay import Replay
 from zenmesh.agent.steps.name_claims import StepNames
 from zenmesh.agent.steps.once import OnceActions
@@ -27,21 +27,19 @@ class TaskContext:
         self.attempt = attempt
         self.hooks = hooks
         self.directories = directories
-        self.has_steps: bool = message.get("steps", False)  # a node that supports steps also supports streams
-        max_result = MAX_RESULT if message.get("large_steps") else MAX_SMALL
-        self.requests = StepRequests(attempt, is_supported=self.has_steps, max_result=max_result)
+        self.requests = StepRequests(attempt)
         if "session_state" in message:
             self.requests.begin_session(message["session_state"])
         is_cleanup = message.get("cleanup", False)
         self.replay = Replay(attempt, self.requests, hooks.patience_s, has_state=has_state, is_cleanup=is_cleanup)
         self.is_hosted: bool = message.get("hosted", False)
         self.is_request: bool = message.get("request", False)  # of another swarm, to a hosted agent
-        self.replay.is_strict |= self.is_hosted
+        self.is_strict = True  # the default for ordinary steps
         self.has_history: bool = message.get("has_history", False)  # if false, it may still have one
         self.once = OnceActions(attempt, hooks)
         self.names = StepNames(attempt.changes)
         self.suspension = Suspension(attempt, hooks.idle_s, self._may_suspend)
-        self.stream = Stream(attempt.send, can_restart=message.get("restarts_stream", False))
+        self.stream = Stream(attempt.send)
         self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised
         self.has_unordered_result = False  # the function has received a result that its history lacks
         self.function: object = None  # the agent's

@@ -24,8 +24,8 @@ from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Runner, blocks_loop
 from zenmesh.agent.conversion.typed_json import InvalidValue, read_answer
 from zenmesh.agent.errors import Failed, MessageTimeout, unstored
-from zenmesh.agent.replay.history import OK
-from zenmesh.agent.replay.replay import Work, requires_history
+from zenmesh.agent.replay.events import OK
+from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.abandoned import watch_receiver
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.questions import MAX_TIMEOUT_S, describe_type
@@ -199,8 +199,6 @@ class _Receive:
 
     async def look_up(self) -> Answer | None:
         """Return the message or the timeout, if either is already stored."""
-        if not self._context.replay.store.is_durable:
-            raise requires_history("`task.receive`")
         if not self._context.replay.is_cleanup:
             return await self._find() if self._is_oldest else None
         if self._has_succeeded:  # a cleanup never calls `wait`, and takes no new message
@@ -302,8 +300,6 @@ class _Receive:
     async def _accept(self, message: Answer) -> bool:
         """Convert a message to its type. Return False after reporting that it is invalid."""
         what = f"message {self._position + 1} with the name {self._name!r}"
-        if message.get("kind") != "ask":  # a borrower before 0.10 lets a lender store a step with any name
-            raise unstored(Failed(f"{what} was not stored by the borrower", retry=False))
         try:
             self.value = read_answer(message["value"], self._type)
         except InvalidValue as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from zenmesh.agent.attempt.hooks import Hooks
 from zenmesh.agent.attempt.lifetime import Attempt
@@ -18,6 +18,22 @@ _POLL_S = 1.0  # the interval between requests while an earlier attempt may stil
 def refuse_generator(key: str, action: object) -> None:
     if inspect.isgeneratorfunction(action) or inspect.isasyncgenfunction(action):
         raise TypeError(f"the action of {key!r} is a generator function, so calling it would not run its code")
+
+
+def fail_as_unknown(attempt: Attempt, key: str, error: Exception) -> NoReturn:
+    """End the attempt, because `happened` has failed. If the function caught that, it might act a second time."""
+    from zenmesh.agent.replay.redaction import redact_text
+
+    failure = error
+    if not isinstance(error, UnknownOutcome):
+        failure = UnknownOutcome(
+            f"the once-only action {key!r} may have taken effect, and `happened` raised {type(error).__name__}:"
+            f" {redact_text(str(error)[:1000])}. A retry calls `happened` again"
+        )
+        failure.__cause__ = error
+    attempt.abort(failure)
+    attempt.check()
+    raise AssertionError("unreachable: the attempt is interrupted")
 
 
 class OnceActions:
@@ -149,7 +165,4 @@ def _explain_unknown(key: str, before: str) -> str:
             f"either an earlier attempt started {key!r}, or the task was restored from a copy that may predate it,"
             " and its outcome is unknown: pass a `happened` callback to check whether it completed"
         )
-    return (
-        f"an earlier attempt started {key!r}, and may still be running it: that attempt's lender is unreachable, or"
-        " the borrower's node is too old to confirm that the attempt stopped"
-    )
+    return f"an earlier attempt started {key!r}, and may still be running it: that attempt's lender is unreachable"

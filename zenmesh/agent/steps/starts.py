@@ -15,8 +15,6 @@ from zenmesh.agent.steps.step_results import check_same
 from zenmesh.agent_contract import MAX_DELAY_S
 from zenmesh.tracing.spans import current_headers
 
-_UNKNOWN_OPTION = "invalid call: unknown option"  # how a 0.9 borrower refuses a start
-
 
 async def run_start(context: TaskContext, call: Call, delay_s: float, runner: Runner) -> str:
     """Start a task unless an earlier attempt has, and return its ID."""
@@ -38,8 +36,6 @@ async def _request(context: TaskContext, name: str, runner: Runner, **fields: ob
         await context.replay.park(runner)
     context.attempt.check_running()
     answer = await context.requests.wait(context.requests.start("call", name, **fields), runner)
-    if answer.get("error", "").startswith(_UNKNOWN_OPTION):
-        raise Failed("task.start requires zenmesh 0.10 or newer at the borrower: upgrade it", retry=False)
     if "error" in answer:
         raise Failed(f"cannot start the task: {answer['error']}")
     return answer

@@ -20,7 +20,7 @@ from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, is_storabl
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.closures import find_variables, hash_variable
 from zenmesh.agent.steps.context import TaskContext
-from zenmesh.agent.steps.once import refuse_generator
+from zenmesh.agent.steps.once import fail_as_unknown, refuse_generator
 from zenmesh.agent.steps.step_inspection import (
     Fingerprint,
     fingerprint_arguments,
@@ -61,6 +61,7 @@ class Step(NamedTuple):
     retries: int = 0
     keeps_result: bool = True  # otherwise, only its completion is stored
     group: str = ""  # describes the steps that can take each other's place, such as the requests to one model
+    strict: bool | None = None  # `run_step` replaces None with the agent's default
 
 
 async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
@@ -71,15 +72,18 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
         raise ValueError(
             "`retries` with once=True requires `happened`, because an action can fail after it has acted"
         )
+    if step.once and step.strict is False:
+        raise ValueError("strict=False cannot be used with once=True: a replay must never skip a once-only step")
     if step.once:
         refuse_generator(step.name, step.function)
-    step = step._replace(result_type=result_type_of(step.function, step.result_type))
+    is_strict = step.once or (context.is_strict if step.strict is None else step.strict)
+    step = step._replace(result_type=result_type_of(step.function, step.result_type), strict=is_strict)
     fingerprint = fingerprint_arguments(step.args, context.directories)
     for value in fingerprint.opaque:
         context.hooks.note_opaque_argument(step.name, value)
     delay_s = 0.0
     for retry in itertools.count():
-        use = _Use(context, step, fingerprint, runner, delay_s)
+        use = _Use(context, step, fingerprint, runner, delay_s, retry >= step.retries)
         try:
             stored = await use.run()
             break
@@ -111,20 +115,28 @@ class _Use:
     """One use of a step's name, which ends with a result or an exception."""
 
     def __init__(
-        self, context: TaskContext, step: Step, fingerprint: Fingerprint, runner: Runner, delay_s: float
+        self,
+        context: TaskContext,
+        step: Step,
+        fingerprint: Fingerprint,
+        runner: Runner,
+        delay_s: float,
+        is_last_try: bool,
     ) -> None:
         self._context = context
         self._step = step
         self._fingerprint = fingerprint
         self._runner = runner
         self._delay_s = delay_s
+        self._is_last_try = is_last_try
         self._stored_as = step.name
         self._recording = Recording()
         self._work = Work(
             look_up=self._look_up_action if step.once else self._look_up,
             perform=self._perform,
             is_once=step.once,
-            group=step.group,
+            is_strict=bool(step.strict),
+            group=step.group if step.strict else "",
             describe_traces=self._describe_traces,
             restore_traces=self._restore_traces,
             hash_data=self._hash_data,
@@ -163,14 +175,9 @@ class _Use:
     async def load(self, stored: Answer) -> Any:
         """Return the result in a stored step."""
         step, kind = self._step, stored.get("kind", "step")
-        check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", self._fingerprint.data)
-        if (paths := split_arguments(stored)[1]) and paths != self._fingerprint.paths:
-            text = (
-                f"step {step.name!r} has returned the result that an earlier attempt stored for a different path."
-                " Choose the path in a step of its own, so that it is the same in every attempt"
-            )
-            self._context.replay.warn(Coded(Code.OUTCOME_CHANGED, text))
-            self._context.attempt.check()
+        check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", split_arguments(stored)[0])
+        if step.strict:
+            self._check_arguments(*split_arguments(stored))
         result, writes = split_value(stored)
         if not self._recording.writes:  # each attempt's stream starts empty
             for value in writes:
@@ -180,6 +187,23 @@ class _Use:
                 await self._context.hooks.before_happened(step.name, self._runner)
             return self._results[0] if self._results else await _recover(step, self._runner, step.result_type, result)
         return load_result(step.name, result, step.result_type)
+
+    def _check_arguments(self, data: str, paths: str) -> None:
+        name, way_out = self._step.name, "" if self._step.once else ", or pass strict=False if they do not matter"
+        if data != self._fingerprint.data:
+            text = (
+                f"an earlier attempt stored the step {name!r} with different arguments. Compute whatever varies in a"
+                f' step of its own, as in `now = task.step("now", time.time)`{way_out}. If a new release has'
+                " changed their fields or default values, restore those"
+            )
+        elif paths and paths != self._fingerprint.paths:
+            text = (
+                f"step {name!r} has returned the result that an earlier attempt stored for a different path."
+                " Choose the path in a step of its own, so that it is the same in every attempt"
+            )
+        else:
+            return
+        self._context.replay.stop(Coded(Code.OUTCOME_CHANGED, text))
 
     @contextmanager
     def _recorded(self) -> Iterator[None]:
@@ -224,7 +248,7 @@ class _Use:
 
     async def _back_off(self) -> None:
         context = self._context
-        if self._delay_s > _DURABLE_BACKOFF_S and context.replay.store.is_durable:
+        if self._delay_s > _DURABLE_BACKOFF_S:
             with suppress(Failed):  # the task has too many timers
                 await wait_durably(context, self._delay_s, self._runner, is_backoff=True)
                 return
@@ -263,7 +287,7 @@ class _Use:
 
     def _describe(self, describe: Callable[..., Answer], result: object) -> Answer:
         data, paths, _ = self._fingerprint
-        if paths and self._context.replay.store.is_durable:  # an older worker could not compare the second hash
+        if paths:
             data, self._work.paths = f"{data}:{paths}", paths
         try:
             return describe(
@@ -350,12 +374,24 @@ class _Use:
         # The permission to act must not be released while a thread is still acting.
         self._shield.enter_context(self._context.attempt.shielded())
         function = self._runner.adapt(self._step.function, self._store_despite_cancellation)
-        self._results.append(await self._call(function))
+        try:
+            self._results.append(await self._call(function))
+        except Exception as error:  # the reply may have been lost
+            if not self._context.attempt.is_stopping:
+                self._is_last_try |= not all(map(_is_retryable, unwrap_group(error)))
+                with suppress(Exception):  # the next try asks again
+                    await self._has_happened()
+            if not self._results:
+                raise
 
     async def _has_happened(self) -> bool:
-        happened = _bind_happened(self._step, self._runner)
-        found = None if happened is None else await self._runner.resolve(happened())
-        if found is not None and found is not False:
+        try:
+            found = await _ask_happened(self._step, self._runner)
+        except Exception as error:
+            if self._is_last_try or not all(map(_is_retryable, unwrap_group(error))):
+                fail_as_unknown(self._context.attempt, self._step.name, error)
+            raise
+        if found is not None:
             self._results.append(found)
         return bool(self._results)
 
@@ -377,10 +413,8 @@ class _Use:
 
 async def _recover(step: Step, runner: Runner, result_type: Any, record: Answer) -> object:
     """Return the result of an action that an earlier attempt has completed, but could not store exactly."""
-    if (happened := _bind_happened(step, runner)) is not None:
-        found = await runner.resolve(happened())
-        if found is not None and found is not False:
-            return found
+    if (found := await _ask_happened(step, runner)) is not None:
+        return found
     if result_type is Any and "json" in record:
         return record["json"]
     as_json = ", or result_type=Any to receive its JSON form" if "json" in record else ""
@@ -388,6 +422,22 @@ async def _recover(step: Step, runner: Runner, result_type: Any, record: Answer)
         f"the action of step {step.name!r} has completed and will not run again, but its result is not available"
         f" ({record['problem']}). Pass a `happened` callback that returns the result{as_json}"
     )
+
+
+async def _ask_happened(step: Step, runner: Runner) -> object:
+    """Return the result that the step's `happened` callback has found, or None."""
+    happened = _bind_happened(step, runner)
+    found = None if happened is None else await runner.resolve(happened())
+    if found is None or found is False:
+        return None
+    with suppress(ValueError, TypeError):  # an array or a table has no truth value
+        if not found:
+            raise UnknownOutcome(
+                f"`happened` returned {found!r} for step {step.name!r}, which may mean that it has found nothing."
+                " Return None if the action has not happened, as in `return receipts or None`, and otherwise a"
+                " value that is not empty or zero"
+            )
+    return found
 
 
 def _bind_happened(step: Step, runner: Runner) -> Callable[[], object] | None:

@@ -8,7 +8,7 @@ from functools import partial
 
 from zenmesh.agent.attempt.step_requests import Answer
 from zenmesh.agent.common.waiting import Runner
-from zenmesh.agent.replay.replay import Work, requires_history
+from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.watch import Watch
@@ -17,19 +17,16 @@ from zenmesh.agent_contract import BACKOFF, TIMER
 MAX_SLEEP_S = 366 * 24 * 3600
 _SHORTEST_S = 0.001
 _SHORTEST_PAUSE_S = 0.02
-# A leader before 0.10 shows a timer as a question, and must not accept an answer.
-_NO_ANSWER: Answer = {"enum": []}
+_NO_ANSWER: Answer = {"enum": []}  # a schema that nothing matches
 
 
 async def sleep_durably(context: TaskContext, name: str, seconds: float, runner: Runner) -> None:
     """Implement `Task.sleep` and `Task.sleep_async` with a name."""
 
     async def look_up() -> Answer | None:
-        if not context.replay.store.is_durable:
-            raise requires_history("a named sleep")
         return await context.requests.find(_timer_name(context), runner)
 
-    work = Work(look_up=look_up, perform=lambda: wait_durably(context, seconds, runner))
+    work = Work(look_up=look_up, perform=lambda: wait_durably(context, seconds, runner), is_strict=False)
     with context.names.claim(name), context.suspension.working(name):
         await context.replay.run(name, runner, work)
 

@@ -13,8 +13,8 @@ from zenmesh.agent.steps.context import TaskContext
 class Watch:
     """Tells one step when to look up its outcome again.
 
-    The borrower answers a `wait_call` for an open question when that closes. A borrower before 0.10 answers
-    immediately, and is therefore polled.
+    The borrower answers a `wait_call` for an open question when that closes. If it answers earlier, the question
+    is polled.
     """
 
     def __init__(self, context: TaskContext, runner: Runner) -> None:

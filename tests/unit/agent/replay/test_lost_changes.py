@@ -95,5 +95,5 @@ def test_a_step_is_not_blamed_for_the_change_of_a_concurrent_branch(is_argument:
         await task.ask_async("Pay?")
         return order.usd + sum(order.fees.values())
 
-    run = run_worker(worker, answers=["yes"])
+    run = run_worker(agent(on_warning="warn")(worker), answers=["yes"])
     assert (run.result, [warning.code for warning in run.warnings]) == (110, [Code.CHANGE_LOST] * changes_order)

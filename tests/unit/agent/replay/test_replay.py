@@ -43,8 +43,8 @@ class Services:
         self.done.append(name.rstrip("!"))
         return name
 
-    def step(self, task: Task, name: str) -> str:
-        return task.step(name, self, name)
+    def step(self, task: Task, name: str, **options) -> str:
+        return task.step(name, self, name, **options)
 
     def act(self, task: Task, name: str) -> str:
         return task.step(name, self, name, once=True, happened=lambda: name.rstrip("!") in self.done and name)
@@ -132,7 +132,8 @@ def test_an_unknown_outcome_is_not_stored(services) -> None:
             return task.ask("Did it go through?")
 
     attempts_made = []
-    assert (run_worker(worker, answers=["yes"]).result, services.tried) == ("found", ["pay!"])
+    run = run_worker(agent(on_warning="warn")(worker), answers=["yes"])
+    assert (run.result, services.tried) == ("found", ["pay!"])
 
 
 def test_a_replayed_failure_keeps_the_numbers_of_the_calls_inside_it() -> None:
@@ -156,7 +157,7 @@ def test_a_replayed_failure_keeps_the_numbers_of_the_calls_inside_it() -> None:
 
 @LOOPS
 def test_the_loser_of_a_race_stays_cancelled(loop) -> None:
-    @agent(loop=loop, strict=True)
+    @agent(loop=loop)
     async def worker(task: Task) -> list:
         async def quote(name: str, turns: int) -> None:
             winners.append(await task.step_async(name, after_turns, turns, name))
@@ -312,7 +313,7 @@ def test_a_named_sleep_races_against_a_question(services, answers, reminders) ->
             services.act(task, f"remind {day}")
         return answer.result()
 
-    run = run_worker(agent(strict=True)(worker), answers=answers)
+    run = run_worker(worker, answers=answers)
     assert (run.result, run.slept_s, len(services.done)) == (True, reminders * 86400, reminders)
 
 
@@ -323,7 +324,6 @@ def test_a_named_sleep_races_against_a_question(services, answers, reminders) ->
 def test_code_can_be_edited_while_a_task_waits(services, edit) -> None:
     releases = itertools.count()
 
-    @agent(strict=True)
     async def worker(task: Task) -> str:
         if (next(releases) > 0) == (edit == "add"):
             await task.step_async("log", services, "log")
@@ -349,31 +349,30 @@ def choosing_worker(services: Services):
     return worker
 
 
-def test_a_different_path_is_a_warning(services) -> None:
-    warning, *_ = run_worker(choosing_worker(services), answers=["yes"]).warnings
+def test_a_different_path_can_be_only_a_warning(services) -> None:
+    warning, *_ = run_worker(agent(on_warning="warn")(choosing_worker(services)), answers=["yes"]).warnings
     assert warning.code == Code.ACTION_SKIPPED
     assert "'book a'" in warning
 
 
-def test_a_strict_agent_fails_before_it_acts_again(services) -> None:
+def test_a_different_path_stops_the_task_before_it_acts_again(services) -> None:
     with pytest.raises(Failed, match=r"'book a'.*was stopped") as caught:
-        run_worker(agent(strict=True)(choosing_worker(services)), answers=["yes"], retries=1)
+        run_worker(choosing_worker(services), answers=["yes"], retries=1)
     assert (services.done, caught.value.retry) == (["book a"], False)
 
 
-def test_a_program_that_skips_a_completed_action_passes_its_crash_test_with_a_warning(services) -> None:
+def test_a_program_that_skips_a_completed_action_fails_its_crash_test(services) -> None:
     def worker(task: Task) -> None:
         if "pay" not in services.done:
             services.act(task, "pay")
 
     with pytest.warns(ReplayWarning, match="'pay'"):
-        run_with_crashes(worker, reset=services.done.clear)
+        run_with_crashes(agent(on_warning="warn")(worker), reset=services.done.clear)
     with pytest.raises(CrashTestFailed, match="different path"):
-        run_with_crashes(agent(strict=True)(worker), reset=services.done.clear)
+        run_with_crashes(worker, reset=services.done.clear)
 
 
-def test_a_strict_agent_keeps_a_failure_from_before_a_save(services) -> None:
-    @agent(strict=True)
+def test_a_resumed_attempt_keeps_a_failure_from_before_a_save(services) -> None:
     def worker(task: Task) -> None:
         with suppress(Declined):
             services.step(task, "quote!")
@@ -385,7 +384,6 @@ def test_a_strict_agent_keeps_a_failure_from_before_a_save(services) -> None:
 
 
 def test_actions_in_the_threads_of_a_stored_step_are_not_a_different_path(services) -> None:
-    @agent(strict=True)
     def worker(task: Task) -> None:
         with ThreadPoolExecutor(2) as pool:
             task.step("batch", lambda: list(pool.map(partial(services.act, task), "ab")))
@@ -394,7 +392,7 @@ def test_actions_in_the_threads_of_a_stored_step_are_not_a_different_path(servic
     assert (run_worker(worker, answers=["yes"]).warnings, sorted(services.done)) == ([], ["a", "b"])
 
 
-def test_an_attempt_from_saved_state_runs_a_step_that_failed_before_the_save(services) -> None:
+def test_a_retry_from_saved_state_runs_a_step_that_failed_before_the_save(services) -> None:
     def worker(task: Task) -> str:
         if not task.saved:
             services.act(task, "reserve")
@@ -404,7 +402,7 @@ def test_an_attempt_from_saved_state_runs_a_step_that_failed_before_the_save(ser
         task.ask("Try again?")
         return services.step(task, "fetch!")
 
-    assert run_worker(worker, answers=["yes"]).result == "fetch!"
+    assert run_worker(worker, answers=["yes"], retries=1).result == "fetch!"
 
 
 # paths
@@ -420,7 +418,7 @@ def test_a_retry_with_another_path_runs_the_step_again_and_a_replay_warns(servic
         task.ask("Archive?")
         return summary
 
-    run = run_worker(worker, answers=["yes"], retries=1)
+    run = run_worker(agent(on_warning="warn")(worker), answers=["yes"], retries=1)
     assert (run.result, run.step_calls.count("summarize"), run.step_calls.count("own file")) == ("feb", 2, 1)
     assert ["'summarize'" in warning for warning in run.warnings] == [True]
 
@@ -591,92 +589,152 @@ def batch_with_a_group(task: Task, services: Services) -> None:
         raise ExceptionGroup("some items failed", errors)
 
 
+def lenient_alert(task: Task, services: Services) -> None:
+    try:
+        services.act(task, "work!")
+    except Declined:
+        services.step(task, "alert", strict=False)
+        raise
+
+
+def ordinary_fallback(task: Task, services: Services) -> None:
+    try:
+        services.step(task, "large!")
+    except Declined:
+        services.step(task, "small")
+    services.step(task, "mail!")
+
+
+def ordinary_fallback_before_a_bug(task: Task, services: Services) -> None:
+    try:
+        services.step(task, "large!")
+    except Declined:
+        services.step(task, "small")
+    services("mail!")
+
+
+def fallback_that_fails_too(task: Task, services: Services) -> None:
+    try:
+        services.step(task, "large!")
+    except Declined:
+        services.step(task, "small!")
+
+
+def ordinary_batch(task: Task, services: Services) -> None:
+    errors = []
+    for name in "index a!", "index b":
+        try:
+            services.step(task, name)
+        except Declined as error:
+            errors.append(error)
+    if errors:
+        raise RuntimeError("some items failed")
+
+
+def ordinary_rollback(task: Task, services: Services) -> None:
+    services.step(task, "hotel")
+    try:
+        services.step(task, "flight!")
+    except Declined:
+        services.step(task, "undo")
+        raise
+
+
+def ordinary_rollback_with_its_own_error(task: Task, services: Services) -> None:
+    try:
+        ordinary_rollback(task, services)
+    except Declined:
+        raise RuntimeError("no trip")  # noqa: B904
+
+
+def ordinary_rollback_after_the_handler(task: Task, services: Services) -> None:
+    services.step(task, "hotel")
+    try:
+        services.step(task, "flight!")
+    except Declined:
+        pass
+    else:
+        services.act(task, "confirm")
+        return
+    services.step(task, "undo")
+    raise RuntimeError("no trip")
+
+
+async def concurrent_rollback(task: Task, services: Services) -> None:
+    services.step(task, "hotel")
+    try:
+        services.step(task, "flight!")
+    except Declined:
+        await asyncio.gather(*(task.step_async(name, after_turns, 3, name) for name in ("undo", "undo car")))
+        raise
+    services.act(task, "confirm")
+
+
 FALLBACKS = cards, cards_in_a_loop, cards_before_a_bug, cards_in_a_step, cards_before_a_failure
+FALLBACKS += check_before_a_failed_step, cards_without_a_step, cards_in_a_loop_before_a_bug
 RETRIES = {
-    **dict.fromkeys((*FALLBACKS, check_before_a_failed_step, cards_without_a_step), ("pay 2", "mail")),
-    **dict.fromkeys((alert, alert_in_an_ordinary_step), ("alert", "work")),
-    cards_that_are_both_declined: ("pay 1",),
+    **dict.fromkeys(FALLBACKS, ("pay 2", "mail")),
+    **dict.fromkeys((ordinary_fallback, ordinary_fallback_before_a_bug), ("small", "mail")),
+    fallback_that_fails_too: ("large",),
+    lenient_alert: ("alert", "work"),
     batch_with_a_group: ("send b", "send a"),
+    ordinary_batch: ("index b", "index a"),
 }
 
 
+@pytest.mark.parametrize("program", RETRIES)
+def test_a_retry_repeats_a_failed_step_unless_the_code_has_acted_on_it(services, program) -> None:
+    run = run_worker(lambda task: program(task, services), retries=1)
+    assert (tuple(services.done), run.warnings) == (RETRIES[program], [])
+
+
 @pytest.mark.parametrize(
-    ("program", "done", "strict"),
+    ("program", "follower", "done"),
     [
-        *((program, done, strict) for program, done in RETRIES.items() for strict in (False, True)),
-        (batch, ("send b", "send a"), False),
-        (cards_in_a_loop_before_a_bug, ("pay 2", "mail"), True),
+        (alert, "alert", ["alert"]),
+        (alert_with_a_cause, "alert", ["alert"]),
+        (alert_in_an_ordinary_step, "alert", ["alert"]),
+        (cards_that_are_both_declined, "pay 2!", []),
+        (cards_and_the_first_error, "pay 2", ["pay 2"]),
+        (cards_and_the_first_error_without_a_step, "pay 2", ["pay 2"]),
+        (cards_and_the_error_of_an_enclosing_step, "pay 2", ["pay 2"]),
+        (cards_and_the_first_error_in_a_step, "pay 2", ["pay 2"]),
+        (ordinary_rollback, "undo", ["hotel", "undo"]),
+        (ordinary_rollback_with_its_own_error, "undo", ["hotel", "undo"]),
+        (ordinary_rollback_after_the_handler, "undo", ["hotel", "undo", "flight"]),
+        (concurrent_rollback, "undo", ["hotel", "flight"]),
     ],
 )
-def test_a_retry_repeats_a_failed_step_unless_the_code_has_acted_on_it(services, program, done, strict) -> None:
-    run = run_worker(agent(strict=strict)(lambda task: program(task, services)), retries=1)
-    assert tuple(services.done) == done
-    looks_like_a_rollback = program in (alert, cards_that_are_both_declined, batch)
-    assert [one.code for one in run.warnings] == ([Code.FAILURE_RETRIED] if looks_like_a_rollback else [])
+def test_a_retry_stops_after_what_may_have_been_a_rollback(services, program, follower, done) -> None:
+    run = run_worker(lambda task: program(task, services), retries=3, allow=Failed)
+    assert (services.done, run.error.retry) == (done, False)
+    assert repr(follower) in str(run.error)
+    assert f"`zenmesh task retry {run.task_id} --accept-warnings`" in str(run.error)
 
 
-RAISED_AFTER_A_FALLBACK = pytest.mark.parametrize(
-    ("program", "first", "fallback"),
-    [
-        (alert_with_a_cause, "work", "alert"),
-        (cards_and_the_first_error, "pay 1", "pay 2"),
-        (cards_and_the_first_error_without_a_step, "pay 1", "pay 2"),
-        (cards_and_the_error_of_an_enclosing_step, "pay 1", "pay 2"),
-        (cards_and_the_first_error_in_a_step, "pay 1", "pay 2"),
-    ],
-)
+@pytest.mark.parametrize(("program", "done"), [(batch, ["send b"]), (alert_with_a_message, ["alert"])])
+def test_a_retry_replays_a_failure_between_an_action_and_another_error(services, program, done) -> None:
+    run = run_worker(lambda task: program(task, services), retries=2, allow=Exception)
+    assert (services.done, len(services.tried), run.error is None) == (done, 2, False)
 
 
-@RAISED_AFTER_A_FALLBACK
-def test_repeating_an_action_after_its_fallback_is_reported(services, program, first, fallback) -> None:
+def test_a_lenient_agents_ordinary_steps_never_block_a_retry(services) -> None:
+    run_worker(agent(strict=False)(lambda task: alert_in_an_ordinary_step(task, services)), retries=1)
+    assert services.done == ["alert", "work"]
+
+
+def test_a_replay_keeps_the_warning_about_a_repeated_action(services) -> None:
+    @agent(on_warning="warn")
     def worker(task: Task) -> None:
-        program(task, services)
-        task.ask("Ship?")  # a replay must keep the warning
+        cards_and_the_first_error(task, services)
+        task.ask("Ship?")
 
     run = run_worker(worker, retries=1, answers=["yes"])
-    assert services.done == [fallback, first]
-    assert {warning.code for warning in run.warnings} == {Code.FAILURE_RETRIED}
-    assert all(repr(fallback) in warning for warning in run.warnings)
+    assert services.done == ["pay 2", "pay 1"]
+    assert [warning.code for warning in run.warnings] == [Code.FAILURE_RETRIED]
 
 
-@pytest.fixture
-def errors(monkeypatch) -> list[BaseException]:
-    """Collect the errors of a task's tries, and retry even after a permanent one, as `zenmesh task retry` does."""
-    found, handle = [], attempts.Execution._handle_exception
-
-    def retry(execution, error, node) -> None:
-        found.append(error)
-        handle(execution, Failed("retried"), node)
-
-    monkeypatch.setattr(attempts.Execution, "_handle_exception", retry)
-    return found
-
-
-@RAISED_AFTER_A_FALLBACK
-def test_a_strict_agent_does_not_repeat_an_action_after_its_fallback(
-    services, errors, program, first, fallback
-) -> None:
-    run_worker(agent(strict=True)(lambda task: program(task, services)), retries=2, allow=Failed)
-    assert services.tried == [f"{first}!", fallback]
-    assert [(error.retry, f"{fallback!r} may have replaced it" in str(error)) for error in errors] == [
-        (False, True)
-    ] * 3
-
-
-@pytest.mark.parametrize(
-    ("program", "edited", "done"),
-    [
-        (cards_and_the_first_error, cards, ["pay 2", "mail"]),
-        (alert_with_a_cause, alert_in_an_ordinary_step, ["alert", "alert", "work"]),  # the ordinary step is new
-    ],
-)
-def test_a_strict_agent_recovers_with_the_suggested_edit(services, errors, program, edited, done) -> None:
-    run_worker(agent(strict=True)(lambda task: (edited if errors else program)(task, services)), retries=2)
-    assert services.done == done
-
-
-@pytest.mark.parametrize("strict", [False, True])
-def test_a_failure_stays_while_edited_code_does_not_reach_its_fallback(services, strict) -> None:
+def test_a_failure_stays_while_edited_code_does_not_reach_its_fallback(services) -> None:
     caught = iter([Declined, KeyError, KeyError, KeyError, Declined])
 
     def worker(task: Task) -> None:
@@ -687,28 +745,18 @@ def test_a_failure_stays_while_edited_code_does_not_reach_its_fallback(services,
                 break
         task.ask("Ship?")
 
-    run = run_worker(agent(strict=strict)(worker), retries=3, answers=["yes"])
+    run = run_worker(worker, retries=3, answers=["yes"])
     assert (services.tried, run.warnings) == (["pay 1!", "pay 2"], [])
 
 
-@pytest.mark.parametrize(
-    ("program", "skipped"), [(cards_in_a_loop_before_a_bug, "'pay 2'"), (alert_with_a_message, "'alert'")]
-)
-def test_a_retry_that_skips_a_completed_action_is_reported(services, program, skipped) -> None:
-    run = run_worker(lambda task: program(task, services), retries=1)
-    assert [warning.code for warning in run.warnings] == [Code.FAILURE_RETRIED, Code.ACTION_SKIPPED]
-    assert all(skipped in warning for warning in run.warnings)
-
-
-@pytest.mark.parametrize("strict", [False, True])
-def test_an_unknown_outcome_in_a_fallback_does_not_revive_the_first_choice(services, strict) -> None:
+def test_an_unknown_outcome_in_a_fallback_does_not_revive_the_first_choice(services) -> None:
     def worker(task: Task) -> None:
         try:
             services.step(task, "check 1!")
         except Declined:
             task.step("pay 2", services, "pay 2!", once=True)
 
-    run = run_worker(agent(strict=strict)(worker), retries=2, allow=UnknownOutcome)
+    run = run_worker(worker, retries=2, allow=UnknownOutcome)
     assert (services.tried, type(run.error)) == (["check 1!", "pay 2!"], UnknownOutcome)
 
 
@@ -794,6 +842,38 @@ def test_a_retry_of_an_action_first_asks_whether_it_happened(services) -> None:
         run_worker(lambda task: task.step("pay", pay, once=True, retries=1))
 
 
+def paying_worker(paid: list[str], happened, **options):
+    def charge(card: str) -> str:
+        paid.append(card)
+        if len(paid) == 1:
+            raise TimeoutError("the reply was lost")
+        return card
+
+    def worker(task: Task) -> object:
+        for card in "visa", "amex":
+            with suppress(Exception):
+                return task.step(card, charge, card, once=True, happened=happened, **options)
+        return None
+
+    return worker
+
+
+def test_an_action_whose_reply_was_lost_returns_what_happened_finds() -> None:
+    run = run_worker(paying_worker(paid := [], lambda card: f"receipt {card}" if card in paid else None))
+    assert (run.result, paid) == ("receipt visa", ["visa"])
+
+
+@pytest.mark.parametrize("retries", [0, 2])
+@pytest.mark.parametrize("happened", [list, lambda: 0, lambda: 1 / 0], ids=["empty", "zero", "error"])
+def test_no_fallback_follows_an_action_whose_outcome_happened_cannot_tell(happened, retries) -> None:
+    run = run_worker(paying_worker(paid := [], happened, retries=retries), allow=UnknownOutcome)
+    assert (paid, "'visa'" in str(run.error)) == (["visa"], True)
+
+
+def test_a_once_only_step_cannot_be_lenient() -> None:
+    assert run_worker(lambda task: task.step("pay", int, once=True, strict=False), allow=ValueError).actions == []
+
+
 def test_the_text_of_a_retried_step_is_shown_once(services) -> None:
     def worker(task: Task) -> None:
         def reply(name: str) -> None:
@@ -863,7 +943,7 @@ def test_a_handler_that_is_not_registered_again_is_an_error(services, edit) -> N
             task.on_cancel("release", services, "release")
         task.ask("Buy?")
 
-    with pytest.raises(Failed, match="'release' has not run"):
+    with pytest.raises(Failed, match="'release' has not run" if edit == "removed" else "skipped .* 'reserve'"):
         run_worker(worker, answers=[TaskCancelled])
 
 

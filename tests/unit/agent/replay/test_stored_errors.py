@@ -22,7 +22,7 @@ import pydantic
 import pytest
 
 from zenmesh import TaskFailed
-from zenmesh.agent import Failed, Task
+from zenmesh.agent import Failed, Task, agent
 from zenmesh.agent.conversion.typed_json import InvalidValue
 from zenmesh.agent.replay.stored_errors import describe_error, find_missing_class, rebuild_error
 from zenmesh.codes import Code, Coded
@@ -168,7 +168,7 @@ def test_reading_a_lost_attribute_fails_the_task_even_if_the_error_is_caught(det
             with suppress(Exception):
                 return is_read and bool(getattr(error, "detail", None))
 
-    run = run_worker(worker, answers=["yes"], allow=Failed)
+    run = run_worker(agent(on_warning="warn")(worker), answers=["yes"], allow=Failed)
     assert ("'detail' of the Declined that step 'pay' raised" in str(run.error)) == is_read
 
 

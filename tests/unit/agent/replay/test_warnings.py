@@ -203,7 +203,7 @@ async def long_message(task, world):
         await world.act(task, "report", str(error)[-8:])
 
 
-# The code, and the actions without and with `on_warning="fail"`.
+# The code, and the actions with and without `on_warning="warn"`.
 MISTAKES = {
     time_in_a_call: (Code.CALL_REPLACED, ["pay", "pay"], ["pay"]),
     time_in_a_call_before_a_retry: (Code.CALL_REPLACED, ["pay", "pay"], ["pay"]),
@@ -229,7 +229,7 @@ MISTAKES = {
 @pytest.mark.parametrize("program", MISTAKES)
 def test_a_mistake_gets_a_warning(program) -> None:
     code, done, _ = MISTAKES[program]
-    run = (world := World()).run(program)
+    run = (world := World()).run(program, on_warning="warn")
     assert run.error is None
     assert codes(run)[0] == code
     assert world.done == done
@@ -239,7 +239,7 @@ def test_a_mistake_gets_a_warning(program) -> None:
 @pytest.mark.parametrize("program", MISTAKES)
 def test_a_mistake_stops_the_task_before_it_acts(program) -> None:
     code, _, done = MISTAKES[program]
-    run = (world := World()).run(program, on_warning="fail", retries=3)
+    run = (world := World()).run(program, retries=3)
     assert not run.error.retry
     assert "--accept-warnings" in str(run.error)
     assert codes(run) == [code]
@@ -266,7 +266,7 @@ def retry_when_stopped(monkeypatch, *accepts: bool) -> None:
 @pytest.mark.parametrize("program", [rollback, time_in_a_call, new_draft, discount, slow_winner])
 def test_only_accepting_a_warning_continues_the_task(monkeypatch, program) -> None:
     retry_when_stopped(monkeypatch, False)
-    assert (world := World()).run(program, on_warning="fail").error is not None
+    assert (world := World()).run(program).error is not None
     assert world.done == MISTAKES[program][2]
 
 
@@ -276,7 +276,7 @@ def test_accepting_one_warning_does_not_accept_the_next(monkeypatch) -> None:
         await rollback(task, world)
 
     retry_when_stopped(monkeypatch, True)
-    run = (world := World()).run(both, on_warning="fail", retries=3)
+    run = (world := World()).run(both, retries=3)
     assert "'flight' again" in str(run.error)
     assert world.done == ["100", "book", "undo"]
 
@@ -287,7 +287,7 @@ def test_accepting_a_replaced_call_allows_one_repetition(monkeypatch) -> None:
         await task.ask_async("Close?")
 
     retry_when_stopped(monkeypatch, False, True)
-    run = (world := World()).run(program, on_warning="fail")
+    run = (world := World()).run(program)
     assert "has taken the place" in str(run.error)
     assert world.done == ["pay", "pay"]
 
@@ -299,7 +299,7 @@ def test_a_cleanup_reports_the_warning_that_has_stopped_it() -> None:
         task.on_cancel("release", world.done.append, "release")
         await task.ask_async("Buy?")
 
-    run = World().run(program, on_warning="fail", answers=[TaskCancelled])
+    run = World().run(program, answers=[TaskCancelled])
     assert "changed its arguments" in str(run.error)
     assert codes(run) == [Code.CHANGE_LOST]
 
@@ -310,7 +310,7 @@ def test_a_warning_appears_in_the_traceback_of_a_failed_test() -> None:
         raise KeyError("bug")
 
     with pytest.raises(KeyError) as caught:
-        run_worker(worker, answers=YES)
+        run_worker(agent(on_warning="warn")(worker), answers=YES)
     assert "step 'discount' changed its arguments" in caught.value.__notes__[0]
 
 
@@ -393,7 +393,7 @@ async def calls_in_a_step_that_is_retried(task, world):
     ],
 )
 def test_a_correct_program_gets_no_warning(program, done) -> None:
-    run = (world := World()).run(program, on_warning="fail")
+    run = (world := World()).run(program)
     assert (run.error, run.warnings) == (None, [])
     assert world.done == done
 
@@ -404,10 +404,11 @@ def test_a_try_that_failed_in_0_10_keeps_its_rule(monkeypatch) -> None:
     def store(execution, once, name, step) -> None:
         for entry in step["value"].get("entries", ()) if isinstance(step["value"], dict) else ():
             entry.pop("keeps_answered", None)
+            entry.pop("is_exact", None)
         original(execution, once, name, step)
 
     monkeypatch.setattr(attempts.Execution, "store", store)
-    run = (world := World()).run(approved_fallback)
+    run = (world := World()).run(approved_fallback, on_warning="warn")
     assert world.done == ["large"]
     assert Code.FAILURE_RETRIED in codes(run)
 
@@ -425,7 +426,7 @@ def test_a_batch_may_collect_thousands_of_errors() -> None:
         if errors:
             raise ExceptionGroup("some items failed", errors)
 
-    run = World().run(batch, on_warning="fail")
+    run = World().run(batch)
     assert (run.error, run.warnings) == (None, [])
 
 
@@ -440,7 +441,7 @@ def test_the_winner_reacts_fully_before_the_next_outcome(monkeypatch, loop) -> N
         monkeypatch.setattr("zenmesh.agent.replay.idle.getattr", hide, raising=False)
     winners = []
 
-    @agent(loop="trio" if loop == "trio" else "asyncio", on_warning="fail")
+    @agent(loop="trio" if loop == "trio" else "asyncio")
     async def worker(task):
         finished, has_reacted = [], anyio.Event()
 
@@ -472,7 +473,7 @@ def test_a_function_that_never_waits_continues_with_a_warning() -> None:
             await asyncio.sleep(0)
         return job.result()
 
-    run = run_worker(worker)
+    run = run_worker(agent(on_warning="warn")(worker))
     assert (run.result, codes(run)) == ("x", [Code.ORDER_CHANGED])
 
 
@@ -494,7 +495,7 @@ def reads_in_a_step(task, days: int = 30):
     [(ignores, 365, 30, [Code.INPUT_IGNORED]), (ignores, None, 30, []), (reads_in_a_step, 365, 365, [])],
 )
 def test_an_input_that_a_default_value_hides_is_reported(worker, given, result, expected) -> None:
-    run = run_worker(worker, given, answers=YES if worker is reads_in_a_step else ())
+    run = run_worker(agent(on_warning="warn")(worker), given, answers=YES if worker is reads_in_a_step else ())
     assert (run.result, codes(run)) == (result, expected)
 
 
@@ -515,7 +516,7 @@ def test_a_receive_that_has_lost_a_race_swallows_no_message_silently(loser, even
                 event.cancel()
         return received
 
-    run = run_worker(worker, messages={"event": [TimeoutError, "A"]})
+    run = run_worker(agent(on_warning="warn")(worker), messages={"event": [TimeoutError, "A"]})
     assert (run.result, codes(run)) == (events, expected)
 
 
@@ -568,7 +569,7 @@ def test_a_step_that_changes_the_sessions_state_beside_another_is_reported() -> 
         await job
         await task.ask_async("Continue?")
 
-    assert Code.CHANGE_LOST in codes(run_worker(worker, session="chat", session_state=[], answers=YES))
+    assert Code.CHANGE_LOST in codes(run_worker(worker, session="chat", session_state=[], answers=YES, allow=Failed))
 
 
 def test_an_action_outside_a_step_does_not_follow_a_failure_inside_it() -> None:
@@ -589,5 +590,5 @@ def test_an_action_outside_a_step_does_not_follow_a_failure_inside_it() -> None:
 
         await asyncio.gather(task.step_async("research", research, retries=1), pay())
 
-    run = (world := World()).run(program, retries=0, on_warning="fail")
+    run = (world := World()).run(program, retries=0)
     assert (run.error, codes(run), world.done, world.tried) == (None, [], ["pay"], ["search", "search"])

@@ -25,7 +25,7 @@ from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
 from tests.unit.lending.protocol.borrower.steps.test_replay_support import end, start
 from wire.time import SECOND
 from wire.types import MessageType
-from zenmesh.agent.replay.history import ERROR, OK, Entry
+from zenmesh.agent.replay.events import ERROR, OK, Entry
 from zenmesh.agent.replay.stored_errors import describe_error
 from zenmesh.agent_contract import TIMER, page_name
 
