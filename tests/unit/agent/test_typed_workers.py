@@ -121,7 +121,7 @@ def test_function_that_requires_only_the_task_is_not_typed():
 
     for worker in (optional, decorate(injected, Answerer()), wraps(answer)(lambda task: Ticket(id=1))):
         assert describe_function(agent()(worker).work) == {}
-        assert run_worker(worker, "text").result == {"id": 1}
+        assert run_worker(worker).result == {"id": 1}
 
 
 def test_a_decorated_function_keeps_its_name_and_docstring() -> None:

@@ -864,7 +864,7 @@ def test_an_action_whose_reply_was_lost_returns_what_happened_finds() -> None:
 
 
 @pytest.mark.parametrize("retries", [0, 2])
-@pytest.mark.parametrize("happened", [list, lambda: 0, lambda: 1 / 0], ids=["empty", "zero", "error"])
+@pytest.mark.parametrize("happened", [lambda card: [], lambda: 0, lambda: 1 / 0], ids=["empty", "zero", "error"])
 def test_no_fallback_follows_an_action_whose_outcome_happened_cannot_tell(happened, retries) -> None:
     run = run_worker(paying_worker(paid := [], happened, retries=retries), allow=UnknownOutcome)
     assert (paid, "'visa'" in str(run.error)) == (["visa"], True)

@@ -569,7 +569,8 @@ def test_a_step_that_changes_the_sessions_state_beside_another_is_reported() -> 
         await job
         await task.ask_async("Continue?")
 
-    assert Code.CHANGE_LOST in codes(run_worker(worker, session="chat", session_state=[], answers=YES, allow=Failed))
+    run = run_worker(agent(on_warning="warn")(worker), session="chat", session_state=[], answers=YES)
+    assert Code.CHANGE_LOST in codes(run)
 
 
 def test_an_action_outside_a_step_does_not_follow_a_failure_inside_it() -> None:
