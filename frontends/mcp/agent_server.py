@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,9 +27,8 @@ from frontends.mcp.tools import MAX_WAIT_S, warn_of_owner
 from frontends.text.task_states import cleanup_text
 from zenmesh import AsyncClient, AsyncTask, Client, Rejected, TaskFailed, UsageError, ZenmeshError
 from zenmesh.client.target import home_named, is_home
-from zenmesh.codes import Code, Coded
+from zenmesh.codes import Code
 from zenmesh.common.quoting import quoted
-from zenmesh.common.version import node_too_old
 from zenmesh.files.borrower.origins import remove_old, state_directory
 
 _INSTRUCTIONS = (
@@ -196,27 +194,14 @@ class AgentServer:
 
     async def _submit(self, tool: AgentTool, arguments: dict[str, Any], call: PendingCall) -> AsyncTask:
         try:
-            return await self._submit_with_schema(tool.type, call.key, tool.submit_arguments(arguments))
+            given = tool.submit_arguments(arguments)
+            return await self._node.submit(tool.type, key=call.key, rerun=False, **self._options, **given)
         except UsageError as error:
             if call.is_new:  # the node has refused the task
                 call.finish()
             if error.error_code == Code.SCHEMA_MISMATCH:
                 raise Rejected(f"{error}. Restart this MCP server to load the agent's new schema") from None
-            if "has no field 'schema'" in str(error):
-                raise node_too_old("typed tools") from None
             raise
-
-    async def _submit_with_schema(self, type_: str, key: str, arguments: dict[str, Any]) -> AsyncTask:
-        """Submit a task. A node with a 0.9 backup cannot require a schema, so it is then compared here instead."""
-        submit = partial(self._node.submit, type_, key=key, rerun=False, **self._options)
-        try:
-            return await submit(**arguments)
-        except UsageError as error:
-            if error.error_code != Code.NODE_TOO_OLD or not arguments.get("schema"):
-                raise
-        if (await self._node.schema(type_, to=self._options.get("to") or None))["hash"] != arguments["schema"]:
-            raise Rejected(Coded(Code.SCHEMA_MISMATCH, f"the schema of {type_} has changed"))
-        return await submit(**arguments | {"schema": None})
 
     async def _find_task(self, task_id: str) -> tuple[AsyncTask, PendingCall]:
         task = await self._node.task(task_id)

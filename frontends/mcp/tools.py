@@ -270,7 +270,7 @@ class Tools:
         """
         try:
             (row,) = self._node.call("request/sent", {"request": task})["requests"]
-        except UsageError:  # the task is a question, or the node is older
+        except UsageError:  # the task is a question
             return None
         if row["in_inbox"] and not row["conversation"]:
             self._node.call("conversation/dismiss", {"conversation": row["id"]})
@@ -397,7 +397,7 @@ class Tools:
         """
         task = self._node.task(name)
         turns = [task]
-        with suppress(UsageError):  # an older node, or a task that is not part of a conversation
+        with suppress(UsageError):  # a task that is not part of a conversation
             found = self._node.call("conversation/show", {"conversation": task.id, "results": False})
             turns.append(self._node.task(found["last_turn"]["id"]))
         for turn in turns:

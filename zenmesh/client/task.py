@@ -777,7 +777,7 @@ class Task:
         It is easy to apply an outdated turn by mistake. Because `say` accepts the ID of any turn, users often keep
         using the first turn's ID.
         """
-        if "first_turn" not in self.info or not self.info.get("conversation"):
+        if not self.info.get("conversation"):
             return
         with suppress(UsageError, Rejected):  # a task socket forbids this operation
             fields = {"conversation": self.id, "after": self.id, "results": False}

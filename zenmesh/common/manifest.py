@@ -134,7 +134,7 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
     origin: bytes = b""  # distinguishes equal trees that come from different directories
     checkout: Checkout | None = None
     rules: bytes = b""  # distinguishes equal trees that were selected by different rules
-    git: Listing = Listing()  # history and commits (`zenmesh.files.git.commits`); old nodes ignore this field
+    git: Listing = Listing()  # history and commits (`zenmesh.files.git.commits`)
 
     @property
     def listings(self) -> tuple[Listing, Listing, Listing]:

@@ -440,7 +440,7 @@ def save_and_reload(
         raise
     except ZenmeshError as error:
         file.restore()
-        if error.error_code == Code.UNKNOWN_SETTING:
+        if error.error_code == Code.UNKNOWN_SETTING:  # a node of the previous release may lack a new field
             file.checked()  # raises if this version does not know the field either
             raise node_too_old() from None
         raise

@@ -47,8 +47,7 @@ def show(
     node = node_of(home, credentials)
     try:
         result = node.call("lent/show", {"task": task})
-    # The login lacks the admin scope, or the node is older; any other error is raised again below.
-    except (Rejected, UsageError):
+    except Rejected:  # the login lacks the admin scope
         result = node.call("lent/list", {"task": task})
     if not result["runs"]:
         raise UsageError(f"this node has no record of task {task}: see `zenmesh lent list`")

@@ -9,26 +9,17 @@ from bootstrap.daemon.releases.notices import waiting_notice
 from frontends.cli.asking import Result, client_to, warn
 from frontends.cli.work.shared_hint import has_shared_tasks
 from mesh.protocol.commands import RELOAD_S
-from wire.errors import UsageError, ZenmeshError
+from wire.errors import ZenmeshError
 from zenmesh.client.finding import matching
-from zenmesh.client.session import session_of
+from zenmesh.client.session import session_of, without_none
 from zenmesh.client.transport import TIMEOUT_S
-from zenmesh.codes import Code
 from zenmesh.common.own_files import RESTART
 
 
 def reload_pools(home: str | None, deploy: Sequence[str] | None = None, *, force: bool = False) -> Result:
     """Make the node reload its pools, and deploy the edited code of the types in `deploy`, or else of all types."""
     client = client_to(home, TIMEOUT_S + RELOAD_S)
-    fields: dict[str, object] = {} if deploy is None else {"deploy": list(deploy)}
-    try:
-        reloaded = client.call("agents/reload", {**fields, "force": True} if force else fields or None)
-    except UsageError as error:
-        if error.error_code != Code.UNKNOWN_FIELD:
-            raise
-        if force:  # a node of version 0.9 or earlier refuses no schema
-            return reload_pools(home, deploy)
-        reloaded = client.call("agents/reload")  # a node of version 0.8 or earlier
+    reloaded = client.call("agents/reload", without_none(deploy=deploy, force=force))
     if reloaded.get("needs_restart"):
         warn(RESTART)
     return reloaded

@@ -12,14 +12,13 @@ from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
 from frontends.cli.maintenance.certificates import RootOption, own_row, reissue
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
-from mesh.protocol.features import Feature, needed_for
 from wire.text import counted
 
 if TYPE_CHECKING:
     from zenmesh import Client
 
 _NO_COPY = {
-    "too_old": f"no copy: requires {needed_for(Feature.TAKEOVERS)}",
+    "too_old": "no copy: the backup must upgrade zenmesh",
     "expired": "no copy: the backup's registration has expired",
 }
 _STATES = {

@@ -481,7 +481,7 @@ def _ports(subject: _Subject) -> Iterator[Check]:
 
 def _reach(subject: _Subject) -> Iterator[Check]:
     status = subject.status
-    if status is None or "relays" not in status:  # an older node has no dial-back test
+    if status is None or "relays" not in status:  # the node is not a member
         return
     yield from (_check_of("relay", one) for one in relay_findings(status))
     answers = client_of(subject.home, timeout_s=30.0).call("reach")["answers"]

@@ -18,7 +18,7 @@ _NO_HOLDERS = {
     "asking": "no response yet",
     "unreachable": "no response",
     "refused": "this swarm's policy has `read: false`",
-    "unsupported": "this requires zenmesh 0.5 or newer on the lender",
+    "unsupported": "the lender must upgrade zenmesh",
 }
 
 

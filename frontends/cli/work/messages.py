@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -68,10 +67,7 @@ def subscribe(
 
 
 def _delivery(message: Message) -> dict[str, object]:
-    row = {"kind": "message", **message._asdict()}
-    with suppress(UsageError):  # an older node reports no ID
-        row["id"] = message.id
-    return row
+    return {"kind": "message", **message._asdict(), "id": message.id}
 
 
 def _load(file: Path, replay: bool) -> str | None:

@@ -139,7 +139,7 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
             timer.daemon = True
             stack.callback(timer.cancel)
             timer.start()
-        live = has_live_output(task) and not quiet and not task.info["ended_ms"]
+        live = not quiet and not task.info["ended_ms"]
         for event in task.typed_events(on_change=changed, attached=attached) if live else ():
             if terminal or is_note(event) or event["kind"] not in _QUIET:
                 last_words.take(event)
@@ -182,14 +182,6 @@ def show_events(events: Iterable[TaskEvent]) -> bool:
 def _print_plain(rows: list[Row]) -> None:
     sys.stdout.writelines(f"{plain_row(row)}\n" for row in rows)
     sys.stdout.flush()
-
-
-def has_live_output(task: Task) -> bool:
-    """Return True if the node can stream task events.
-
-    Older nodes do not support streaming. Such a node is recognized by the absence of `attempts` in `task.info`.
-    """
-    return "attempts" in task.info
 
 
 def _where(task: Result) -> str:

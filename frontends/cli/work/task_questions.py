@@ -56,9 +56,9 @@ def open_question(task: Task, id_: str | None) -> TaskEvent | None:
     return next((cast("TaskEvent", {**one, "kind": "question"}) for one in others if one["id"] == id_), None)
 
 
-def answering_user(task: Task, given: str | None) -> str | None:
-    """Return the name to record with an answer. A node whose rows lack `hosted` is too old to record one."""
-    return login_name() if given is None and "hosted" in task.info else given or None
+def answering_user(given: str | None) -> str | None:
+    """Return the name to record with an answer."""
+    return login_name() if given is None else given or None
 
 
 def ask(task: Task, id_: str | None = None, user: str | None = None) -> None:
@@ -73,7 +73,7 @@ def ask(task: Task, id_: str | None = None, user: str | None = None) -> None:
         if question["kind"] == "plan":
             _judge(task, question)
         else:
-            _answer_until_valid(task, question, answering_user(task, user))
+            _answer_until_valid(task, question, answering_user(user))
     except EOFError:
         warn(f"the agent is waiting: {how_to_answer({**task.info, 'question': question})}")
     except Rejected:

@@ -126,7 +126,7 @@ def answer(
         answers=answers or None,
         text=text,
         approve=verdict,
-        user=answering_user(last, user),
+        user=answering_user(user),
     )
     if wait:
         return deliver_turns(node, turn, as_json)
@@ -204,7 +204,7 @@ def _is_no(answers: Mapping[str, Sequence[str]]) -> bool:
 
 def _last_turn(node: Client, name: str) -> Task:
     task = node.task(name)
-    if not task.info.get("conversation") or "question" not in task.info:
+    if not task.info.get("conversation"):
         return task
     return node.task(node.call("conversation/show", {"conversation": task.id, "results": False})["last_turn"]["id"])
 

@@ -275,7 +275,7 @@ def _is_retried(task: Result) -> bool:
 
 def _shown_input(task: Result) -> str | None:
     """Return the start of a task's input, and how to read the rest."""
-    if len(task.get("summary", "")) < SUMMARY or "retried_as" not in task:  # an older node keeps no input
+    if len(task.get("summary", "")) < SUMMARY:
         return _input(task)
     return f"{_input(task)}… (see `zenmesh task input {task['id'][:8]}`)"
 

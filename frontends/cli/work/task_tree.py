@@ -22,10 +22,10 @@ MAX_NOTE = 100
 
 
 def with_tree(task: Task) -> dict[str, object]:
-    """Return a task's row, with its tree if the node provides one."""
+    """Return a task's row, with its tree unless the command runs inside a task."""
     try:
         return {**task.info, "tree": task.tree()}
-    except (UsageError, Rejected):  # an older node, or a task's socket
+    except (UsageError, Rejected):  # a task's socket
         return dict(task.info)
 
 

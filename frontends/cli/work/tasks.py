@@ -21,7 +21,7 @@ from frontends.cli.work import task_text
 from frontends.cli.work.memories import PIPED, parsed
 from frontends.cli.work.shared_hint import suggest_shared
 from frontends.cli.work.task_options import PRIORITIES as PRIORITIES
-from frontends.cli.work.task_progress import Bar, follow, has_live_output, show_events
+from frontends.cli.work.task_progress import Bar, follow, show_events
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_tree import with_tree
 from frontends.coding.cli import pull_requests as pulls
@@ -349,10 +349,7 @@ def list_(
     fields |= filters.fields_of(key, key_prefix, since, until) | without_none(unresolved=unresolved or None)
     fields |= filters.wait_fields_of(waiting_for, min_wait)
     brief = {} if as_json else without_none(results=False, limit=PAGE if on_terminal() else None)
-    try:
-        page = node.call("task/list", brief | fields)
-    except UsageError:  # an older node accepts no fields; any other error is raised again below
-        page = node.call("task/list", fields)
+    page = node.call("task/list", brief | fields)
     print_result(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
     if not (page["tasks"] or is_shared or as_json):
         suggest_shared(node, "list")
@@ -396,7 +393,7 @@ def logs(
 ) -> None:
     """Print the agent's messages and actions."""
     found = node_of(home, credentials, shared=is_shared).task(task, key=key)
-    coming = found.typed_events(follow=follow_) if has_live_output(found) else iter(())
+    coming = found.typed_events(follow=follow_)
     if events:
         for event in coming:
             sys.stdout.write(f"{dump_json(event)}\n")
@@ -448,8 +445,8 @@ def cancel(
         )
         return
     row = node.call("task/cancel", without_none(task=_id_of(node, task), abandon_cleanup=abandon_cleanup or None))
-    if "cleanup_state" in row:  # a cleanup starts just after the cancellation
-        row = node.call("task/show", {"task": row["id"], "peek": True})
+    # A cleanup starts just after the cancellation.
+    row = node.call("task/show", {"task": row["id"], "peek": True})
     if told := cleanup_text(row):
         told += task_text.cleanup_advice(row)
         if row["cleans_up"] and not row["ended_ms"]:

@@ -61,8 +61,7 @@ class Options:
     def look(self, client: Client) -> None:
         """Fetch the available coding agents from the node, and store them in `offers`.
 
-        Lenders that run an older release do not indicate which of their agents are coding agents, so the first query
-        misses them. If the selected agent type is missing, a second query therefore looks it up by name.
+        The selected type is looked up by name if it is missing, since it need not be a known coding agent.
         """
         if (name := self.chosen.get("project")) and self.fixed_type is None:
             project = client.project(name)

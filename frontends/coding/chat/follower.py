@@ -236,7 +236,7 @@ class Follower:
         self._show_end(
             task.info, with_result=not (transcript.has_words or transcript.open_plan), ran=transcript.has_check
         )
-        is_kept = task.info.get("repo") and "start_in" in task.info and task.info["summary"] != "/check"
+        is_kept = task.info.get("repo") and task.info["summary"] != "/check"
         if is_kept and not (is_done or transcript.has_begun or transcript.has_check):
             self._view.tell(
                 "This prompt will be resent with your next message, so you can simply type “try again”. Use /rewind"

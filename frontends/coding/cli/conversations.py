@@ -15,7 +15,6 @@ from frontends.cli.work.task_text import tokens
 from frontends.text.costs import cost_text, usd_cell
 from frontends.text.times import ago
 from frontends.text.turns import changes_text, last_turn_text
-from mesh.protocol.features import Feature, needed_for
 from wire.text import counted, shortened
 from zenmesh.coding.presets import MOVABLE, listed
 
@@ -32,10 +31,7 @@ _COPIES = {
     "deleted": "has deleted its copies",
     "asked": "has not confirmed the deletion yet. Your node will keep retrying",
     "unreachable": "is unreachable. Your node will request the deletion when it is back online",
-    "too_old": (
-        f"needs {needed_for(Feature.DELETION)} to delete its copies. Your node will request the deletion once it is"
-        " upgraded"
-    ),
+    "too_old": "must upgrade zenmesh to delete its copies. Your node will request the deletion once it has",
     "left": "cannot be asked to delete its copies: the node that has them is no longer in the federation",
 }
 

@@ -17,7 +17,6 @@ from frontends.coding.cli.task_changes import show_patch
 from zenmesh import Client, UsageError
 from zenmesh.client.session import session_of, without_none
 from zenmesh.client.target import is_home
-from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warning_fields, warnings_in
 
 if TYPE_CHECKING:
@@ -66,7 +65,7 @@ def show(
     row = node.call("review/show", {"review": _oldest_waiting(node) if review is None else review})
     proposal = Proposal.of_review(row, session_of(node).chunks(), notes.append)
     notes += proposal.unreadable() if proposal else []
-    row |= warning_fields(dict.fromkeys([*warnings_in(row), *notes]))  # an older node does not store these warnings
+    row |= warning_fields(dict.fromkeys([*warnings_in(row), *notes]))
     row["commits"] = [commit.message for commit in proposal.commits] if proposal else []
     if commits:
         _show_commits(row, proposal)
@@ -122,13 +121,7 @@ def accept(
     publisher.check_review(row, base)
     if row["state"] == "accepted":  # the local branch exists, so --branch names only the remote branch
         fields.pop("branch", None)
-    try:
-        row = node.call("review/accept", {**fields, "inert": True})
-    except UsageError as error:
-        if error.error_code != Code.UNKNOWN_FIELD:
-            raise
-        # An older node keeps the commit messages, and the push prompts about them.
-        row = node.call("review/accept", fields)
+    row = node.call("review/accept", {**fields, "inert": True})
     print_result({**row, "pull_request": publisher.review(row, base)}, as_json, _show_accepted)
     if pool and not (pool.follow or as_json):
         say(

@@ -21,8 +21,8 @@ TITLE = 40  # characters
 def waiting_at(node: Client) -> list[Waiting]:
     """Fetch the items that are waiting for the user, or return [] on any error.
 
-    Errors are ignored because `status` must still work for an old node, a node without a federation, and a node with
-    a corrupt archive.
+    Errors are ignored because `status` must still work for a node without a federation, or with a corrupt
+    archive.
     """
     from zenmesh.coding.conversation.waiting import waiting
 

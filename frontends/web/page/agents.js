@@ -15,7 +15,7 @@ export async function agents({ status, query }) {
         call("agents"),
         call("task/list", { limit: 200, results: false }),
         call("migrations"),
-        call("federation/agents").catch(() => ({ members: [] })), // an older node lacks it
+        call("federation/agents"),
     ]);
     const others = members.filter((row) => row.swarm_id !== status.swarm_id && row.pools.length > 0);
     const rows = mergeRepeats(pools.agents);

@@ -169,18 +169,17 @@ function questionItem(task) {
     return item(`#/conversations/${task.id}`, badge("queued", "question"), text, about);
 }
 
-/** Returns the oldest questions from `task.ask`. An older node has no such list. */
+/** Returns the oldest questions from `task.ask`. */
 async function openQuestions(status) {
     const ask = (source, signal) => call("question/list", { ...source, limit: MAX_QUESTIONS }, signal);
-    const pages = await fromBoth(status, ask).catch(() => []);
+    const pages = await fromBoth(status, ask);
     const all = pages.flatMap(({ questions = [] }) => questions).sort((a, b) => a.asked_ms - b.asked_ms);
     const questions = all.slice(0, MAX_QUESTIONS);
     return { questions, more: sum(pages, ({ total = 0 }) => total) - questions.length };
 }
 
-/** Returns the newest failed tasks that have not been rerun. An older node has no such filter. */
-const unresolvedFailures = (status) =>
-    listTasks(status, { unresolved: true }, MAX_FAILURES).catch(() => ({ tasks: [] }));
+/** Returns the newest failed tasks that have not been rerun. */
+const unresolvedFailures = (status) => listTasks(status, { unresolved: true }, MAX_FAILURES);
 
 /** One item for the failed tasks of an agent type, which describes the newest of them. */
 function failureItem(tasks, mayBeMore) {

@@ -97,9 +97,7 @@ async function follow(id, memo) {
     const isInReview = memo.task?.review?.state === "waiting" || memo.task?.review?.revising;
     if (memo.live === false && !mayBeRerun && !isInReview) return memo;
     const { events = [], after = 0 } = memo;
-    const asked = { task: id, after, wait_s: 0 };
-    // An older node does not know `typed`; any other error recurs on the retry.
-    const news = await call("task/events", { ...asked, typed: true }).catch(() => call("task/events", asked));
+    const news = await call("task/events", { task: id, after, wait_s: 0, typed: true });
     const task = news.ended ? await call("task/show", { task: id }) : news.task;
     if (news.ended && hasChanges(task)) {
         memo.changes ??= await call("task/diff", { task: id }).catch((error) => ({ problem: error.message }));
@@ -112,7 +110,7 @@ async function follow(id, memo) {
     });
 }
 
-/** Returns the task's tree, or null if the node is too old to provide one. */
+/** Returns the task's tree, or null if the node cannot read it. */
 async function treeOf(task, memo) {
     const version = task.ended_ms ?? `${task.state} ${task.attempt} ${Math.floor(Date.now() / TREE_EVERY_MS)}`;
     if (memo.tree?.version !== version) {

@@ -11,7 +11,7 @@ const DATE = new Intl.DateTimeFormat("en", { month: "short", day: "numeric", tim
 
 export async function usage({ query }) {
     const [month, daily] = await Promise.all([
-        call("usage/month", { month: query.month }).catch((error) => ({ problem: error.message })), // an older node
+        call("usage/month", { month: query.month }).catch((error) => ({ problem: error.message })), // an invalid month
         call("usage", { days: DAYS }),
     ]);
     const [lent, borrowed] = [daily.lent, daily.borrowed.filter((row) => !row.own)];

@@ -105,7 +105,9 @@ def test_wait_reason_is_printed_during_a_long_poll(monkeypatch: pytest.MonkeyPat
     printed, lines = SimpleQueue[str](), []
     monkeypatch.setattr(task_progress, "warn", printed.put)
     info = {"state": "QUEUED", "type": "indexer", "reason": reason, "progress": 0, "ended_ms": None}
-    task_progress.follow(Mock(info=info, wait=lambda on_change: lines.append(printed.get(timeout=30))), False, 0.001)
+    task = Mock(info=info, wait=lambda on_change: lines.append(printed.get(timeout=30)))
+    task.typed_events.return_value = ()
+    task_progress.follow(task, False, 0.001)
     assert lines == [f"indexer: waiting ({shown})"]
 
 

@@ -361,8 +361,7 @@ class Conversation:
         else:
             last = self.info()["last_turn"]
             self._derive_from(last)
-            if "dismissed" in last:
-                self._client.call("conversation/dismiss", {"conversation": last["id"]})
+            self._client.call("conversation/dismiss", {"conversation": last["id"]})
         self._tell_lasting(line[-turns:], kept.union((one.work, one.result.hex()) for one in applies))
         undone = {change.path: change for one in applies for change in self._undo(place, one, conflicts)}
         return [undone[path] for path in sorted(undone)]

@@ -72,7 +72,7 @@ class BranchFiles:
         self._submodules = {path for path, mode in tracked.items() if mode == _SUBMODULE}
         self._refused, self._left_out = refused, set[bytes]()
 
-        def is_dirty(path: bytes) -> bool:  # roots from old clients have no `record`
+        def is_dirty(path: bytes) -> bool:  # roots that early releases stored have no `record`
             return digest_of(path) in tree.record.dirty if tree.record else path in tracked and bool(tree.base(path))
 
         new = [path for path in tree.base_paths() if path not in tracked and not self._in_submodule(path)]

@@ -45,7 +45,7 @@ class BaseTree:
     def latest(self, result: bytes | None) -> GitData:
         """Return the git data that contains the agent's newest commits, which is normally the data in `result`.
 
-        If there is no result, or it comes from an older lender that returns no commits, return the git data that was
+        If there is no result, or it was stored without commits, return the git data that was
         sent with the task.
         """
         returned = self.git if result is None else GitData(result, self._store)

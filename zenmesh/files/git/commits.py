@@ -174,13 +174,13 @@ class GitData:
             self.entries[name] = entry
 
     def sent(self) -> Sent | None:
-        """Return the contents of `sent.json`, or None for a root from an old client that does not write it."""
+        """Return the contents of `sent.json`, or None for a root that an early release stored without it."""
         return self._record(SENT, Sent)
 
     def work(self) -> Work | None:
         """Return the contents of `work.json`, after validating its paths and sizes.
 
-        Return None if the file is missing, as it is in results from old lenders.
+        Return None if the file is missing, as it is in results that early releases stored.
         """
         work = self._record(WORK, Work)
         versions = [version for commit in (work.commits if work else ()) for version in commit.changes]

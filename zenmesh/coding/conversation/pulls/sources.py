@@ -241,7 +241,7 @@ def _work(
     sent = [record.head, *(record.history.refs.values() if record.history else ())] if record else []
     listed = repository.run("rev-list", "--ignore-missing", tip, "--not", *filter(None, sent), "--")
     made = set(listed.decode().split()).intersection(one for one, _ in branch.commits)  # without merged ones
-    # Files sent by an old client do not record which of them were uncommitted.
+    # Files that an earlier release sent do not record which of them were uncommitted.
     uncommitted = [] if record else [os.fsdecode(tree.tree.prefix) + path for path in branch.uncommitted]
     return Work(
         tip,

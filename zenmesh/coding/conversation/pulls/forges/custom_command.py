@@ -44,7 +44,7 @@ class CustomCommand(Forge):
         """The pull request's checks and comments, as reported by the user's custom forge command.
 
         The command is called with the `find` action and `details=True`. There is no separate action for this, because
-        custom commands written for older zenmesh releases would treat an unknown action as `save`.
+        a custom command may treat an unknown action as `save`.
         """
         return self._call(action="find", details=True) or {}
 
