@@ -21,6 +21,7 @@ from lending.agents.pool import Agents
 from lending.common.threads import joining_threads
 from lending.protocol.effects.agent_io import (
     AgentReady,
+    AnswerStep,
     FreezeRun,
     Mode,
     Pool,
@@ -28,11 +29,13 @@ from lending.protocol.effects.agent_io import (
     RunCopied,
     RunEnded,
     RunTask,
+    StepAsked,
     StopRun,
 )
 from lending.sandbox.sandbox import Sandbox
 from lending.storage.chunks import ChunkStore
 from tests.support.needs import found_sandbox, require
+from zenmesh.agent_contract import HISTORY
 
 Body = TypeVar("Body", bound=msgspec.Struct)
 
@@ -95,6 +98,7 @@ class AgentDriver:
         self.chunks = chunks
         self.reports: list[msgspec.Struct] = []
         self.history: list[msgspec.Struct] = []  # all reports; `heard` drops none of these
+        self.answers_history = False  # whether it plays a borrower that has no history of any task
         self._more = trio.Event()
         self._runs = 0
 
@@ -102,6 +106,8 @@ class AgentDriver:
         self.reports.append(body)
         self.history.append(body)
         self._more.set()
+        if self.answers_history and isinstance(body, StepAsked) and body.name.startswith(HISTORY):
+            self.order(AnswerStep(run=body.run, call=body.call))
 
     def order(self, order: msgspec.Struct) -> None:
         """Pass an order to its worker, as the node loop does."""

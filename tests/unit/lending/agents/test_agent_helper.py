@@ -94,6 +94,7 @@ async def test_action_runs_only_with_a_grant(tmp_path: Path) -> None:
     ]
     pool = helped(ONCE, prelude="import zenmesh.agent; zenmesh.agent.task._POLL_S = 0")
     async with working(tmp_path, pool) as driver:
+        driver.answers_history = True
         for answers, checks, value, report in cases:
             run = await driver.start("test-1", checks)
             for before in answers:
@@ -110,6 +111,7 @@ async def test_agent_is_killed_when_an_action_times_out(tmp_path: Path, node_kil
     body = """task.once("pay", lambda: time.sleep(600), timeout=task.input)"""
     pool = helped(body, prelude="import time, zenmesh.agent; zenmesh.agent.task._WATCHDOG_S = 0")
     async with working(tmp_path, pool) as driver:
+        driver.answers_history = True
         run = await driver.start("test-1", 600 if node_kills else 0.01)
         await driver.heard(EffectAsked, timeout_ms=600_000 if node_kills else 10)
         driver.order(AnswerEffect(run=run, key="pay", granted=True))
@@ -125,6 +127,7 @@ async def test_a_stopping_node_lets_the_agent_clean_up_unless_an_action_has_a_ti
     body = f"""try: task.once("pay", lambda: task.sleep(600), timeout=task.input)
     finally: open({str(cleaned)!r}, "w").close()"""
     async with working(tmp_path, helped(body)) as driver:
+        driver.answers_history = True
         await driver.start("test-1", limit_s)
         await driver.heard(EffectAsked)
     assert cleaned.exists() == (limit_s is None)
@@ -136,6 +139,7 @@ async def test_outcome_waits_for_an_action_in_another_thread(tmp_path: Path) -> 
     def pay(): started.set(); task._attempt.changes.wait(lambda: task._attempt.has_ended); task.say("paid")
     threading.Thread(target=task.once, args=("pay", pay)).start(); started.wait()"""
     async with working(tmp_path, helped(body, prelude="import threading")) as driver:
+        driver.answers_history = True
         run = await driver.start("test-1")
         await driver.heard(EffectAsked)
         driver.order(AnswerEffect(run=run, key="pay", granted=True))

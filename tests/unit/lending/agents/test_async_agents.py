@@ -87,6 +87,7 @@ async def work(task):
     await task.once_async("pay", lambda: pay(), happened=happened)
     await aio.sleep(600)"""
     async with working(tmp_path, pool_of(code, loop)) as driver:
+        driver.answers_history = True
         run = await driver.start("test-1")
         await driver.heard(EffectAsked)
         driver.order(AnswerEffect(run=run, key="pay", granted=False, before="unknown"))
@@ -107,6 +108,7 @@ async def later(): return False
 @agent()
 def work(task): task.once("pay", lambda: later(), happened=lambda: later())"""
     async with working(tmp_path, pool_of(code)) as driver:
+        driver.answers_history = True
         for before in ("", "unknown"):
             run = await driver.start("test-1")
             await driver.heard(EffectAsked)
