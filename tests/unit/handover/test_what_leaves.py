@@ -141,7 +141,7 @@ def test_messages_go_only_to_the_lenders_named_in_the_confirmation(shop, monkeyp
 def test_a_rewind_to_before_the_first_turn_keeps_the_messages(shop, monkeypatch):
     options = agreed(shop, monkeypatch, "y\n", "claude")
     talk = options.new(client := Mock(), options.type)
-    client.submit.return_value.info = client.task.return_value.info = {}
+    client.submit.return_value.info, client.task.return_value.info = {}, {"id": "1" * 32}
     talk.info = lambda: {"swarm": "alice", "last_turn": {"id": "1" * 32, "state": "DONE"}}
     talk.lineage = lambda: [{"id": "1" * 32}]
     talk.send("three")
