@@ -25,7 +25,7 @@ class JoinStatus(IntEnum):
 
 
 class JoinRequest(Struct, frozen=True, array_like=True):
-    """A request to join: [federation, signed ticket, member certificate, proof of the ticket's key, rules].
+    """A request to join: [federation, signed ticket, certificate, proof of the ticket's key, rules, software].
 
     Omitted fields are None. `rules` is the newest rules version that the joining node supports, and defaults to 1.
     """
@@ -35,10 +35,11 @@ class JoinRequest(Struct, frozen=True, array_like=True):
     certificate: Sealed | None
     join: Sealed | None
     rules: Natural = 1  # the newest federation rules version that the joiner supports
+    software: Annotated[str, Meta(max_length=64)] = ""  # as in HELLO
 
 
 class JoinResponse(Struct, frozen=True, array_like=True):
-    """A JOIN_RESPONSE: [status, reason, genesis, height, retry delay, member multiaddrs with /p2p/]."""
+    """A JOIN_RESPONSE: [status, reason, genesis, height, retry delay, member multiaddrs with /p2p/, software]."""
 
     status: JoinStatus
     reason: Annotated[str, Meta(max_length=512)]
@@ -46,3 +47,4 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     height: Natural
     retry_after_ms: Natural
     addresses: Annotated[tuple[str, ...], Meta(max_length=32)]
+    software: Annotated[str, Meta(max_length=64)] = ""  # as in HELLO

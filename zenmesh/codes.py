@@ -147,6 +147,7 @@ class Code(StrEnum):
     NO_MARGIN = auto()
     VOTES_FORGOTTEN = auto()
     OLD_RULES = auto()
+    PEER_TOO_OLD = auto()
     MEMBER_ABSENT = auto()
     VOTERS_MISSING = auto()
     WORKER_EXPIRED = auto()

@@ -31,6 +31,7 @@ from mesh.protocol.members.pairing.newcomer import Newcomer
 from mesh.protocol.messages import Refusal
 from mesh.protocol.outbox import pack
 from mesh.protocol.peers.relay_io import UseRelays
+from mesh.protocol.releases import too_old
 from mesh.runtime import clock
 from mesh.runtime.stubs import import_libp2p_lean
 from wire import cbor
@@ -39,6 +40,7 @@ from wire.frame import unpack_message
 from wire.ids import PeerId, SwarmId, peer_id_of
 from wire.keys import SigningKey
 from wire.types import Channel, MessageType
+from zenmesh.common.version import OLDEST_SUPPORTED
 
 if TYPE_CHECKING:
     from mesh.runtime.network import Libp2pNetwork
@@ -46,9 +48,7 @@ if TYPE_CHECKING:
 ANSWER_S = 30.0  # timeout for a member's response
 DECISION_S = 900.0  # timeout for a human decision
 _AGAIN_S = 1.0
-_SILENT = (
-    "no response. It may be running a zenmesh version older than 0.5: ask for a ticket instead (`zenmesh invite`)"
-)
+_SILENT = f"no response. Check that it runs zenmesh {OLDEST_SUPPORTED} or newer"
 
 
 class PairingVisit:
@@ -108,7 +108,10 @@ def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
         return None if received else pack(MessageType.JOIN_REQUEST, JoinRequest(None, None, None, None))
 
     def hear(payload: bytes) -> None:
-        received.append(parse_genesis(cbor.decode_as(payload, JoinResponse).genesis or b""))
+        response = cbor.decode_as(payload, JoinResponse)
+        if reason := too_old(response.software, "the member"):
+            raise Rejected(reason)
+        received.append(parse_genesis(response.genesis or b""))
 
     talk = partial(_ask, peer, addresses, request, MessageType.JOIN_RESPONSE, hear, redials=False)
     try:

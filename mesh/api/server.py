@@ -27,8 +27,8 @@ from mesh.api import metrics, multiplexing, process, routes, sockets
 from mesh.api.metrics import Metrics
 from mesh.api.multiplexing import Response, Started
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Operation, Outcome, Success
-from mesh.protocol.features import FEATURES
 from mesh.protocol.parsing import Shared
+from mesh.protocol.releases import FEATURE_NAMES
 from mesh.protocol.replication.subscriptions import ReadMessages
 from mesh.protocol.replication.watches import WatchMemory
 from wire.errors import ConfigError, ZenmeshError, no_listening
@@ -49,7 +49,10 @@ _SCRAPERS = 64  # the maximum connections per metrics port
 _TASK_CONNECTIONS = 32  # the maximum connections per task socket
 _LOGGER = logging.getLogger("zenmesh.api")
 _OUT_OF_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
-_FEATURES = (*FEATURES, "made-from")  # the last one only concerns clients, so it is not announced to peers
+_FEATURES = (
+    *FEATURE_NAMES.split(),
+    "made-from",
+)  # the last one only concerns clients, so it is not announced to peers
 
 
 class TaskStatus(Protocol):

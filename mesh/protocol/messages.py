@@ -54,8 +54,7 @@ class Hello(Struct, frozen=True, array_like=True):
     yours: HeldRow | None
     name: Name
     software: Annotated[str, Meta(max_length=64)]
-    # A space-separated string, because old nodes limit the number of CBOR items.
-    features: Annotated[str, Meta(max_length=768)] = ""
+    features: Annotated[str, Meta(max_length=768)] = ""  # read only by 0.11
 
 
 class Refusal(Struct, frozen=True, array_like=True):
@@ -81,11 +80,9 @@ class Ping(Struct, frozen=True, array_like=True):
     wall_ms: Natural
     height: Natural
     state_root: Bytes32
-    quorate: bool | None = None  # whether the sender can reach a quorum; None from older versions
-    # The checksum of the declarations that the sender has received on this link; None from older versions.
+    quorate: bool | None = None  # whether the sender can reach a quorum
+    # The checksum of the declarations that the sender has received on this link; None if it keeps none.
     declarations: Natural | None = None
-
-    EARLIER_FIELDS = 5
 
 
 class Heartbeat(Struct, frozen=True, array_like=True):
@@ -103,7 +100,7 @@ class Heartbeat(Struct, frozen=True, array_like=True):
     head: Bytes32
     state_root: Bytes32
     load_permille: Annotated[int, Meta(ge=0, le=1000)]
-    chain_head: Bytes32 | None = None  # hash of the block at `height`; None from older versions
+    chain_head: Bytes32 | None = None  # hash of the block at `height`
 
 
 class Capabilities(Struct, frozen=True, array_like=True):

@@ -63,7 +63,7 @@ class DialBack:
         rows: dict[PeerId, results.DialBack] = {}
 
         async def ask_one(peer: PeerId) -> None:
-            with contextlib.suppress(Exception):  # the helper refuses, or is too old to support the protocol
+            with contextlib.suppress(Exception):  # the helper refuses
                 seen, reached = await self._ask(peer, wanted)
                 host = str(ip_address(seen.partition("%")[0]))
                 rows[peer] = {"peer_id": peer, "seen_at": host, "ports": wanted, "reached": reached}

@@ -104,7 +104,7 @@ class Relay:
             if stream is not None:
                 await reset(stream)
             if isinstance(error, Exception):
-                raise ConnectionError("it did not respond, or is running an older version") from error
+                raise ConnectionError("it did not respond") from error
             raise
         if refusal:
             await reset(stream)

@@ -5,7 +5,7 @@
 
 The token is sent over Noise, after the relay has proven that it owns the peer ID in its address. Resending the token
 keeps the NAT mapping open, shows that both ends are alive, and lets the node replace a guest token without
-reconnecting. Older relays accept only the token, without credentials.
+reconnecting.
 """
 
 from __future__ import annotations
@@ -24,17 +24,18 @@ from msgspec import Struct
 from mesh.protocol.peers.relay_address import RelayAddress
 from mesh.protocol.peers.relay_credentials import MAX_REPLY, AdmissionReply, AdmissionRequest, Credentials, Prover
 from mesh.protocol.peers.relay_io import RelaysChanged, RelayState, UseRelays
+from mesh.protocol.releases import too_old, too_old_text
 from mesh.runtime.dialling import dial_cause
 from mesh.runtime.hardening.yamux import prioritize_stream
-from mesh.runtime.words import read_prefixed_text, write_prefixed_text
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import PeerId
 from wire.text import clean
 from zenmesh.codes import Code
 
-ADMISSION = TProtocol("/zenmesh/relay-admission/1")  # the older protocol, which sends only the token
-MEMBER_ADMISSION = TProtocol("/zenmesh/relay-admission/2")
+ADMISSION = TProtocol("/zenmesh/relay-admission/2")
+OLD_ADMISSION = TProtocol("/zenmesh/relay-admission/1")  # only identifies a peer that is too old
+OLD_ADMISSION_RELEASE = "0.4"
 CONNECT_S = 8.0
 REPEAT_S = 5.0
 ANSWER_S = 15.0
@@ -47,7 +48,7 @@ _LOGGER = logging.getLogger("zenmesh.network")
 
 
 class _Refusal(Exception):
-    """The relay has refused this node. The message is its reason."""
+    """The relay has refused this node, or is too old for it. The message is the reason."""
 
 
 @dataclass(slots=True)
@@ -161,7 +162,9 @@ class RelayClient:
         try:
             with trio.fail_after(CONNECT_S):
                 await self._dial(peer, used.address)
-                stream = await self._host.new_stream(ID.from_base58(peer), [MEMBER_ADMISSION, ADMISSION])
+                stream = await self._host.new_stream(ID.from_base58(peer), [ADMISSION, OLD_ADMISSION])
+            if stream.get_protocol() == OLD_ADMISSION:
+                raise _Refusal(too_old_text(OLD_ADMISSION_RELEASE, "the relay"))
             prioritize_stream(stream)
             prover = Prover()
             while used in relay.states:
@@ -188,6 +191,8 @@ class RelayClient:
 async def _show(stream: Any, relay: RelayAddress, credentials: Credentials, prover: Prover) -> AdmissionReply:
     """Request admission, and return the relay's final reply. Raises _Refusal, TooSlowError or stream errors."""
     reply = await _exchange(stream, credentials.request(relay.token))
+    if reason := too_old(reply.software, "the relay"):
+        raise _Refusal(reason)
     while request := prover.follow_up(credentials, relay.token, reply):
         reply = await _exchange(stream, request)
     if reply.refusal:
@@ -197,9 +202,6 @@ async def _show(stream: Any, relay: RelayAddress, credentials: Credentials, prov
 
 async def _exchange(stream: Any, request: AdmissionRequest) -> AdmissionReply:
     with trio.fail_after(ANSWER_S):
-        if stream.get_protocol() == ADMISSION:
-            await write_prefixed_text(stream, request.token)
-            return AdmissionReply(await read_prefixed_text(stream))
         await write_message(stream, request)
         return await read_message(stream, AdmissionReply, MAX_REPLY)
 

@@ -12,7 +12,6 @@ from typing import Any
 from frontends.cli.maintenance.doctor_machine import Finding
 from mesh.protocol.peers.reach import REMEDIES, Reach, reach_of, widest
 from zenmesh.codes import Code
-from zenmesh.common.coded_rows import field_code
 
 Row = Mapping[str, Any]
 
@@ -31,6 +30,7 @@ _ADVICE: Mapping[str, str] = {
         " option for each federation"
     ),
     Code.RELAY_IN_USE: "stop the other node, or ask for a new ticket",
+    Code.PEER_TOO_OLD: "install the same release on the relay and on this node",
 }
 _FOLLOW = (
     "upgrade the relay. If it also serves another federation, restart it with a --federation option for each"
@@ -56,7 +56,7 @@ def relay_findings(status: Row) -> Iterator[Finding]:
         elif not error:
             yield Finding(f"connecting to {name}", "run `zenmesh doctor` again in a moment")
         else:
-            code = field_code(relay, "error", "relay")
+            code = relay["error_code"]
             advice = _ADVICE.get(code, "check that `zenmesh relay` is running on that host and that its port is open")
             yield Finding(f"{name}: {error}", advice, failed)
 

@@ -13,10 +13,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.pacing import Pacing
-from mesh.protocol.core.sendable import Unsendable, for_earlier_versions, sendable
+from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.core.service import Inbound
-from mesh.protocol.features import NEEDS, Feature
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.declarations import DECLARATIONS
 from mesh.protocol.peers.links import Link
@@ -49,7 +48,6 @@ class Direct:
         self._context = context
         self._local: dict[MessageType, Handle] = {}
         self._numbers = count()
-        self._pacing = Pacing(context)
         self.unaware: dict[PeerId, int] = {}  # peers that may be unaware of a takeover until they report this height
 
     def table(self, heard: Mapping[MessageType, Heard]) -> dict[MessageType, Inbound]:
@@ -62,7 +60,7 @@ class Direct:
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
         """Send a message and return True. Return False if `peer` is unreachable or would reject the message."""
-        if not self.reaches(peer) or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
+        if not self.reaches(peer):
             return False
         try:
             body, payload = sendable(kind, body)
@@ -75,15 +73,10 @@ class Direct:
                 ("direct", next(self._numbers)), now + 1, lambda then, outbox: handle(peer, body, then, outbox)
             )
             return True
-        if not self.knows(peer, Feature.CHECKPOINTS):
-            payload = for_earlier_versions(body)
-        if (link := self._context.links.get(peer)) is not None and not link.features:
-            self._pacing.send(link, kind, payload, now, out)
-        else:
-            out.send(peer, Channel.MESH, kind, payload)
+        out.send(peer, Channel.MESH, kind, payload)
         if kind not in DECLARATIONS:
             self._context.links.watch(peer, now + _WATCHED, now)
-        elif link is not None and link.features:  # a repair would overtake the messages that `Pacing` delays
+        elif (link := self._context.links.get(peer)) is not None:
             link.declarations.sent[kind] = payload
         return True
 

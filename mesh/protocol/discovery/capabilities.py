@@ -35,10 +35,7 @@ class OwnCapabilities:
 
 
 def known_load(capabilities: Capabilities) -> int | None:
-    """Return the load in thousandths, or None if the swarm announces no workers.
-
-    Old lenders announce no workers even when they are busy, so their load is unknown.
-    """
+    """Return the load in thousandths, or None if the swarm announces no workers."""
     return capabilities.current_load_permille if capabilities.max_workers else None
 
 

@@ -8,6 +8,7 @@ join request. What happens next depends on the peer's HELLO:
 
 - For another protocol version, the node sends a refusal that names the supported version.
 - For another federation, the node sends a refusal and stops dialling the peer.
+- For a release that is too old, the node sends a refusal that names both versions. This applies to members too.
 - For this federation with a longer chain, the node fetches the new blocks, which may admit the peer.
 - For a member's next term, the node waits for the peer's certificate (see `Admission`).
 
@@ -18,7 +19,7 @@ The transport has authenticated the peer ID, so HELLO only reports each side's c
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 
 from consensus.admission import JoinRequest
@@ -39,13 +40,12 @@ from mesh.protocol.core.notices import (
     Probed,
 )
 from mesh.protocol.core.reachability import quorate
-from mesh.protocol.core.sendable import for_earlier_versions
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
+from mesh.protocol.discovery.old_peers import OldPeers
 from mesh.protocol.discovery.state_sync import CHAIN_BYTES, StateSync
 from mesh.protocol.effects import Excuse, RecordKind, Trust
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
-from mesh.protocol.features import FEATURES, Feature, release_of
 from mesh.protocol.messages import (
     PROTOCOL_VERSION,
     BlockRecord,
@@ -58,19 +58,20 @@ from mesh.protocol.messages import (
 )
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.releases import FEATURE_NAMES, SOFTWARE, release_of, too_old
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.errors import Equivocation, ProtocolViolation, RemoteError
 from wire.ids import PeerId, SwarmId
-from wire.time import Instant
+from wire.time import Instant, seconds
 from wire.types import KIB, Channel, MessageType
 from zenmesh.codes import Code, Coded
-from zenmesh.common.version import VERSION
 
-SOFTWARE = f"zenmesh/{VERSION}"
 OTHER_FEDERATION = "other-federation"
 NOT_A_MEMBER = "not-a-member"
 OTHER_VERSION = "other-version"
+TOO_OLD = "too-old"
+HOLD_HELLO = seconds(2)  # how long a node that was too old gets to send its HELLO first
 LEAST_ANSWER = 4 * KIB  # each answer to a CHAIN_REQUEST costs at least this many bytes of the rate limit
 
 
@@ -81,6 +82,7 @@ class Handshake(Service):
         self._context = context
         self.state_sync = StateSync(context)
         self.foreign: dict[PeerId, bytes] = {}  # peers known to belong to another federation (bounded)
+        self._old = OldPeers(context)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {
@@ -106,18 +108,15 @@ class Handshake(Service):
     def stop(self, now: Instant, out: Outbox) -> None:
         self._context.dialer.save(now, out)
 
-    def warnings(self, now: Instant) -> list[str]:
-        height = self._context.forked_at
-        if height is None:
-            return []
-        return [
-            Coded(
+    def warnings(self, now: Instant) -> Iterator[str]:
+        if (height := self._context.forked_at) is not None:
+            yield Coded(
                 Code.CHAIN_FORKED,
                 f"two different blocks are certified at height {height}: more members are faulty or compromised than"
                 " consensus can tolerate. Stop making decisions, and compare the output of `zenmesh decisions` with"
                 " the other operators",
             )
-        ]
+        yield from self._old.warnings(now)
 
     # links
 
@@ -139,7 +138,14 @@ class Handshake(Service):
         out.trace(TraceKind.LINK_UP, peer=peer, inbound=inbound, member=link.swarm is not None)
         if link.swarm is not None:
             out.add(Trust(peer=peer, trusted=True))
-        if link.swarm is not None or not inbound:
+        if peer in self._old:
+            # Our HELLO would establish the link at its end. It would then discard the refusal and redial immediately.
+            context.timers.set(("hello", peer), now + HOLD_HELLO, partial(self._greet_if_open, link))
+        elif link.swarm is not None or not inbound:
+            self.greet(link, now, out)
+
+    def _greet_if_open(self, link: Link, now: Instant, out: Outbox) -> None:
+        if self._context.links.get(link.peer) is link and not link.sent_off:
             self.greet(link, now, out)
 
     def _peer_down(self, event: PeerDown, now: Instant, out: Outbox) -> None:
@@ -156,7 +162,7 @@ class Handshake(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         assert link.hello is not None, "expected a link that has completed its handshake"
-        self._context.dialer.note_version(link.peer, release_of(link.hello.software, link.features))
+        self._context.dialer.note_version(link.peer, release_of(link.hello.software))
         self._context.dialer.established(link.peer)
 
     def greet(self, link: Link, now: Instant, out: Outbox) -> None:
@@ -180,7 +186,7 @@ class Handshake(Service):
             yours=self._held_of(link.swarm),
             name=context.me.name,
             software=SOFTWARE,
-            features=" ".join(FEATURES),
+            features=FEATURE_NAMES,
         )
         out.send(link.peer, Channel.PRIORITY, MessageType.HELLO, hello)
 
@@ -190,7 +196,7 @@ class Handshake(Service):
         This is needed if the node's home was recreated and the chain does not list the node yet.
         """
         me, federation = self._context.me, self._context.federation
-        request = JoinRequest(federation, None, me.certificate, None, self._context.config.rules)
+        request = JoinRequest(federation, None, me.certificate, None, self._context.config.rules, SOFTWARE)
         out.send(link.peer, Channel.JOIN, MessageType.JOIN_REQUEST, request)
 
     def on_hello(self, link: Link, hello: Hello, now: Instant, out: Outbox) -> None:
@@ -203,6 +209,8 @@ class Handshake(Service):
         if hello.federation != context.federation:
             self._remember_foreign(link.peer, hello.federation)
             self.refuse(link, OTHER_FEDERATION, "this node belongs to another federation", out)
+            return
+        if self._refuse_if_too_old(link, hello, now, out):
             return
         link.shows(hello.height, context.chain.height)
         if link.swarm is not None and hello.swarm != link.swarm:
@@ -228,6 +236,19 @@ class Handshake(Service):
             out.notify(HelloHeard(link))
         if (fresh or should_resend) and link.established:
             out.notify(Linked(link))
+
+    def _refuse_if_too_old(self, link: Link, hello: Hello, now: Instant, out: Outbox) -> bool:
+        context, peer = self._context, link.peer
+        who = "the connecting node" if link.swarm is None else context.name_of_peer(peer)
+        if not (reason := too_old(hello.software, who, context.me.name)):
+            self._old.discard(peer)
+            return False
+        if link.swarm is not None:
+            self._old.add(peer, hello.software, now)
+            context.dialer.note_version(peer, release_of(hello.software))
+        context.dialer.refused(peer, reason)
+        self.refuse(link, TOO_OLD, reason, out)
+        return True
 
     def _may_return(self, hello: Hello) -> bool:
         """Return True if the peer claims to be a member's queen, in a term that the chain has not reached yet."""
@@ -444,9 +465,9 @@ class Handshake(Service):
         for kind, payload in link.declarations.repair(probe, now).items():
             out.send(link.peer, Channel.MESH, kind, payload)
 
-    def _probe(self, link: Link, nonce: int, now: Instant) -> Ping | bytes:
+    def _probe(self, link: Link, nonce: int, now: Instant) -> Ping:
         context = self._context
-        probe = Ping(
+        return Ping(
             nonce=nonce,
             wall_ms=context.wall_ms(now),
             height=context.chain.height,
@@ -454,7 +475,6 @@ class Handshake(Service):
             quorate=quorate(context, now),
             declarations=link.declarations.checksum(),
         )
-        return probe if Feature.CHECKPOINTS in link.features else for_earlier_versions(probe)
 
     def _want_neighbours(self, now: Instant) -> None:
         context, wanted = self._context, self._wanted()

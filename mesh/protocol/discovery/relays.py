@@ -23,7 +23,6 @@ from consensus.membership import Member
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Instruct, RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import RelayList
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -175,7 +174,7 @@ class Relays(Service):
         return [relay for relay in self.connected() if not relay.guest]
 
     def _tell(self, link: Link, out: Outbox) -> None:
-        if Feature.RELAYS in link.features and (shared := self._shared()):
+        if shared := self._shared():
             payload = link.declarations.sent[MessageType.RELAYS] = cbor.encode_struct(relay_list(shared))
             out.send(link.peer, Channel.MESH, MessageType.RELAYS, payload)
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from consensus.validators import ValidatorSet
 from mesh.protocol.core.context import Context
-from mesh.protocol.features import Feature
 from mesh.protocol.peers.links import Link
 from wire.ids import SwarmId
 
@@ -21,16 +20,12 @@ def collector_of(context: Context, accused: SwarmId, voters: ValidatorSet) -> Sw
     position, swarms = voters.position(accused) or 0, [voter.swarm for voter in voters.validators]
     for swarm in swarms[position + 1 :] + swarms[:position]:
         link = context.links.of_swarm(swarm)
-        if swarm == context.me.swarm or (link is not None and not link.missed and Feature.COLLECTOR in link.features):
+        if swarm == context.me.swarm or (link is not None and not link.missed):
             return swarm
     return None
 
 
 def first_recipients(context: Context, accused: SwarmId, voters: ValidatorSet) -> list[Link]:
-    """Return the links that receive an accusation immediately.
-
-    These are the links to the collector, to the accused swarm's queen and backups, and to nodes that do not support
-    collectors.
-    """
+    """Return the links that receive an accusation immediately: to the collector, and to the accused swarm's nodes."""
     named = accused, collector_of(context, accused, voters)
-    return [link for link in context.links.members() if link.swarm in named or Feature.COLLECTOR not in link.features]
+    return [link for link in context.links.members() if link.swarm in named]

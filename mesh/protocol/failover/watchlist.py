@@ -28,7 +28,6 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import PingMissed, Probed
 from mesh.protocol.core.reachability import quorate
 from mesh.protocol.core.service import Inbound, OnNotice, Service
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import ProbeRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -76,7 +75,7 @@ class Watchlist(Service):
 
     def _arrange(self, now: Instant) -> None:
         context = self._context
-        queens = [link for link in self._capable() if link.queen]
+        queens = [link for link in context.links.members() if link.queen]
         queens.sort(key=lambda link: (link.peer < context.me.peer, link.peer))
         large = len(queens) > context.config.probed_links
         self._ring = [*_up_to_an_answer(queens), *_up_to_an_answer(reversed(queens))] if large else []
@@ -84,13 +83,10 @@ class Watchlist(Service):
         if context.timers.when(TIMER) is None:
             self._set_timer(now)
 
-    def _capable(self) -> list[Link]:
-        return [link for link in self._context.links.members() if Feature.RESTING_LINKS in link.features]
-
     def _needed(self, link: Link, now: Instant) -> bool:
         """Return True if the link must be probed every period."""
         context = self._context
-        if not self._ring or link.peer in self._ring or Feature.RESTING_LINKS not in link.features:
+        if not self._ring or link.peer in self._ring:
             return True
         if link.is_watched(now) or link.swarm == context.me.swarm:
             return True
@@ -145,7 +141,7 @@ class Watchlist(Service):
         if context.links.slow or not self._count_alarm(now):
             return
         silent.alarmed = True
-        for link in self._capable() if context.backup() is None else ():
+        for link in self._context.links.members() if context.backup() is None else ():
             if link is not silent:
                 out.send(link.peer, Channel.PRIORITY, MessageType.PROBE_ALARM, ProbeRequest(swarm=silent.swarm))
 

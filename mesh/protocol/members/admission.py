@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from consensus import invitations
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.certificates import parse_member_cert
-from consensus.governance.state import AUTOPILOT, NON_VOTERS, RULES_SINCE, unknown_rules
+from consensus.governance.state import AUTOPILOT, unknown_rules
 from consensus.tickets import Anchor, fleet_ticket_id, make_ticket
 from mesh.protocol.commands import Admit, Failure, FailureKind, Invite, Join, Outcome, Success, not_now
 from mesh.protocol.core.context import Context
@@ -27,6 +27,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.peers.reach import Reach, ticket_note, widest
 from mesh.protocol.peers.relaying import carrier_of
+from mesh.protocol.releases import too_old, too_old_text
 from mesh.protocol.replication.signing import Signing
 from wire.ids import PeerId
 from wire.keys import SigningKey
@@ -36,6 +37,7 @@ from zenmesh import results
 from zenmesh.codes import Code, Coded
 
 GIVE_VOTE = "To grant it a vote, run `zenmesh federation admit NAME` on the voters' nodes"
+_JOINER = "the joining node"
 
 
 class Admission(Service):
@@ -143,8 +145,6 @@ class Admission(Service):
         )
         self._tickets.add(Issued(ticket_id, context.me.term, context.chain_ms(now), expires_ms, no_vote), out)
         bound = self._guest_note(no_vote)
-        if chain.standing.protocol_version > rules:
-            bound += f". From now on, all nodes and relays require zenmesh {RULES_SINCE[NON_VOTERS]} or newer"
         reach, reach_note = self._reach(addresses, bool(relays))
         result: results.Invitation = {
             "ticket": ticket,
@@ -212,13 +212,14 @@ class Admission(Service):
         link.greeted_early = link.hello is None  # a joiner ignores any HELLO that we have sent so far
         if link.hello is None and link.swarm is not None:
             context.links.wait_on(link, now)  # an admitted joiner sends no HELLO until it has verified the chain
-        if self._returns(peer, request):
+        if reason := too_old(request.software, _JOINER, context.me.name):
+            respond(context, peer, JoinStatus.REJECTED, reason, out)
+        elif self._returns(peer, request):
             respond(context, peer, JoinStatus.ACCEPTED, "", out)
             out.grew = True  # makes the services treat this link as a member's
         elif request.federation == context.federation and context.swarm_of(peer) is not None:
             respond(context, peer, JoinStatus.ACCEPTED, "", out)  # a backup, whose peer ID is on the chain
-        elif self._outdated(request):
-            reason = unknown_rules(context.chain.standing.protocol_version, request.rules)
+        elif reason := self._lacks_rules(request):
             respond(context, peer, JoinStatus.REJECTED, reason, out)
         elif answer := without_decision(context, request, now):
             respond(context, peer, *answer, out)
@@ -248,10 +249,14 @@ class Admission(Service):
             if chain.member(swarm) is None or chain.member_by_peer(peer) is not None:
                 del returning[swarm]
 
-    def _outdated(self, request: JoinRequest) -> bool:
-        """Whether the joining node's software is too old for the federation's rules version.
+    def _lacks_rules(self, request: JoinRequest) -> str:
+        """Return the refusal of a joining node that could not follow the federation's rules, or "".
 
-        A backup is exempt, because its queen already supports that version.
+        A backup is exempt, because its queen already supports them.
         """
-        asks = request.certificate is not None and request.federation in (None, self._context.federation)
-        return asks and request.rules < self._context.chain.standing.protocol_version
+        context = self._context
+        if request.certificate is None or request.federation not in (None, context.federation):
+            return ""
+        if request.rules < AUTOPILOT and not request.software:  # its only sign of age: 0.8 added these rules
+            return too_old_text("0.7 or older", _JOINER, context.me.name)
+        return unknown_rules(context.chain.standing.protocol_version, request.rules)

@@ -15,13 +15,11 @@ from mesh.protocol.members.taken_names import for_home
 from mesh.protocol.peers.addresses import KnownAddresses
 from mesh.protocol.peers.reach import REMEDIES, Reach, widest
 from mesh.protocol.peers.relay_io import RelayState, by_relay
-from mesh.protocol.peers.relaying import relayed_address
+from mesh.protocol.peers.relaying import NOT_NEAR, relayed_address
 from wire.ids import FederationId, PeerId, SwarmId
 from wire.time import SECOND, Instant
 from zenmesh import results
-from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warning_fields
-from zenmesh.common.old_sentences import recognise
 
 
 @dataclass(slots=True, kw_only=True)
@@ -167,7 +165,7 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...], *, 
         cause = state.error or next(filter(None, causes), "")
         if not cause:
             return ""
-        if recognise("relay", cause) == Code.RELAY_NOT_LINKED:
+        if cause == NOT_NEAR:
             cause = "the member is not connected to this relay"
         tried[f"the relay {state.relay.name}"] = cause
     advice = "Is the member's node running? Run `zenmesh doctor` on it to check whether it is reachable"

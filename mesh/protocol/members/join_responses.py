@@ -8,6 +8,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.revocations import REVOKED, is_revoked
 from mesh.protocol.members.taken_names import name_refusal
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.releases import SOFTWARE
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import Channel, MessageType
@@ -61,6 +62,7 @@ def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResp
         height=context.chain.height,
         retry_after_ms=context.config.join_retry // 1000,
         addresses=tuple(known[:32]),
+        software=SOFTWARE,
     )
 
 

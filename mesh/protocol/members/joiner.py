@@ -9,6 +9,9 @@ A peer that responds with ACCEPTED must provide the chain, starting at the genes
 the federation ID. Only a certified block that admits this swarm completes the join. The joiner then emits `Joined`,
 and the interpreter replaces it with the node. If no federation has been specified, the joiner waits for a `Join`
 command and rejects commands that require a federation.
+
+A member that is too old ends the join. One that omits `software` from its responses reveals its release only in the
+HELLO that follows the admission. The join can be repeated once that member is upgraded.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from typing import assert_never
 from consensus.admission import JoinRequest, JoinResponse, JoinStatus
 from consensus.certificates import peek_cert
 from consensus.chain import Chain
+from consensus.fields import is_name
 from consensus.genesis import parse_genesis
 from consensus.tickets import Anchor, Ticket, seal_join
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Join, Operation, Outcome, Success
@@ -44,13 +48,14 @@ from mesh.protocol.events import (
 from mesh.protocol.members.applicant import Applicant, Progress, Target, peers, status, unreached
 from mesh.protocol.members.intent import EXPIRED, P2P, JoinIntent, parse_intent
 from mesh.protocol.members.pairing.orders import CodeKnown, Pair, PairingFailed
-from mesh.protocol.messages import ChainBlocks, StateSyncMode
+from mesh.protocol.messages import ChainBlocks, Hello, StateSyncMode
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.addresses import KnownAddresses, Trust
 from mesh.protocol.peers.relay_address import RelayAddress, parse_relays
 from mesh.protocol.peers.relay_credentials import Credentials
 from mesh.protocol.peers.relay_io import RelaysChanged, RelaysConfigured, RelayState, UseRelays
 from mesh.protocol.peers.relaying import carrier_of, relayed_address
+from mesh.protocol.releases import SOFTWARE, too_old
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.errors import DecodeError, RemoteError, UsageError
@@ -61,7 +66,6 @@ from wire.types import Channel, MessageType
 from zenmesh import results
 
 _REQUEST_PATIENCE = 10 * SECOND
-_LONG_WAIT = 60 * SECOND
 _MAX_TARGETS = 64
 _UNNAMED = "waiting for `zenmesh backup add` to be run on the queen's node with this node's request file"
 
@@ -195,6 +199,8 @@ class Joiner:
                 out.effects += self.tick(now)
             case MessageReceived(peer=peer, channel=Channel.JOIN, message=message):
                 self._on_response(peer, message, now, out)
+            case MessageReceived(peer=peer, channel=Channel.PRIORITY, message=message):
+                self._on_hello(peer, message, out)
             case MessageReceived(peer=peer, message=message):
                 self._on_blocks(peer, message, now, out)
             case AddressesChanged(addresses=addresses):
@@ -315,6 +321,8 @@ class Joiner:
         if code != MessageType.JOIN_RESPONSE or target is None:
             raise DecodeError("expected a response to this node's JOIN_REQUEST")
         response = cbor.decode_as(payload, JoinResponse)
+        if self._refuse_if_too_old(peer, response.software, "the member", out):
+            return
         target.next_try = now + min(max(response.retry_after_ms, 200), 30_000) * 1000
         out.trace(TraceKind.JOIN, outcome=JoinStatus(response.status).name, reason=response.reason, peer=peer)
         if self._needs_ticket(response):
@@ -333,7 +341,8 @@ class Joiner:
             case JoinStatus.PENDING if self._progress.state == "rejected":
                 pass  # a late response from a member that is out of date
             case JoinStatus.PENDING:
-                self._progress.state, self._progress.reason = "pending", self._why_pending(response, now)
+                self._progress.state = "pending"
+                self._progress.reason = _UNNAMED if self._applicant.backup else response.reason
             case JoinStatus.REJECTED if peer not in self._named and self._named:
                 target.error = response.reason  # a peer found on the LAN may not end the user's join
             case JoinStatus.REJECTED:
@@ -342,17 +351,26 @@ class Joiner:
                 target.error = response.reason
         out.effects += self.tick(now)
 
-    def _why_pending(self, response: JoinResponse, now: Instant) -> str:
-        """Return the reason why the join is pending.
+    def _on_hello(self, peer: PeerId, message: bytes, out: Outbox) -> None:
+        """Check the release in a HELLO. All other message types are ignored."""
+        code, payload = unpack_message(message)
+        if code != MessageType.HELLO or peer not in self._targets:
+            self._progress.counters["ignored"] += 1
+            return
+        hello = cbor.decode_as(payload, Hello)
+        self._refuse_if_too_old(peer, hello.software, hello.name if is_name(hello.name) else "the member", out)
 
-        After a long wait, the reason mentions that the ticket may have been revoked. A member that runs an older
-        release does not know about revocations, so it reports such a join as pending forever.
-        """
-        if self._applicant.backup:
-            return _UNNAMED
-        if self._intent and self._intent.ticket and now > self._started + _LONG_WAIT:
-            return f"{response.reason}. If this persists, the ticket may have been revoked"
-        return response.reason
+    def _refuse_if_too_old(self, peer: PeerId, software: str, name: str, out: Outbox) -> bool:
+        """Stop asking a member that is too old. The join fails, unless another connected member can complete it."""
+        if not (reason := too_old(software, name)):
+            return False
+        self._pairing = None if self._pairing == peer else self._pairing
+        del self._targets[peer]
+        out.disconnect(peer, reason)
+        may_end = peer in self._named or not self._named  # a peer found on the LAN may not end the user's join
+        if may_end and not any(one.linked and (one.named or not self._named) for one in self._targets.values()):
+            self._progress.state, self._progress.reason = "rejected", reason
+        return True
 
     def _accepted(self, peer: PeerId, target: Target, genesis: bytes | None, now: Instant, out: Outbox) -> None:
         """Request the chain from a peer that has accepted us, to verify that we were really admitted."""
@@ -494,7 +512,7 @@ class Joiner:
     def _request(self) -> JoinRequest:
         ticket = self._intent.ticket if self._intent else None
         if self._federation is None or self._applicant.backup:
-            return JoinRequest(self._federation, None, None, None, self._config.rules)
+            return JoinRequest(self._federation, None, None, None, self._config.rules, SOFTWARE)
         certificate = self._applicant.certify(self._federation, self._known_ms(), None)
         join = seal_join(ticket, certificate) if ticket else None
         return JoinRequest(
@@ -503,6 +521,7 @@ class Joiner:
             certificate=certificate,
             join=join,
             rules=self._config.rules,
+            software=SOFTWARE,
         )
 
     # commands

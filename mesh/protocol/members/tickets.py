@@ -16,7 +16,6 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.revocations import has_revoked, revocation
 from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.signing import Signing
@@ -155,14 +154,8 @@ class Tickets(Service):
         return grant.ticket_id
 
     def _revoked(self, ticket_id: bytes) -> dict[str, object]:
-        """Build the result of revoking a ticket.
-
-        The result lists the voters that could still accept the ticket. These voters are offline, or run a release
-        that does not support revocation.
-        """
+        """Build the result of revoking a ticket. It lists the offline voters, which could still accept the ticket."""
         context = self._context
         voters = [member for member in context.chain.members() if member.weight and member.swarm != context.me.swarm]
-        links = {member.name: context.links.of_swarm(member.swarm) for member in voters}
-        offline = [name for name, link in links.items() if link is None]
-        older = [name for name, link in links.items() if link and Feature.REVOCATIONS not in link.features]
-        return {"id": ticket_id.hex(), "offline": sorted(offline), "older": sorted(older)}
+        offline = [member.name for member in voters if context.links.of_swarm(member.swarm) is None]
+        return {"id": ticket_id.hex(), "offline": sorted(offline), "older": []}

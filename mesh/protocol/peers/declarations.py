@@ -8,9 +8,6 @@ both ends keep the latest one of each type for as long as the link exists:
   established.
 - Each PING and PONG carries a checksum of the declarations that its sender has received. If that differs from the
   checksum of what the other end sent, that end sends its declarations again.
-
-Older nodes send no checksum. They discard a declaration while their chain does not list the sender, so they are sent
-the declarations again after their first probe, and whenever their chain has grown.
 """
 
 from __future__ import annotations
@@ -37,7 +34,6 @@ class Declarations:
     received: dict[MessageType, bytes] = field(default_factory=dict)
     _pause: int = FIRST_PAUSE
     _next_repair: Instant = 0
-    _repaired_height: int | None = None  # the height that the peer reported before the last repair
 
     def checksum(self) -> int:
         """Return the checksum of the received declarations, for a PING or PONG."""
@@ -45,16 +41,14 @@ class Declarations:
 
     def repair(self, probe: Ping, now: Instant) -> dict[MessageType, bytes]:
         """Compare the peer's PING or PONG with what was sent, and return the declarations to send again."""
-        is_older = probe.declarations is None
-        if probe.height == self._repaired_height if is_older else probe.declarations == _checksum(self.sent):
+        if probe.declarations in (None, _checksum(self.sent)):
             self._pause = FIRST_PAUSE
             return {}
         if now < self._next_repair:
             return {}
         self._next_repair, self._pause = now + self._pause, min(2 * self._pause, LONGEST_PAUSE)
-        self._repaired_height = probe.height
-        if not is_older:  # the peer may still have a declaration from before this node restarted
-            self.sent = dict.fromkeys(DECLARATIONS, _NOTHING) | self.sent
+        # The peer may still have a declaration from before this node restarted.
+        self.sent = dict.fromkeys(DECLARATIONS, _NOTHING) | self.sent
         return self.sent
 
 

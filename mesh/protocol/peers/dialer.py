@@ -36,8 +36,7 @@ from wire.rng import Rng
 from wire.time import SECOND, Instant
 
 BOOK_FILE = "book"
-# An address book key next to the peer IDs; older releases skip it because its value is not a list.
-_VERSIONS = "versions"
+_VERSIONS = "versions"  # an address book key next to the peer IDs; its value is not a list
 MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
 DIALS_PER_SECOND = 2  # long-term limit, however many members are offline
 _DIALLED_PER_SECOND = 8  # how often all members together dial one that is missing
@@ -58,7 +57,7 @@ class Contact:
     may_dial: Instant = 0  # the earliest time at which it may be dialled in a batch with others that are due
     dialing: bool = False
     last_error: str = ""
-    refusal: str = ""  # its last reason for refusing us; cleared when it accepts, or has a new address
+    refusal: str = ""  # why its last link was refused; cleared when one is established, or it has a new address
     source: str = ""
     carrier: PeerId | None = None  # the node that relayed its last link; None if it was direct
     version: str | None = None  # its zenmesh version when last connected
@@ -252,7 +251,7 @@ class Dialer:
         contact.failures, contact.refusal = 0, ""
 
     def refused(self, peer: PeerId, reason: str) -> None:
-        """Record a peer's refusal, and back off for longer."""
+        """Record why a peer has refused this node, or this node the peer, and back off for longer."""
         self._contact(peer).refusal = f"refused: {reason}"
 
     def closed(self, peer: PeerId, established: bool, cause: str, now: Instant) -> None:

@@ -265,7 +265,7 @@ class Links:
         link = self._links.get(peer)
         if link is None or link.hello is None:
             return False
-        return release_number(link.hello.software.removeprefix("zenmesh/")) < release_number(VERSION)
+        return release_number(link.hello.software.partition("zenmesh/")[2]) < release_number(VERSION)
 
     def of_swarm(self, swarm: SwarmId) -> Link | None:
         """Return the established link to a swarm's queen, if any."""

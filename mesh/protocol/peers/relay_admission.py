@@ -33,17 +33,12 @@ from consensus.tickets import check_join, open_grant, peek_grant
 from mesh.protocol.peers.relay_address import TOKEN, admits
 from mesh.protocol.peers.relay_credentials import AdmissionReply, AdmissionRequest, holder_statement
 from mesh.protocol.peers.relay_io import FULL, GONE, IN_USE, NO_MEMBER, REFUSED
+from mesh.protocol.releases import SOFTWARE, too_old
 from wire import keys
 from wire.errors import RemoteError
 from wire.ids import PeerId, SwarmId, sha256
-from zenmesh.codes import Code
-from zenmesh.common.old_sentences import recognise
 
-_COUNTED_AS: dict[str, str] = {
-    Code.RELAY_TOKEN_REFUSED: "tokens_refused",
-    Code.RELAY_FULL: "nodes_refused",
-    Code.RELAY_IN_USE: "nodes_refused",
-}
+_COUNTED_AS = {REFUSED: "tokens_refused", GONE: "non_members_refused", NO_MEMBER: "non_members_refused"}
 
 
 class Rank(IntEnum):
@@ -120,6 +115,8 @@ class Places:
         """
         if not admits(self._token, request.token, now_ms / 1000):
             return Verdict(AdmissionReply(self._refuse(peer, REFUSED)))
+        if reason := too_old(request.software, "this node", "the relay"):
+            return Verdict(AdmissionReply(self._refuse(peer, reason)))
         learnt = self._learn(request)
         wanted = self._wanted(request)
         shown = replace(request, genesis=None, epoch_ends=())
@@ -137,13 +134,12 @@ class Places:
         if held and refusal and wanted is not None:
             evicted.append(peer)  # otherwise its connection would stay open, along with its relayed links
         self._stats["evictions"] += len(evicted)
-        return Verdict(
-            AdmissionReply(refusal, wanted, request.federation in self.federations), tuple(evicted), learnt
-        )
+        reply = AdmissionReply(refusal, wanted, request.federation in self.federations, SOFTWARE)
+        return Verdict(reply, tuple(evicted), learnt)
 
     def _refuse(self, peer: PeerId, refusal: str, *, final: bool = True) -> str:
         self.release(peer)
-        self._stats[_COUNTED_AS.get(recognise("relay", refusal), "non_members_refused")] += final
+        self._stats[_COUNTED_AS.get(refusal, "nodes_refused")] += final
         return refusal
 
     # the membership

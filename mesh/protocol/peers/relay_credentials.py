@@ -16,6 +16,7 @@ from consensus.chain import Chain
 from consensus.fields import Bytes32, Natural
 from consensus.tickets import Ticket, seal_join
 from mesh.protocol.messages import BlockRecord
+from mesh.protocol.releases import SOFTWARE
 from wire.ids import PeerId
 from wire.types import KIB, MIB
 
@@ -35,6 +36,7 @@ class AdmissionRequest(Struct, frozen=True, array_like=True):
     certificate: bytes | None = None
     genesis: bytes | None = None
     epoch_ends: Annotated[tuple[BlockRecord, ...], Meta(max_length=256)] = ()
+    software: Annotated[str, Meta(max_length=64)] = ""  # as in HELLO
 
 
 class AdmissionReply(Struct, frozen=True, array_like=True):
@@ -43,6 +45,7 @@ class AdmissionReply(Struct, frozen=True, array_like=True):
     refusal: Annotated[str, Meta(max_length=255)] = ""
     wanted: Natural | None = None
     follows: bool = False  # the relay follows the node's federation
+    software: Annotated[str, Meta(max_length=64)] = ""  # as in HELLO
 
 
 def holder_statement(peer: PeerId) -> bytes:
@@ -93,7 +96,7 @@ class Credentials:
             ends = [BlockRecord(*record) for record in chain.epoch_ends(max(0, wanted - 1), _PAGE)]
         epoch = None if chain is None else chain.epoch
         shown = self.grant, self.holder, self.certificate
-        return AdmissionRequest(token, self.federation, epoch, *shown, genesis, tuple(ends))
+        return AdmissionRequest(token, self.federation, epoch, *shown, genesis, tuple(ends), SOFTWARE)
 
 
 class Prover:

@@ -6,17 +6,27 @@ import msgspec
 
 from mesh.protocol.peers.relay_address import RelayAddress
 from mesh.protocol.peers.relay_credentials import Credentials
+from mesh.protocol.peers.relaying import NOT_NEAR
+from mesh.protocol.releases import is_too_old_text
 from zenmesh import results
 from zenmesh.codes import Code
-from zenmesh.common.old_sentences import frozen, recognise
 
 # A relay's reply has no error code, only text, so these strings must never change.
-REFUSED = str(frozen("relay", Code.RELAY_TOKEN_REFUSED))
-FULL = str(frozen("relay", Code.RELAY_FULL))
-GONE = str(frozen("relay", Code.RELAY_MEMBER_GONE))
-NO_MEMBER = str(frozen("relay", Code.RELAY_MEMBERS_ONLY))
-IN_USE = str(frozen("relay", Code.RELAY_IN_USE))
-OTHER_PEER = str(frozen("relay", Code.OTHER_PEER))
+REFUSED = "it does not accept the token"
+FULL = "it serves as many nodes as it may"
+GONE = "this node's swarm is no longer a member"
+NO_MEMBER = "it admits only the members of its federation, and nodes with a valid ticket"
+IN_USE = "another node is connected with the same ticket or for the same swarm"
+OTHER_PEER = "another peer answers there"
+_CODES = {
+    REFUSED: Code.RELAY_TOKEN_REFUSED,
+    FULL: Code.RELAY_FULL,
+    GONE: Code.RELAY_MEMBER_GONE,
+    NO_MEMBER: Code.RELAY_MEMBERS_ONLY,
+    IN_USE: Code.RELAY_IN_USE,
+    NOT_NEAR: Code.RELAY_NOT_LINKED,
+    OTHER_PEER: Code.OTHER_PEER,
+}
 
 
 class UseRelays(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,7 +57,9 @@ class RelayState(msgspec.Struct, frozen=True):
         After a refusal the node retries only rarely, because a relay limits the number of failed attempts from each
         address.
         """
-        return recognise("relay", self.error)
+        if is_too_old_text(self.error):
+            return Code.PEER_TOO_OLD.value
+        return _CODES[self.error].value if self.error in _CODES else ""
 
     def row(self) -> results.RelayStatus:
         """Return this relay's row for `status`, without the token."""

@@ -17,13 +17,11 @@ from collections import Counter
 from collections.abc import Callable
 
 from wire.ids import PeerId
-from zenmesh.codes import Code
-from zenmesh.common.old_sentences import frozen
 
 MOST_ASKED = 3  # maximum number of members asked to relay in one dial
 MAX_PIPES = 256  # maximum connections that one member relays
 PIPES_OF_ONE = 32  # maximum relayed connections from one member, and to one member
-NOT_NEAR = str(frozen("relay", Code.RELAY_NOT_LINKED))  # the answer has no code
+NOT_NEAR = "it relays only between members that have a direct link to it"  # peers compare this text
 _BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
 
 

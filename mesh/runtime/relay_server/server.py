@@ -24,21 +24,19 @@ from libp2p.peer.id import ID
 from consensus.light_client import LightClient
 from mesh.protocol.peers.relay_admission import Places
 from mesh.protocol.peers.relay_credentials import MAX_REQUEST, AdmissionReply, AdmissionRequest
-from mesh.protocol.peers.relay_io import REFUSED
+from mesh.protocol.releases import too_old_text
 from mesh.runtime.dial_back import DialBack
 from mesh.runtime.hardening.yamux import prioritize_stream
 from mesh.runtime.host import make_host, running
 from mesh.runtime.interfaces import announced_addresses, interface_addresses, routed
 from mesh.runtime.relay import Relay
-from mesh.runtime.relay_client import ADMISSION, MEMBER_ADMISSION, read_message, write_message
+from mesh.runtime.relay_client import ADMISSION, OLD_ADMISSION, OLD_ADMISSION_RELEASE, read_message, write_message
 from mesh.runtime.relay_server.listener import MAX_WAITING, NON_MEMBER_BYTES, RelayListener
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import read_prefixed_text, write_prefixed_text
+from mesh.runtime.words import MAX_WORD, write_prefixed_text
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.types import GIB, MIB
-from zenmesh.codes import Code
-from zenmesh.common.old_sentences import recognise
 
 SILENCE_S = 30.0  # a node that is silent this long is disconnected; it repeats its token every 5 s
 LINGER_S = 1.0  # time for the node to read a refusal
@@ -113,8 +111,8 @@ class RelayServer:
             host, admitted, nursery, stats, lambda peer: False, config.max_links, (second, self._day)
         )
         DialBack(host, admitted, stats)
-        for protocol in (ADMISSION, MEMBER_ADMISSION):
-            host.set_stream_handler(protocol, self._serve)
+        host.set_stream_handler(ADMISSION, self._serve)
+        host.set_stream_handler(OLD_ADMISSION, self._refuse_old_node)
 
     def addresses(self) -> tuple[str, ...]:
         """Return the relay's addresses, as multiaddrs without /p2p/."""
@@ -142,18 +140,26 @@ class RelayServer:
                 reply = await self._judge(peer, stream, await _request(stream, NON_MEMBER_BYTES))
                 while not reply.refusal or reply.wanted is not None:
                     with trio.fail_after(SILENCE_S):
-                        await _answer(stream, reply)
+                        await write_message(stream, reply)
                     await trio.sleep(SHOW_PAUSE_S)
                     limit = NON_MEMBER_BYTES if reply.wanted is None else MAX_REQUEST
                     reply = await self._judge(peer, stream, await _request(stream, limit))
                 with trio.move_on_after(LINGER_S):
-                    await _answer(stream, reply)
+                    await write_message(stream, reply)
                     await stream.read(1)
         finally:
             if self._streams.get(peer) is stream:
                 del self._streams[peer]
                 self._places.release(peer)
             await self._hang_up(peer, lambda muxed: muxed is stream.muxed_conn)
+
+    async def _refuse_old_node(self, stream: Any) -> None:
+        self.stats["nodes_refused"] += 1
+        with trio.move_on_after(LINGER_S), contextlib.suppress(Exception):
+            await write_prefixed_text(stream, too_old_text(OLD_ADMISSION_RELEASE, "this node", "the relay"))
+            while await stream.read(MAX_WORD):  # until the node has read the refusal, and closes the stream
+                pass
+        await self._hang_up(PeerId(str(stream.muxed_conn.peer_id)), lambda muxed: muxed is stream.muxed_conn)
 
     async def _judge(self, peer: PeerId, stream: Any, request: AdmissionRequest) -> AdmissionReply:
         """Accept or refuse a node's admission request, update the relay's state accordingly, and return the reply."""
@@ -204,20 +210,4 @@ class RelayServer:
 
 async def _request(stream: Any, limit: int) -> AdmissionRequest:
     with trio.fail_after(SILENCE_S):
-        if stream.get_protocol() == ADMISSION:
-            return AdmissionRequest(await read_prefixed_text(stream))
         return await read_message(stream, AdmissionRequest, limit)
-
-
-async def _answer(stream: Any, reply: AdmissionReply) -> None:
-    """Send the reply to a node's admission request.
-
-    A node that uses the older admission protocol recognises only certain refusal messages, and retries immediately if
-    it receives an unknown one. Such a node is therefore sent a message that it recognises instead of the actual
-    reason.
-    """
-    if stream.get_protocol() == ADMISSION:
-        is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL
-        await write_prefixed_text(stream, REFUSED if reply.refusal and not is_full else reply.refusal)
-    else:
-        await write_message(stream, reply)

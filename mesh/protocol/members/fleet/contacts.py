@@ -40,6 +40,7 @@ class Known:
     failures: int = 0
     error: str = ""
     has_other_secret: bool = False
+    too_old: str = ""  # why this node refused the peer's last link
 
     @property
     def linked(self) -> bool:
@@ -66,7 +67,7 @@ class Contacts:
         if (known := self._entry(peer)) is None:
             return False
         known.host = "/".join(address.split("/")[:3])
-        known.inbound, known.dialing, known.heard_at = inbound, False, now
+        known.inbound, known.dialing, known.heard_at, known.too_old = inbound, False, now, ""
         if not inbound:
             known.places.prove(address)
         return True
@@ -75,12 +76,14 @@ class Contacts:
         """Record that a link has closed or a dial has failed."""
         if (known := self.known.get(peer)) is None:
             return
-        known.has_other_secret &= known.linked
+        if not known.linked:
+            known.has_other_secret, known.too_old = False, ""
         known.host = known.said = None
         known.dialing, known.error = False, cause
         known.next_dial = now + min(FIRST_PAUSE << known.failures, LONGEST_PAUSE)
         known.failures = min(known.failures + 1, MAX_FAILURES)
-        if not known.places.addresses or (known.failures == MAX_FAILURES and not known.has_other_secret):
+        is_running = known.has_other_secret or known.too_old
+        if not known.places.addresses or (known.failures == MAX_FAILURES and not is_running):
             del self.known[peer]
 
     def hear(self, peer: PeerId, said: FleetRequest | FleetAnswer, now: Instant) -> None:

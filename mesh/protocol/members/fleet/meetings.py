@@ -188,7 +188,7 @@ class FleetMeetings(Service):
         )
 
     def _imported_by(self, federation: bytes) -> ImportedLog | None:
-        """Return what another federation has imported. Its older or newest members may not know."""
+        """Return what another federation has imported. Its newest members may not know."""
         answers = (met.said for met in self._met.values() if met.said.federation == federation)
         return next((said.imported for said in answers if said.imported is not None), None)
 

@@ -47,8 +47,9 @@ from mesh.protocol.members.fleet.notices import Follow, HostsTried, SecretChange
 from mesh.protocol.members.fleet.waiting import MOST_NAMED, Wait, wait_of
 from mesh.protocol.members.intent import P2P, JoinIntent
 from mesh.protocol.members.joiner import Joiner
-from mesh.protocol.messages import Refusal
+from mesh.protocol.messages import Hello, Refusal
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.releases import too_old
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.errors import DecodeError, RemoteError, UsageError
@@ -216,6 +217,8 @@ class FleetNewcomer:
 
     def _receive(self, event: MessageReceived, now: Instant, out: Outbox) -> None:
         peer, attempt = event.peer, self._attempt
+        if self._contacts.known[peer].too_old:
+            return  # the link is being closed
         if event.channel is not Channel.PRIORITY:
             if attempt is not None and attempt.joiner is not None and attempt.voter == peer:
                 self._relay(attempt.joiner.handle(event, now), out)
@@ -224,10 +227,19 @@ class FleetNewcomer:
         if code == MessageType.REFUSAL and cbor.decode_as(payload, Refusal).code == OTHER_SECRET.code:
             self._contacts.known[peer].has_other_secret = True
             out.disconnect(peer, OTHER_SECRET.reason)
+        elif code == MessageType.HELLO:  # a member sends it once it has admitted this node
+            self._check_release(peer, cbor.decode_as(payload, Hello), out)
         elif code == MessageType.FLEET_REQUEST:
             self._hear(peer, cbor.decode_as(payload, FleetRequest, REGISTRY[MessageType(code)].limit), now, out)
         elif code == MessageType.FLEET_ANSWER:
             self._hear(peer, cbor.decode_as(payload, FleetAnswer, REGISTRY[MessageType(code)].limit), now, out)
+
+    def _check_release(self, peer: PeerId, hello: Hello, out: Outbox) -> None:
+        """Disconnect from a member that is too old. It is redialled, so the join continues once it is upgraded."""
+        if reason := too_old(hello.software, hello.name if is_name(hello.name) else "the member"):
+            known = self._contacts.known[peer]
+            known.too_old, known.said, self._setback = reason, None, ""
+            out.disconnect(peer, reason)
 
     def _hear(self, peer: PeerId, said: FleetRequest | FleetAnswer, now: Instant, out: Outbox) -> None:
         known = self._contacts.known[peer]

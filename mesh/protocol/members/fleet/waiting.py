@@ -36,6 +36,8 @@ def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, 
     for one in contacts.known.values():
         if one.places.addresses and one.has_other_secret:
             causes[one.places.addresses[0]] = OTHER_SECRET.reason
+        elif one.places.addresses and one.too_old:
+            causes[one.places.addresses[0]] = one.too_old
         elif one.is_seed and one.said is None and one.error:
             causes[one.places.addresses[0]] = one.error
     named = list(causes)[:MOST_NAMED]
