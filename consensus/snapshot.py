@@ -205,10 +205,9 @@ def _member_row(member: Member) -> Sequence[object]:
 
 
 def _without_unset(row: Sequence[object]) -> Sequence[object]:
-    """Drop the last field of a snapshot row if it is unset, to keep the encoding compatible with older nodes.
+    """Drop the last field of a snapshot row if it is unset, to keep the encoding of earlier rules versions.
 
-    Later rules versions appended two optional fields to member rows and one to policy rows. Older nodes do not know
-    these fields.
+    Later rules versions appended two optional fields to member rows and one to policy rows.
     """
     return row if row[-1] else row[:-1]
 

@@ -24,7 +24,7 @@ class Channel(StrEnum):
     PRIORITY = "/zenmesh/priority/1"
     SYNC = "/zenmesh/sync/1"
     JOIN = "/zenmesh/join/1"
-    BULK = "/zenmesh/bulk/1"  # used only with peers that ask for it, since earlier versions do not know it
+    BULK = "/zenmesh/bulk/1"  # used only with peers that ask for it
     GOSSIP = "gossip"
 
 

@@ -12,7 +12,6 @@ from bootstrap.identity.certificates import JOINING, Claims, certificate_of, cer
 from bootstrap.identity.identity import Outsider
 from consensus.certificates import peek_cert, year_from
 from consensus.genesis import Params, make_genesis
-from consensus.governance.state import AUTOPILOT, NON_VOTERS
 from consensus.membership import Member
 from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.fleet.newcomer import Signer
@@ -56,7 +55,6 @@ def signer_of(home: Home, config: Config, applicant: Applicant, wall_ms: Callabl
         term = max(queen_terms(home.keys))
         certificate = certificate_of(home, None, root, term, Claims.of(config), year_from(now_ms))
         params = Params(admission="ticket", profile=config.profile.value)
-        rules = AUTOPILOT if config.autopilot else NON_VOTERS  # older nodes cannot join under newer rules
-        return make_genesis(config.federation or DEFAULT_NAME, params, certificate, now_ms, root, rules)
+        return make_genesis(config.federation or DEFAULT_NAME, params, certificate, now_ms, root)
 
     return Signer(named=named, found=found)

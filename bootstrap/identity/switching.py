@@ -56,8 +56,7 @@ from wire.ids import FederationId, SwarmId, swarm_id_of
 from wire.keys import SigningKey
 from zenmesh.results import MemoryUsage, SharedSalvage
 
-# Fields of the pending join. Older nodes only recognize `leaves`, so they never partially apply other kinds of
-# switch.
+# Fields of the pending join.
 _LEAVES = "leaves"  # the federation to leave, provided that this swarm is still its only member
 _ABANDONS = "abandons"  # the federation to leave unconditionally; the swarm keeps its own entries
 _GENESIS, _CERTIFICATE = "genesis", "certificate"
@@ -76,8 +75,7 @@ class MembershipStatus:
     is_member: bool
     has_backups: bool
     term: int
-    rules: int  # the federation's current rules version
-    memory_usage: MemoryUsage | None = None  # None if the node is too old to report it
+    memory_usage: MemoryUsage | None = None  # None if the node is still joining
     abandons: bool = False  # the owner wants to leave even if there are other members
     salvage: SharedSalvage | None = None  # None unless a running node has copied the other voters' shared tasks
 
@@ -114,7 +112,6 @@ def read_membership_status(home: Home, genesis: Genesis, *, abandon: bool = Fals
         is_member=known is None or chain.member(me.swarm) is not None,
         has_backups=bool(known and known.backups),
         term=max(me.term, known.term if known else 0),
-        rules=chain.standing.protocol_version,
         memory_usage=memory_usage(_load_replica(chain, found)) if abandon else None,
     )
 

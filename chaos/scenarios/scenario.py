@@ -27,10 +27,10 @@ COST = 50  # per hour, for a costly agent
 HOST_LISTS = ("late", "backups", "agents", "costly", "coders", "private", "owners", "projects", "closed", "hosted")
 SPARES = "bc"  # the suffixes of backup hosts' names
 LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
-# These fields are saved only if they are set, because older versions reject them.
-_NEWER = (
+# These fields are saved only if they are set, to keep the files short.
+_RARE = (
     *("projects", "agents_each", "writes_per_minute", "tasks_per_minute", "gossip_writes", *LIVE_ONLY),
-    *("autopilot", "rollout", "liar", "shared_per_minute", "keeps_shared_log", "hosted"),
+    *("autopilot", "rollout", "liar", "shared_per_minute", "keeps_shared_log", "hosted", "upgrades_rules"),
 )
 _LISTED = 16  # an error message lists up to this many hosts
 _ACTIONS = {kind.__struct_config__.tag: kind for kind in get_args(AnyAction)}
@@ -106,6 +106,8 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     shared_per_minute: Count = 0  # with `expect`: a steady load of shared tasks, each repeated on random hosts
     keeps_shared_log: bool = False  # the voters keep as many old entries as real ones do, instead of 1 KiB
     hosted: tuple[str, ...] = ()  # swarms that host a refund agent; the other `agents` lend it as an ordinary one
+    # In the simulator, whose federations start with older rules: the voters propose the current ones by themselves.
+    upgrades_rules: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:
@@ -239,7 +241,7 @@ def given(scenario: Scenario) -> list[str]:
 
 def dump(scenario: Scenario) -> bytes:
     """Encode a scenario as indented JSON, for people to read and edit."""
-    unset = set(_NEWER).difference(given(scenario))
+    unset = set(_RARE).difference(given(scenario))
     fields = {name: value for name, value in msgspec.structs.asdict(scenario).items() if name not in unset}
     fields["actions"] = [_flattened(msgspec.to_builtins(action)) for action in scenario.actions]
     return msgspec.json.format(msgspec.json.encode(fields), indent=2) + b"\n"

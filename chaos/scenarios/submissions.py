@@ -83,7 +83,7 @@ def request_of(type_: str, arguments: Mapping[str, Any], node: Transport | None)
         Client(_Interceptor(node), reconnect_s=0, on_warning=lambda warning: None).submit(type_, **arguments)
     except _Intercepted as intercepted:
         fields = dict(json.loads(intercepted.args[0]))
-        fields.pop("submission_id", None)  # only the client's own retries need it, and older nodes reject it
+        fields.pop("submission_id", None)  # only the client's own retries need it
         return fields
     raise AssertionError("the client must send task/submit")
 

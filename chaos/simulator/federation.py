@@ -32,6 +32,7 @@ from wire.rng import Rng
 
 PROJECT = "chaos"
 TERM = 1
+_RULES = 2  # so that a scenario can adopt later versions; stored scenarios depend on the resulting federation ID
 _FOUNDED_MS = WALL_START_MS - 3_600_000
 
 
@@ -109,7 +110,7 @@ def found(
     ends = {name: WALL_START_MS + seconds * 1_000 for name, seconds in expire_s}
     creator = new_home(names[0], None, rng, spares.get(names[0], ()), ends.get(names[0]))
     params = Params(admission="open", profile=profile.value)
-    genesis = make_genesis("chaos", params, creator.certificate, _FOUNDED_MS, creator.root)
+    genesis = make_genesis("chaos", params, creator.certificate, _FOUNDED_MS, creator.root, _RULES)
     chain = Chain.from_genesis(genesis, verify)
     others = (new_home(name, chain.federation_id, rng, spares.get(name, ()), ends.get(name)) for name in names[1:])
     homes = (creator, *others)

@@ -177,6 +177,7 @@ class FleetProcess(Process):
             expect=expect,
             agents=(*plain, *refund_pools(world.scenario, self.host.name)),
             voting=VotingPolicy(routine=True),
+            proposes_rules=world.scenario.upgrades_rules,
             autopilot=world.scenario.autopilot,
             replace_voter_after=REPLACE_AFTER,
             expire_worker_after=EXPIRE_AFTER,

@@ -135,6 +135,7 @@ def _config(world: Environment, host: Host) -> NodeConfig:
         profile=PROFILES[scenario.profile],
         agents=(*_pools(scenario, host.name), *refund_pools(scenario, host.swarm_name)),
         govern=scenario.govern,
+        proposes_rules=scenario.upgrades_rules,
         gossip_writes=scenario.gossip_writes,
         replica=ReplicaConfig(all_to_all=scenario.votes_to_all),
         checkpoint_every=scenario.checkpoint_every,

@@ -31,8 +31,6 @@ NON_VOTERS = 6  # from this rules version on, a ticket can be without a vote, an
 CUSTOM_ACTIONS = 7  # from this rules version on, a proposal can have the subject CUSTOM
 AUTOPILOT = 8  # from this rules version on, a fleet can replace voters and expire workers
 RULES = AUTOPILOT  # the newest federation rules version that this code supports
-# the first release that supports each version
-RULES_SINCE = {1: "0.1", 2: "0.2", 3: "0.2", 4: "0.2", 5: "0.3", 6: "0.6", 7: "0.7", 8: "0.8"}
 _VOID = "void"
 MAX_OPEN = 1024
 MAX_OPEN_OF_ONE = 16
@@ -244,8 +242,7 @@ def unknown_rules(decided: int, known: int) -> str:
     if decided <= known:
         return ""
     what = f"the federation uses rules version {decided}, but this zenmesh only supports up to version {known}"
-    needed = f"zenmesh {RULES_SINCE[decided]} or newer" if decided in RULES_SINCE else "a newer version of zenmesh"
-    return f"{what}: install {needed} and restart the node; no data has been lost"
+    return f"{what}: install a newer version of zenmesh and restart the node; no data has been lost"
 
 
 def check_version(what: str, since: int, version: int) -> None:

@@ -49,10 +49,7 @@ _SCRAPERS = 64  # the maximum connections per metrics port
 _TASK_CONNECTIONS = 32  # the maximum connections per task socket
 _LOGGER = logging.getLogger("zenmesh.api")
 _OUT_OF_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
-_FEATURES = (
-    *FEATURE_NAMES.split(),
-    "made-from",
-)  # the last one only concerns clients, so it is not announced to peers
+_FEATURES = (*FEATURE_NAMES.split(), "made-from")  # read only by clients of 0.11
 
 
 class TaskStatus(Protocol):

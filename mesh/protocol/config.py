@@ -107,7 +107,8 @@ PROFILES: dict[ProfileName, Profile] = {
 }
 
 
-ROUTINE = ("allocate_agents", "preempt_lease", "set_priority")  # changes of membership or weight are never routine
+# Changes of membership or weight are never routine.
+ROUTINE = ("allocate_agents", "preempt_lease", "set_priority", "set_protocol_version")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +117,7 @@ class VotingPolicy:
 
     `rules` maps actions to votes, and `default` applies to all other actions. A vote of None leaves the decision to
     the operator. If `routine` is true, proposals about agents and priorities are approved if they comply with the
-    federation's policies.
+    federation's policies, and so is the adoption of rules that every supported release knows.
     """
 
     rules: Mapping[str, Choice | None] = field(default_factory=dict)
@@ -193,6 +194,7 @@ class MeshConfig:
     long_absence_days: int = 7  # after this many days, `status` suggests expelling the member
     submit_retry: int = seconds(1)  # interval for rebroadcasting a transaction that has not been ordered
     rules: int = RULES  # the newest federation rules version that this node supports
+    proposes_rules: bool = True  # whether this voter proposes newer rules by itself (`RulesUpgrade`)
     govern: bool = True  # whether this node supports the governance transfer from the creator to the queens
     govern_patience: int = seconds(60)  # how long the creator waits for all members to support the transfer
     checkpoint_every: int = 100  # in blocks; state sync goes to one of the last two checkpoints

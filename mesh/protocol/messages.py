@@ -227,8 +227,6 @@ class ChunkRequest(Struct, frozen=True, array_like=True):
     names: Annotated[tuple[Bytes32, ...], Meta(min_length=1, max_length=MAX_CHUNKS)]
     takes_delta: bool = False  # a DELTA may answer for the root
 
-    EARLIER_FIELDS = 2
-
 
 class Chunk(Struct, frozen=True, array_like=True):
     """A chunk of a directory, identified by its SHA-256.
@@ -322,8 +320,6 @@ class Report(Struct, frozen=True, array_like=True):
     availability: ReportedAvailability | None = None
     metrics: ReportedMetrics | None = None
     agents: ReportedAgents | None = None
-
-    EARLIER_FIELDS = 4
 
 
 MESSAGE_STRUCTS: tuple[type[msgspec.Struct], ...] = (

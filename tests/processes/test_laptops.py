@@ -31,7 +31,6 @@ def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Pa
     with Federation(tmp_path) as federation:
         (server,) = federation.govern("server")
         conforms(server.cli("federation", "upgrade").json, "federation-upgrade")
-        server.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 8, "the new rules")
         assert server.cli("federation", "upgrade").json == {"protocol_version": 8}, "a late voter has not failed"
         ann = federation.home("ann").init().lend(type="echo", command=["cat"])
         ann.join(server.cli("invite", "--no-vote").json["ticket"])
@@ -146,7 +145,7 @@ def test_the_only_voter_gets_the_newer_blocks_from_a_laptop_after_a_lost_disk(tm
             federation.home("ann").init(),
             str(tmp_path / "old.tar"),
         )
-        server.create_federation(options=("--rules", "6"))
+        server.create_federation()
         server.run().wait_until(all_vote, "its vote")
         server.stop()
         server.cli("home", "export", archive, "--with-root-key")

@@ -18,7 +18,7 @@ def test_a_swarm_sees_and_writes_until_a_policy_forbids_it(tmp_path: Path) -> No
         alice, bob = (
             federation.home(name).init().configure(voting={"default": "approve"}) for name in ("alice", "bob")
         )
-        alice.lend(type="count", command=["wc", "-w"], count=2).create_federation(options=["--rules", "5"])
+        alice.lend(type="count", command=["wc", "-w"], count=2).create_federation()
         alice.run().wait_ready()
         bob.join(alice.invite())
         bob.run().wait_until(lambda status: status.get("consensus") and status["consensus"]["voting"], "its vote")

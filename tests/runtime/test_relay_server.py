@@ -25,15 +25,17 @@ from mesh.protocol.peers.relay_io import FULL, GONE, NO_MEMBER, OTHER_PEER, REFU
 from mesh.protocol.peers.relaying import NOT_NEAR, relayed_address
 from mesh.runtime import dial_back, relay_client
 from mesh.runtime.relay import RELAY
-from mesh.runtime.relay_client import ADMISSION, MEMBER_ADMISSION, RelayClient
+from mesh.runtime.relay_client import ADMISSION, OLD_ADMISSION, RelayClient
 from mesh.runtime.relay_server import listener
 from mesh.runtime.relay_server.server import RelayConfig, RelayServer, open_relay
 from mesh.runtime.words import read_prefixed_text, write_prefixed_text
 from tests.support.bare_libp2p import within
 from tests.support.chain_builder import ChainBuilder
 from tests.support.endpoint import LOOPBACK, Endpoint, open_station, peers
+from tests.support.outcomes import mentions
 from wire.frame import pack_message
 from wire.types import KIB, Channel, MessageType
+from zenmesh.common.version import VERSION
 
 PATIENCE_S = 60
 TOKEN = "t" * 32
@@ -126,16 +128,41 @@ async def test_member_without_a_slot_evicts_a_former_member_by_proving_its_depar
         assert (relay.gauges()["nodes"], saved[-1].epoch) == (1, builder.chain.epoch)
 
 
-async def test_an_old_node_and_an_old_relay_need_only_the_token() -> None:
+async def test_a_node_and_a_relay_of_the_first_admission_protocol_are_refused_with_both_versions() -> None:
     async with running() as (relay, address), open_station(200) as new, open_station(201) as old:
         await old.link(f"{address.address}/p2p/{address.peer}")
-        stream = await old.host.new_stream(ID.from_base58(address.peer), [ADMISSION])
+        stream = await old.host.new_stream(ID.from_base58(address.peer), [OLD_ADMISSION])
         await write_prefixed_text(stream, TOKEN)
-        assert await read_prefixed_text(stream) == ""
-        del relay._host.get_mux().handlers[MEMBER_ADMISSION]
-        credentials = Credentials.of_member(new.peer, ChainBuilder().chain, b"")
-        new.network.relays.use(UseRelays(relays=(address,), credentials=credentials))
-        await until(lambda: state_of(new, address) == RelayState(address, True, checks_members=False))
+        refusal = await read_prefixed_text(stream)
+        assert mentions(refusal, "this node runs zenmesh 0.4", f"the relay runs {VERSION}", "upgrade this node")
+        await old.until(PeerDown, peer=address.peer)
+        del relay._host.get_mux().handlers[ADMISSION]
+        state = await use(new, address)
+        assert mentions(state.error, "the relay runs zenmesh 0.4", f"this node runs {VERSION}", "upgrade the relay")
+        assert (state.code, relay.stats["admissions"]) == ("peer_too_old", 0)
+
+
+@pytest.mark.parametrize(("module", "old"), [("relay_credentials", "this node"), ("relay_admission", "the relay")])
+async def test_a_node_or_relay_that_reports_an_old_release_is_refused(monkeypatch, module, old) -> None:
+    monkeypatch.setattr(f"mesh.protocol.peers.{module}.SOFTWARE", "zenmesh/0.10.0")
+    async with running() as (_, address), open_station(200) as node:
+        state = await use(node, address)
+        assert mentions(state.error, f"{old} runs zenmesh 0.10.0", VERSION, f"upgrade {old}")
+        assert (state.connected, state.code) == (False, "peer_too_old")
+
+
+def test_the_texts_of_refusals_are_those_that_the_previous_release_recognizes() -> None:
+    address = RelayAddress(LOOPBACK[0], *peers(9), TOKEN)
+    codes = {
+        "it does not accept the token": "relay_token_refused",
+        "it serves as many nodes as it may": "relay_full",
+        "this node's swarm is no longer a member": "relay_member_gone",
+        "it admits only the members of its federation, and nodes with a valid ticket": "relay_members_only",
+        "another node is connected with the same ticket or for the same swarm": "relay_in_use",
+        "it relays only between members that have a direct link to it": "relay_not_linked",
+        "another peer answers there": "other_peer",
+    }
+    assert {text: RelayState(address, error=text).code for text in codes} == codes
 
 
 async def test_fake_relay_never_sees_the_token() -> None:

@@ -29,7 +29,9 @@ from mesh.protocol.members.fleet.notices import Follow, SecretChanged
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.own_entries import OwnEntries
+from tests.support.claimed_releases import claim_releases
 from tests.support.needs import SOAK
+from tests.support.outcomes import mentions
 from wire.frame import code_of
 from wire.types import MessageType
 
@@ -95,6 +97,19 @@ class Fleet(FleetWorld):
 @pytest.mark.parametrize("seed", range(1000, 1200 if SOAK else 1002))
 def test_fleet_founds_one_federation_despite_crashes_partitions_and_wiped_disks(seed: int) -> None:
     assert run(named("founding", seed=seed)).violation is None
+
+
+def test_a_newcomer_refuses_an_old_voter_and_joins_once_it_is_upgraded(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet, claimed = Fleet(2, expect=1, founders=1), claim_releases(monkeypatch)
+    fleet.settle("s1")
+    claimed["s1"] = "zenmesh/0.10.0"
+    fleet.up("s2")
+    fleet.wait(60)
+    shown = fleet.status("s2")
+    assert shown["role"] == "applicant"
+    assert mentions(shown["lifecycle_reason"], "s1 runs zenmesh 0.10.0", "0.11 or newer", "upgrade s1")
+    claimed.clear()
+    fleet.until(lambda: fleet.have_joined("s2"))
 
 
 def test_machines_with_the_same_command_found_one_federation_with_limited_voters() -> None:

@@ -16,10 +16,10 @@ from chaos.simulator.world import SECOND, World
 from mesh.protocol.commands import FailureKind, Propose, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import QuorumState, common_reach
-from mesh.protocol.discovery import handshake
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.failover.detector import Detector, Health
+from mesh.protocol.failover.watchlist import Watchlist
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.node.dispatch import Dispatch
 from mesh.protocol.outbox import pack
@@ -75,16 +75,6 @@ def test_idle_node_receives_no_more_messages_with_20_members_than_with_5() -> No
         rates.append((received(hosts) - before) / swarms)
         assert {common_reach(context(host), now(world, host)).weight for host in hosts} == {swarms}
     assert rates[1] < 1.1 * rates[0]
-
-
-def test_links_without_the_feature_never_rest(monkeypatch: pytest.MonkeyPatch) -> None:
-    world, (old, *others) = at_rest()
-    monkeypatch.setattr(handshake, "FEATURES", ())
-    world.stop(old)
-    world.run(world.now + SECOND)
-    world.start(old)
-    assert within(world, 5, lambda: all(context(host).links.is_established(old.peer) for host in others))
-    assert not within(world, 5, lambda: any(context(host).links.get(old.peer).resting for host in others))
 
 
 def test_power_loss_is_detected_as_quickly_as_in_a_small_federation() -> None:
@@ -283,7 +273,7 @@ def test_a_queen_with_a_backup_writes_though_answers_take_almost_two_seconds() -
 
 
 def test_links_that_never_rest_stay_in_reach_while_the_timeout_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handshake, "FEATURES", ())
+    monkeypatch.setattr(Watchlist, "_needed", lambda self, link, now: True)
     world, hosts = at_rest(11)
     names = tuple(host.name for host in hosts)
     perform(world, Clog(at_ms=0, sources=names, targets=names, for_ms=4_000))

@@ -23,7 +23,8 @@ from consensus.blocks import (
 )
 from consensus.certificates import YEAR_MS, MemberCert, make_member_cert, parse_member_cert
 from consensus.chain import Chain
-from consensus.genesis import VERSION, Params, make_genesis
+from consensus.genesis import Params, make_genesis
+from consensus.governance.state import BOUND_INVITATIONS
 from consensus.tickets import Anchor, Ticket, make_ticket, parse_ticket, seal_join
 from wire import cbor
 from wire.ids import PeerId, SwarmId, peer_id_of, sha256, swarm_id_of
@@ -70,7 +71,7 @@ def certificate(federation: bytes | None, name: str, /, term: int = 1, **changes
     return make_member_cert(federation=federation, **{**says, **changes})
 
 
-def founding(params: Params | None = None, name: str = "meadow", version: int = VERSION) -> bytes:
+def founding(params: Params | None = None, name: str = "meadow", version: int = BOUND_INVITATIONS) -> bytes:
     """Return a genesis signed by alpha."""
     return make_genesis(name, params or Params(), certificate(None, CREATOR), CREATED_MS, root(CREATOR), version)
 
@@ -78,7 +79,7 @@ def founding(params: Params | None = None, name: str = "meadow", version: int = 
 class ChainBuilder:
     """Builds a chain block by block. The creator's queen signs every block."""
 
-    def __init__(self, params: Params | None = None, version: int = VERSION) -> None:
+    def __init__(self, params: Params | None = None, version: int = BOUND_INVITATIONS) -> None:
         self.chain = Chain.from_genesis(founding(params, version=version))
         self.federation = self.chain.federation_id
         self.now_ms = CREATED_MS

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from consensus.blocks import SuspendTx, encode_tx
+from consensus.genesis import VERSION
 from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
 from lending.protocol.config import NodeConfig
@@ -46,11 +47,12 @@ def sim_of(
     *,
     seed: int = 1,
     lives_ms: Mapping[str, int] | None = None,
+    version: int = VERSION,
     **rules: Choice | None,
 ) -> SimFederation:
-    """Form a governed federation of this size, whose queens vote by the same policy."""
-    config = NodeConfig(voting=VotingPolicy(rules=rules, default=default))
-    sim = SimFederation(*NAMES[:size], seed=seed, config=config, lives_ms=lives_ms)
+    """Form a governed federation of this size, whose queens vote by the same policy, and do not propose new rules."""
+    config = NodeConfig(voting=VotingPolicy(rules=rules, default=default), proposes_rules=False)
+    sim = SimFederation(*NAMES[:size], seed=seed, config=config, lives_ms=lives_ms, version=version)
     sim.form()
     sim.world.run_until(lambda: all(voting(node) for node in sim.nodes()))
     return sim

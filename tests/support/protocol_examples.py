@@ -53,7 +53,7 @@ def _certificate() -> bytes:
 
 @cache
 def _chain() -> Chain:
-    return Chain.from_genesis(make_genesis("acme", Params(), _certificate(), CREATED_MS, ROOT))
+    return Chain.from_genesis(make_genesis("acme", Params(), _certificate(), CREATED_MS, ROOT, version=2))
 
 
 @cache

@@ -18,7 +18,7 @@ from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.safety import SafetyRules
 from consensus.blocks import BallotTx, GovernTx, ProposalTx, encode_tx, support
 from consensus.chain import Chain
-from consensus.genesis import VERSION, Params
+from consensus.genesis import Params
 from consensus.governance.actions import ACTIONS, check_details, encode_details
 from consensus.governance.proposals import BallotBody, Choice, ProposalBody, seal_ballot, seal_proposal
 from tests.support.chain_builder import CREATOR, ChainBuilder, queen, swarm
@@ -33,7 +33,7 @@ from wire.types import MessageType
 NAMES = [CREATOR, "beta", "gamma", "delta", "epsilon", "zeta", "eta", "theta", "iota", "kappa"]
 
 
-def governed_builder(names: list[str], params: Params | None = None, version: int = VERSION) -> ChainBuilder:
+def governed_builder(names: list[str], params: Params | None = None, version: int = 2) -> ChainBuilder:
     """A chain on which these members have their weight, and the queens govern."""
     builder = ChainBuilder(params or Params(admission="open"), version)
     for name in names[1:]:

@@ -24,7 +24,7 @@ from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.messages.task_messages import LeaseRefusal
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
-from mesh.protocol.core.sendable import for_earlier_versions, sendable
+from mesh.protocol.core.sendable import sendable
 from wire import cbor
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, Serious
@@ -75,13 +75,6 @@ OLD = [
     ("warning", "the pool coder names bbo, but no member has that name", "pool_names_nobody"),
     ("log", "new files that git ignores (dist, a.log and 3 more): left out", "ignored_files"),
     ("log", "new files of the check (out.txt): left out", "left_out"),
-    ("relay", "it does not accept the token", "relay_token_refused"),
-    ("relay", "it serves as many nodes as it may", "relay_full"),
-    ("relay", "this node's swarm is no longer a member", "relay_member_gone"),
-    ("relay", "it admits only the members of its federation, and nodes with a valid ticket", "relay_members_only"),
-    ("relay", "another node is connected with the same ticket or for the same swarm", "relay_in_use"),
-    ("relay", "it relays only between members that have a direct link to it", "relay_not_linked"),
-    ("relay", "another peer answers there", "other_peer"),
 ]
 
 
@@ -194,5 +187,5 @@ def test_a_copy_of_a_serious_warning_has_one_label():
 def test_a_message_with_a_coded_sentence_is_sent_as_its_text():
     refusal = LeaseRefusal(bytes(16), True, Coded(Code.NO_LENDER, "all agents are busy"))
     payload = sendable(MessageType.LEASE_REFUSAL, refusal)[1]
-    for encoded in (payload, cbor.encode_struct(refusal), for_earlier_versions(refusal)):
+    for encoded in (payload, cbor.encode_struct(refusal)):
         assert cbor2.loads(encoded)[2] == "all agents are busy"

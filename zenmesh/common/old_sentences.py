@@ -68,15 +68,6 @@ SENTENCES: Mapping[str, tuple[tuple[Code, str], ...]] = {
         (Code.IGNORED_FILES, "new files that git ignores ({}): left out"),
         (Code.LEFT_OUT, "{}: left out"),
     ),
-    "relay": (  # the relay's protocol has nothing but these sentences
-        (Code.RELAY_TOKEN_REFUSED, "it does not accept the token"),
-        (Code.RELAY_FULL, "it serves as many nodes as it may"),
-        (Code.RELAY_MEMBER_GONE, "this node's swarm is no longer a member"),
-        (Code.RELAY_MEMBERS_ONLY, "it admits only the members of its federation, and nodes with a valid ticket"),
-        (Code.RELAY_IN_USE, "another node is connected with the same ticket or for the same swarm"),
-        (Code.RELAY_NOT_LINKED, "it relays only between members that have a direct link to it"),
-        (Code.OTHER_PEER, "another peer answers there"),
-    ),
 }
 
 # Parts of texts that all versions write and look for.

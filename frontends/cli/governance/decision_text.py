@@ -52,17 +52,11 @@ def adoption_text(row: Result) -> str:
     """Return a notice if approving the proposal would also adopt newer protocol rules, and "" otherwise."""
     if not (rules := row.get("adopts_rules")):
         return ""
-    from consensus.governance.state import RULES_SINCE
-
-    needed = f"zenmesh {RULES_SINCE[rules]} or newer" if rules in RULES_SINCE else "a newer zenmesh"
-    return (
-        f"Approving {row['proposal'][:_ID_SHOWN]} also adopts rules version {rules}. After that, all nodes and relays"
-        f" require {needed}."
-    )
+    return f"Approving {row['proposal'][:_ID_SHOWN]} also adopts rules version {rules}."
 
 
 def _ballots(result: Result, names: Names) -> list[str] | str | None:
-    if "votes" not in result:  # from an older node
+    if "votes" not in result:  # a decision file need not list them
         return None
     if result["votes"] is None:
         return "this node does not have the blocks that contain the votes: query another member's node"

@@ -8,8 +8,8 @@ from typing import Annotated, Literal
 
 import typer
 
-from frontends.cli.asking import Result, node_of, print_result, typed_text, warn, write_new
-from frontends.cli.console import can_ask, confirm, facts, on_terminal, say, table
+from frontends.cli.asking import Result, node_of, print_result, typed_text, write_new
+from frontends.cli.console import facts, on_terminal, say, table
 from frontends.cli.governance.deciding import SubmittedProposal, approve, deadline_of, details_of, print_decision
 from frontends.cli.governance.decision_text import (
     Names,
@@ -20,12 +20,10 @@ from frontends.cli.governance.decision_text import (
     names_in,
     shown_id,
 )
-from frontends.cli.governance.members import GONE
 from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption
 from frontends.text.times import duration_text
-from wire.errors import Rejected, UsageError
+from wire.errors import UsageError
 from zenmesh.client.session import without_none
-from zenmesh.common.version import node_too_old
 
 ACTIONS = (
     "allocate_agents, preempt_lease, set_priority, admit, expel, reinstate, set_weight, set_parameter, set_policy, "
@@ -137,32 +135,16 @@ def _show_vote(result: Result) -> None:
 def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> int:
     """Vote to adopt the latest protocol rules.
 
-    Once approved, nodes and relays that do not support them must be upgraded.
+    Voters do this by themselves, unless their `[voting]` settings prevent it or they run the previous release.
     """
-    from consensus.governance.state import RULES, RULES_SINCE
-    from zenmesh.common.version import release_number
+    from consensus.governance.state import RULES
 
-    node, needed = node_of(home, credentials), RULES_SINCE[RULES]
-
-    def is_behind(row: Result) -> bool:
-        return release_number(row.get("version") or "") < release_number(needed)
-
-    if is_behind(status := node.status()):
-        raise node_too_old("the latest protocol rules")
-    consensus = status.get("consensus")
+    consensus = node_of(home, credentials).status().get("consensus")
     # The voters that adopted these rules were a quorum.
     if consensus and (rules := consensus["protocol_version"]) >= RULES:
         summary = f"The federation already uses the latest protocol rules (version {rules})."
         print_result({"protocol_version": rules}, as_json, lambda _: say(summary))
         return 0
-    if behind := [row for row in node.call("members")["members"] if row["state"] not in GONE and is_behind(row)]:
-        names = ", ".join(sorted(f"{row['swarm']} ({row['version'] or 'version unknown'})" for row in behind))
-        warn(
-            f"the new rules require zenmesh {needed} or newer, and older nodes will stop until upgraded. These"
-            f" members may not have upgraded yet: {names}"
-        )
-        if can_ask() and not as_json and not confirm("A vote cannot be changed. Vote for the new rules now?"):
-            raise Rejected("no vote was cast")
     return approve(home, credentials, "set_protocol_version", {"version": RULES}, as_json)
 
 

@@ -58,5 +58,3 @@ def _show_revoked(result: Result) -> None:
             f"these voters are offline and will accept the ticket until they learn of the revocation: {names}. Keep"
             " this node running"
         )
-    if result["older"]:
-        warn(f"these voters will accept the ticket until they upgrade zenmesh: {', '.join(result['older'])}")

@@ -24,7 +24,6 @@ from zenmesh.client.session import without_none
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
-    from bootstrap.identity.switching import MembershipStatus
     from zenmesh import Client
 
 _ANSWER_S = 10.0  # how long `join` waits for the federation's response via a running node
@@ -66,17 +65,15 @@ def create(
         ),
     ] = 3,
     rules: Annotated[
-        Literal["2", "5", "6", "8"] | None,
+        Literal["2", "5", "6", "8"],
         typer.Option(
             "--rules",
             help=(
-                "The protocol rules version. Choose 2 if old nodes must be able to join. `invite --no-vote`"
-                " requires version 6, and autopilot requires version 8. Default: 2, or 8 if autopilot is configured"
-                " or you are abandoning a federation that uses version 8."
+                "The initial version of the federation's rules. The voters adopt version 8 by themselves, unless"
+                " their `[voting]` settings reject it."
             ),
-            show_default=False,
         ),
-    ] = None,
+    ] = "8",
     home: HomeOption = None,
     as_json: JsonOption = False,
     switches: Annotated[
@@ -115,7 +112,7 @@ def create(
     found = home_of(home)
     recovered = recovered_federation(found, name) if abandon else None
     leaving = membership_status(found, abandon=abandon) if (switches or abandon) and not recovered else None
-    version = int(rules) if rules else _default_rules(found, leaving)
+    version = int(rules)
     if recovered is not None:
         genesis = recovered
         warn(f"this home has already created {name}. To recover from another failure, choose a different name")
@@ -137,22 +134,6 @@ def create(
         "recovery": msgspec.to_builtins(read_report(found, genesis)),
     }
     print_result(result, as_json, lambda result: _show_create(result, is_first=leaving is None))
-
-
-def _default_rules(home: Home, leaving: MembershipStatus | None) -> int:
-    """Return the version of the protocol rules that a new federation should use.
-
-    The default is the oldest version. The version that supports autopilot is used in two cases:
-
-    - The home's configuration enables autopilot.
-    - The swarm is abandoning a federation whose rules already supported autopilot. The members of that federation may
-      be enabling autopilot with a command-line option, which is not visible in the configuration.
-    """
-    from consensus.genesis import VERSION
-    from consensus.governance.state import AUTOPILOT
-
-    had_autopilot_rules = leaving is not None and leaving.abandons and leaving.rules >= AUTOPILOT
-    return AUTOPILOT if had_autopilot_rules or home.config().autopilot else VERSION
 
 
 def _refuse_root_key(file: Path | None) -> None:
@@ -234,7 +215,7 @@ def _always_runs(status: Result, machine: str) -> bool | None:
 
 
 def _notes(invitation: Result) -> list[str]:
-    return [note for name in ("note", "wait_note") if (note := invitation.get(name))]  # older nodes omit these
+    return [note for name in ("note", "wait_note") if (note := invitation.get(name))]
 
 
 def _vote_for(node: Client, fields: dict[str, Any]) -> Result:
@@ -316,8 +297,7 @@ def invite(
             f"(valid for one swarm, expires in {expires}: paste this line into `zenmesh up --join -`)",
             file=sys.stderr,
         )
-        if "id" in result:  # older nodes do not track tickets
-            print(f"(to revoke it, run `zenmesh ticket revoke {result['id'][:8]}`)", file=sys.stderr)
+        print(f"(to revoke it, run `zenmesh ticket revoke {result['id'][:8]}`)", file=sys.stderr)
     # Standard output is a pipe but a user is present, and was not asked about the vote.
     if vote is None and not as_json and sys.stderr.isatty() and result["votes"]:
         print("(the new swarm will become a voter: add --no-vote for a laptop)", file=sys.stderr)

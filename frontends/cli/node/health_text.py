@@ -48,8 +48,8 @@ def tolerance_text(quorum: Mapping[str, Any] | None) -> str | None:
 
 
 def fleet_text(fleet: Mapping[str, Any] | None) -> str | None:
-    """Describe whether autopilot is enabled. Return None if the node is not in a fleet or is too old to report it."""
-    if not fleet or "autopilot" not in fleet:
+    """Describe whether autopilot is enabled. Return None if the node is not in a fleet."""
+    if not fleet:
         return None
     return f"autopilot is {'on' if fleet['autopilot'] else 'off'} for this node"
 

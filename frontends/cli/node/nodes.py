@@ -36,7 +36,6 @@ _ANSWERS_S = 3
 _SILENT = {
     "asking": "no response yet",
     "unreachable": "unreachable",
-    "unsupported": "old version",
     "refused": "refused",
 }
 

@@ -100,7 +100,7 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
     able = [one for one in named if one.pairs]
     if not able:
         raise Rejected(
-            f"{named[0].swarm} needs zenmesh 0.5 or newer for pairing: ask for a ticket from `zenmesh invite` instead"
+            f"{named[0].swarm} does not answer pairing requests: ask for a ticket from `zenmesh invite` instead"
         )
     chosen = (
         able[0]

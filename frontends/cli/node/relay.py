@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, ask, client_of, home_of, print_result, warn
+from frontends.cli.asking import Result, ask, client_of, home_of, print_result
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import NotRunning, UsageError
@@ -228,7 +228,4 @@ def keep_relays(home: Home, relays: list[RelayAddress]) -> None:
         file.checked()
         file.save()
     with suppress(NotRunning):
-        if "relays" in client_of(home).call("status"):
-            client_of(home).call("relays/reload")
-        else:
-            warn("relays require zenmesh 0.4 or newer, but the running node is older: restart it")
+        client_of(home).call("relays/reload")

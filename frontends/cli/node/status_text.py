@@ -64,8 +64,7 @@ class Activity:
 def activity_of(node: Client) -> Activity:
     """Fetch the node's agents and unfinished tasks.
 
-    The result is empty if the node has not joined a federation. If the node is too old to list its tasks, the result
-    contains only the agents.
+    The result is empty if the node has not joined a federation.
     """
 
     def tasks(state: str) -> list[Result]:
@@ -75,11 +74,10 @@ def activity_of(node: Client) -> Activity:
         pools = node.call("agents")
     except UsageError:
         return Activity()
-    activity = Activity(pools["agents"], pools["offers"], without_access=pools.get("without_access", ()))
-    try:
-        return replace(activity, running=tasks("RUNNING"), queued=tasks("QUEUED"), failed=tasks("FAILED"))
-    except UsageError:
-        return activity
+    without_access = pools.get("without_access", ())
+    return Activity(
+        pools["agents"], pools["offers"], tasks("RUNNING"), tasks("QUEUED"), without_access, tasks("FAILED")
+    )
 
 
 def waiting_for_user(status: Result, activity: Activity) -> list[str]:
@@ -107,7 +105,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
         "voters": tolerance_text(status["quorum"]) if member else None,
         "fleet": fleet_text(status.get("fleet")),
         "shared": shared_tasks_text(status.get("shared_tasks")),
-        "relays": ", ".join(relay["name"] for relay in status.get("relays", ()) if relay["connected"]) or None,
+        "relays": ", ".join(relay["name"] for relay in status["relays"] if relay["connected"]) or None,
         "agents": [*_agents(activity), *_terms(status, activity)] if member else None,
         "sandbox": ", ".join(f"{pool['type']}: {pool['isolation']}" for pool in status.get("pools", ())) or None,
         "work": _work(status) if member and "work" in status else None,
@@ -141,7 +139,7 @@ def other_version(status: Result) -> Iterator[str]:
 
     This happens when zenmesh has been upgraded but the node has not been restarted yet.
     """
-    if (version := status.get("version", "0.5 or older")) != VERSION:
+    if (version := status["version"]) != VERSION:
         yield (
             f"the node is running zenmesh {version}, but this command is {VERSION}: restart the node after upgrading"
         )
@@ -159,7 +157,7 @@ def without_vote_text(member: dict[str, str], *, own: bool) -> str:
 
 def has_no_vote(status: Result) -> bool:
     """Return True if the node's own swarm is a non-voting member."""
-    return any(one["swarm"] == status["swarm"] for one in status.get("without_vote", ()))
+    return any(one["swarm"] == status["swarm"] for one in status["without_vote"])
 
 
 def code_text(code: str) -> str:
@@ -205,7 +203,7 @@ def _members(status: Result) -> list[str]:
         else ""
     )
     pair = "; decisions require both voters" if (status["quorum"] or {}).get("total") == 2 else ""
-    if non_voters := sorted(one["swarm"] for one in status.get("without_vote", ()) if one.get("intended")):
+    if non_voters := sorted(one["swarm"] for one in status["without_vote"] if one.get("intended")):
         others.append(f"non-voting: {_some(non_voters)}")
     return [*([f"online: {_some(online)}{alone}{pair}"] if online else []), *others]
 
@@ -310,13 +308,13 @@ def _limits(status: Result) -> Iterator[str]:
 
 
 def _decisions(status: Result) -> Iterator[str]:
-    yield from map(pairing_text, status.get("pairings", ()))
+    yield from map(pairing_text, status["pairings"])
     for request in status["pending_joins"]:
         name = request["swarm"]
         # A member's request for a vote is shown as a proposal.
         if all(row["swarm"] != name for row in status["members"]):
             yield f"{name} is requesting to join: run `zenmesh federation admit {name}` to approve. {FOR_A_LAPTOP}"
-    for member in status.get("without_vote", ()):  # an older node lacks this field
+    for member in status["without_vote"]:
         if not member.get("intended"):
             yield without_vote_text(member, own=member["swarm"] == status["swarm"])
     shown = status.get("proposals", ())

@@ -42,7 +42,6 @@ from mesh.runtime import clock
 from wire.errors import NotRunning, Rejected, Unavailable, ZenmeshError
 from wire.ids import peer_id_of, swarm_id_of
 from wire.keys import SigningKey
-from zenmesh.codes import Code
 from zenmesh.common.policy import payer_text
 from zenmesh.results import SharedSalvage
 
@@ -105,7 +104,6 @@ def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Members
         is_member=own is None or own["state"] not in _GONE,
         has_backups=bool(own and own["backups"]),
         term=max(status["term"], own["term"] if own else 0),
-        rules=consensus["protocol_version"] if (consensus := status.get("consensus")) else genesis.version,
         memory_usage=status.get("memory_usage"),
     )
 
@@ -237,28 +235,15 @@ def _salvage_shared_tasks(home: Home) -> SharedSalvage | None:
         return None
     if "shared_tasks" not in status:
         return None
-    try:
-        while not (progress := node.call("federation/salvage"))["done"]:
-            time.sleep(_SALVAGE_POLL_S)
-    except ZenmeshError as error:
-        if error.error_code != Code.NODE_TOO_OLD:
-            raise
-        if not status["shared_tasks"]["term"]:
-            return None
-        raise Rejected(
-            "this swarm's node is running an older zenmesh, which would lose the shared tasks: restart the node and"
-            " repeat the command"
-        ) from None
+    while not (progress := node.call("federation/salvage"))["done"]:
+        time.sleep(_SALVAGE_POLL_S)
     return cast("SharedSalvage", progress)
 
 
 def _with_room_for_import(params: Params, leaving: MembershipStatus) -> Params:
     """Raise the quota if necessary, because the entries that all swarms wrote are imported into one swarm's log."""
     if (usage := leaving.memory_usage) is None:
-        raise Rejected(
-            "this swarm's node is running an older zenmesh: stop the node and repeat the command. That version would"
-            " not import the shared memory"
-        )
+        return params
     return msgspec.structs.replace(
         params,
         entries_per_owner=max(params.entries_per_owner, min(2 * usage["entries"], MAX_ENTRIES_PER_OWNER)),
@@ -297,11 +282,7 @@ def _restart(home: Home, leaving: Genesis) -> None:
 
     Raises NotRunning if the node is not running.
     """
-    try:
-        client_of(home).call("join", {})  # the node reads the pending join from its home
-    except Rejected:
-        what = "the switch to the new federation was saved, but this swarm's node is running an older zenmesh"
-        raise ZenmeshError(f"{what}: stop the node and run `zenmesh up`") from None
+    client_of(home).call("join", {})  # the node reads the pending join from its home
     deadline = time.monotonic() + RESTART_S
     while time.monotonic() < deadline:
         with suppress(ZenmeshError):  # it is stopping or starting

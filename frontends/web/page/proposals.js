@@ -46,7 +46,7 @@ function open(proposal, status) {
         ),
         reasons(proposal.votes?.filter((vote) => vote.reason)),
         proposal.adopts_rules &&
-            h("p", {}, `Approving also adopts rules version ${proposal.adopts_rules}, which older nodes cannot use.`),
+            h("p", {}, `Approving also adopts rules version ${proposal.adopts_rules}.`),
         status.consensus.voting &&
             !ballots.has(status.swarm) &&
             h(

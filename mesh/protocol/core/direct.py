@@ -15,7 +15,6 @@ import msgspec
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.core.service import Inbound
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.declarations import DECLARATIONS
 from mesh.protocol.peers.links import Link
@@ -80,14 +79,6 @@ class Direct:
             link.declarations.sent[kind] = payload
         return True
 
-    def knows(self, peer: PeerId, feature: Feature) -> bool:
-        """Whether `peer` supports `feature`.
-
-        This node supports every feature. Any other peer must be connected and have listed the feature in its HELLO.
-        """
-        link = self._context.links.get(peer)
-        return peer == self._context.me.peer or (link is not None and feature in link.features)
-
     def reaches(self, peer: PeerId) -> bool:
         """Return True if a message to `peer` can be sent now."""
         link = self._context.links.get(peer)
@@ -107,9 +98,6 @@ class Wrapped(Direct):
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
         return self._inner.send(peer, kind, body, now, out)
 
-    def knows(self, peer: PeerId, feature: Feature) -> bool:
-        return self._inner.knows(peer, feature)
-
     def reaches(self, peer: PeerId) -> bool:
         return self._inner.reaches(peer)
 
@@ -119,9 +107,6 @@ class ToBorrowers(Wrapped):
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
         return super().send(self._context.successor_of(peer), kind, body, now, out)
-
-    def knows(self, peer: PeerId, feature: Feature) -> bool:
-        return super().knows(self._context.successor_of(peer), feature)
 
     def reaches(self, peer: PeerId) -> bool:
         return super().reaches(self._context.successor_of(peer))

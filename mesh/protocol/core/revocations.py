@@ -1,6 +1,6 @@
 """Ticket revocation. A revocation is an entry in the inviter's log, so offline members receive it later.
 
-Revocation is not a chain rule, because older nodes that do not know about it must still be able to follow the chain.
+Revocation is not a chain rule, so a block that admits the holder of a revoked ticket is still valid.
 Once a node has received a revocation, it does not forward or propose joins that use the ticket. It still accepts a
 block that contains such a join.
 """

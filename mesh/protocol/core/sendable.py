@@ -35,21 +35,6 @@ def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
         return shorter, _checked(kind, shorter)
 
 
-def for_earlier_versions(body: msgspec.Struct) -> bytes:
-    """Encode a message body for an old node, omitting the fields added in `Feature.CHECKPOINTS` or later.
-
-    An old node ignores unknown fields, but counts them towards its limit on items per message, and bans any sender
-    that exceeds the limit. A struct that has gained fields declares its original field count in `EARLIER_FIELDS`.
-    """
-
-    def fields_of(value: object) -> object:
-        if isinstance(value, msgspec.Struct):
-            value = msgspec.structs.astuple(value)[: getattr(value, "EARLIER_FIELDS", None)]
-        return list(map(fields_of, value)) if isinstance(value, tuple) else value
-
-    return cbor.encode(msgspec.to_builtins(fields_of(body), builtin_types=(bytes,), enc_hook=plain))
-
-
 def clipped(text: str, size: int, *, keep_end: bool = False) -> str:
     """Truncate `text` to at most `size` bytes of valid UTF-8.
 

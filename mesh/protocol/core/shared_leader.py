@@ -1,7 +1,7 @@
 """Reads from the chain which voter leads the log of shared tasks.
 
 A voter becomes the leader by proposing the custom action `LEAD`. The newest approved proposal names the leader, and
-the height of its block is the leader's term. Because the action is custom, older nodes follow the chain as before.
+the height of its block is the leader's term. The action is custom, so it needs no rule of its own on the chain.
 """
 
 from __future__ import annotations

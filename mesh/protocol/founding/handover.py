@@ -5,7 +5,7 @@ once it has support from every active member or, after a timeout, from a quorum.
 statements, because a TAKEOVER requires them if the creator is lost.
 
 A new federation transfers governance immediately, while it has one member, so most federations never wait for the
-transfer. This module is for federations that were founded before queen governance, or that still have older nodes. A
+transfer. This module is for federations that were founded before queen governance, or with `govern = false`. A
 member that had not declared support by the time of the transfer becomes a learner (a member without a vote), and
 regains its vote once it proves that it is online. A node with `govern = false` neither supports nor orders the
 transfer, so that operators can upgrade all nodes first.

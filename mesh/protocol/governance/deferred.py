@@ -1,6 +1,6 @@
 """Deferred proposals: custom actions that are proposed before the federation's rules allow them.
 
-Older nodes would reject a block with such a proposal. So the proposer publishes it in its own log, and submits an
+The rules reject a block with such a proposal. So the proposer publishes it in its own log, and submits an
 ordinary `set_protocol_version` proposal, the *adoption*, in its place. Users see the deferred proposal. A vote on it
 creates two ballots: one for the adoption, and one that is stored until the adoption is approved. The voters then
 submit the deferred proposal with the stored ballots. If the adoption fails, the rules do not change.

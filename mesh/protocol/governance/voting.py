@@ -48,7 +48,7 @@ from consensus.governance.proposals import (
     seal_ballot,
     seal_proposal,
 )
-from consensus.governance.state import CUSTOM_ACTIONS, NON_VOTERS, RULES_SINCE, OpenProposal
+from consensus.governance.state import CUSTOM_ACTIONS, NON_VOTERS, OpenProposal
 from consensus.governance.tally import Status
 from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote, not_now
@@ -60,7 +60,7 @@ from mesh.protocol.core.reachability import how_to_vote_again, quorum_loss, reac
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.core.shared_leader import LEAD
-from mesh.protocol.core.versions import needs_newer_nodes, old_rules, too_old_for, unsupported_version_reason
+from mesh.protocol.core.versions import is_routine_upgrade, old_rules, unsupported_version_reason
 from mesh.protocol.effects import Conclude, Deliberate, RecordKind
 from mesh.protocol.governance import decisions, deferred
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
@@ -206,8 +206,6 @@ class Voting(Service):
             reason = quorum_loss(self._context, now)
         chain = self._context.chain
         needs_adoption = command.subject == Subject.CUSTOM and chain.standing.protocol_version < CUSTOM_ACTIONS
-        if not reason and needs_adoption:
-            reason = needs_newer_nodes(self._context, "a custom action", CUSTOM_ACTIONS)
         if reason:
             self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {reason}", out)
             return
@@ -328,7 +326,7 @@ class Voting(Service):
         self._await_log(request_id, is_ready, partial(handle, request_id, command), now, out)
 
     def _is_prepared(self, command: Vote, now: Instant) -> bool:
-        found = [one for one in self._known() if command.proposal and one.id.hex().startswith(command.proposal)]
+        found = [one for one in self.undecided() if command.proposal and one.id.hex().startswith(command.proposal)]
         with suppress(UsageError):
             if len(found) == 1 and choice_named(command.choice) is Choice.APPROVE:
                 body = found[0].body
@@ -339,7 +337,7 @@ class Voting(Service):
         """Whether every deferred proposal with this ID prefix is present in its proposer's log, and valid."""
         return all(
             deferred.deferred_by(self._context, one)
-            for one in self._known()
+            for one in self.undecided()
             if deferred.is_adoption(one) and deferred.public_id(one).hex().startswith(prefix)
         )
 
@@ -372,7 +370,8 @@ class Voting(Service):
             reason = "a swarm cannot vote on its own expulsion"
         try:
             if not reason and choice is Choice.APPROVE:
-                reason = self._why_not_approvable(proposal, shown) or self._ends_quorum(proposal.body, now)
+                reason = unsupported_version_reason(self._context, proposal.body)
+                reason = reason or self._ends_quorum(proposal.body, now)
             if not reason and said is None:
                 self._cast(proposal, shown, choice, command.reason, now, out)
             elif not reason:
@@ -422,17 +421,11 @@ class Voting(Service):
     def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
         """Ensure that the federation's rules allow non-voting members, or return a failure.
 
-        If this swarm can decide alone and all nodes are new enough, the rules version is upgraded automatically.
+        If this swarm can decide alone, the rules version is upgraded immediately.
         """
         context = self._context
         if context.chain.standing.protocol_version >= NON_VOTERS:
             return None
-        if old := too_old_for(context, NON_VOTERS):
-            why = (
-                f"non-voting members require zenmesh {RULES_SINCE[NON_VOTERS]} or newer on all nodes. First upgrade"
-                f" and start these nodes: {', '.join(old)}. To proceed without them, run `zenmesh federation upgrade`"
-            )
-            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {why}")
         if not context.chain.decides_alone(context.me.swarm):
             why = (
                 "non-voting members require a newer rules version: each voter must run `zenmesh federation upgrade`"
@@ -464,7 +457,7 @@ class Voting(Service):
         self._trace_since(before, out)
         for entry in standing.open.values():
             self._heard.pop(entry.proposal.id, None)
-        for proposal in self._known():
+        for proposal in self.undecided():
             if proposal.body.deadline_ms > chain.time_ms:
                 self._consider(proposal, now, out)
             else:
@@ -528,7 +521,7 @@ class Voting(Service):
         names = swarms_in(self._context.chain, body)
         out.trace(TraceKind.PROPOSAL, proposal=body.proposal.hex(), action=body.action, step=step, **names, **facts)
 
-    def _known(self) -> list[Proposal]:
+    def undecided(self) -> list[Proposal]:
         """Return the proposals that are open or waiting to be ordered."""
         ordered = [entry.proposal for entry in self._context.chain.standing.open.values()]
         return [*ordered, *self._heard.values()]
@@ -551,8 +544,8 @@ class Voting(Service):
             raise UsageError(
                 f"proposal {beginning!r} is missing from its proposer's log, or the logged copy was altered"
             )
-        pairs = [(one, one) for one in self._known()]
-        pairs += [(one, shown) for one in self._known() if (shown := deferred.deferred_by(self._context, one))]
+        pairs = [(one, one) for one in self.undecided()]
+        pairs += [(one, shown) for one in self.undecided() if (shown := deferred.deferred_by(self._context, one))]
         found = [(one, shown) for one, shown in pairs if beginning and shown.id.hex().startswith(beginning)]
         if not found:
             decided = [outcome.status.value for outcome in decisions.outcomes_by_prefix(self._context, beginning)]
@@ -569,18 +562,6 @@ class Voting(Service):
         wanted = {Choice.APPROVE: Status.APPROVED, Choice.REJECT: Status.REJECTED}.get(choice)
         found = decisions.outcomes_by_prefix(self._context, beginning)
         return found[0].proposal.id if len(found) == 1 and found[0].status is wanted else None
-
-    def _why_not_approvable(self, proposal: Proposal, shown: Proposal) -> str:
-        """Return an error message if `proposal` would enable rules that a node is too old to support, otherwise "".
-
-        Such a node would halt. This node is always checked. For a deferred proposal, the other nodes are checked too,
-        because an old node may have joined since the proposal was created.
-        """
-        context = self._context
-        reason = unsupported_version_reason(context, proposal.body)
-        if not reason and shown is not proposal and decisions.adopted_rules(context, proposal):
-            return needs_newer_nodes(context, "a custom action", CUSTOM_ACTIONS, unknown_too=False)
-        return reason
 
     def _own_choice(self, proposal: ProposalId) -> Choice | None:
         """Return this queen's vote, from the chain or from its own disk."""
@@ -678,7 +659,7 @@ class Voting(Service):
         if choice is None:
             choice, reason = self._answered(proposal), "repeating this swarm's vote on an identical proposal"
         try:
-            if choice is Choice.APPROVE and self._why_not_approvable(proposal, shown):
+            if choice is Choice.APPROVE and unsupported_version_reason(self._context, proposal.body):
                 choice = None
             if self._own_choice(proposal.id) is not None:
                 self._repeat(proposal.id, now, out)
@@ -704,6 +685,8 @@ class Voting(Service):
         if not policy.is_routine(action):
             return policy.choice(action)
         details = read_details(body.subject, body.action, body.details)
+        if isinstance(details, SetProtocolVersion):
+            return Choice.APPROVE if is_routine_upgrade(body) else None
         if not isinstance(details, AllocateAgents):
             return Choice.APPROVE
         chain, borrower = self._context.chain, SwarmId(bytes.fromhex(details.borrower))

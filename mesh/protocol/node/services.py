@@ -31,6 +31,7 @@ from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.expiry import Expiry
 from mesh.protocol.governance.margin import Margin
 from mesh.protocol.governance.replica_driver import ReplicaDriver
+from mesh.protocol.governance.rules_upgrade import RulesUpgrade
 from mesh.protocol.governance.vote_recovery import VoteRecovery
 from mesh.protocol.governance.voting import Secrets, Voting
 from mesh.protocol.members.absences import Absences
@@ -135,6 +136,7 @@ def make_services(
         Takeover(context, handover, signing.read_only_reason),
         driver,
         voting,
+        RulesUpgrade(context, voting),
         waiters,
         DecisionFeed(context),
         Expiry(context, driver),

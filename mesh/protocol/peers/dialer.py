@@ -29,6 +29,7 @@ from mesh.protocol.effects import Dial, SaveFile
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.addresses import KnownAddresses, Trust
 from mesh.protocol.peers.relaying import MOST_ASKED, carrier_of, relayed_address
+from mesh.protocol.releases import is_too_old_text
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import PeerId, sha256
@@ -182,10 +183,12 @@ class Dialer:
     def visit(self, peers: Iterable[PeerId], out: Outbox) -> None:
         """Dial one randomly chosen peer from `peers`, even if it is not a wanted peer.
 
-        Only unconnected peers with an address and no dial in progress are considered.
+        Only unconnected peers with an address and no dial in progress are considered. If one end is too old for the
+        other, the peer is left to its backoff.
         """
         known = ((peer, self._book.get(peer)) for peer in peers if peer not in self._linked)
-        resting = [peer for peer, contact in known if contact and contact.addresses and not contact.dialing]
+        idle = ((peer, contact) for peer, contact in known if contact and contact.addresses and not contact.dialing)
+        resting = [peer for peer, contact in idle if not is_too_old_text(contact.refusal)]
         if resting:
             self._dial(self._rng.choice(resting), out)
         self._set_timer()

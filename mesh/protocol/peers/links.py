@@ -31,7 +31,6 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import lru_cache
 from itertools import takewhile
 
 from mesh.protocol.config import MeshConfig
@@ -77,7 +76,6 @@ class Link:
     swarm: SwarmId | None = None
     queen: bool = False
     hello: Hello | None = None
-    features: tuple[str, ...] = ()  # the features listed in its HELLO
     declarations: Declarations = field(default_factory=Declarations)
     greeted: bool = False
     greeted_at: Instant = 0
@@ -197,7 +195,7 @@ class Links:
         self._reindex(link)
 
     def heard(self, link: Link, hello: Hello) -> None:
-        link.hello, link.features = hello, _features_in(hello.features)
+        link.hello = hello
         link.answered = max(link.answered, link.greeted_at if link.greeted else link.since)
         self._reindex(link)
 
@@ -487,8 +485,3 @@ class Links:
             else:
                 return at
         return None
-
-
-@lru_cache(maxsize=4)  # the links to nodes of one release share one tuple
-def _features_in(text: str) -> tuple[str, ...]:
-    return tuple(text.split())

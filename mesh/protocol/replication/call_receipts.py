@@ -19,7 +19,7 @@ from mesh.protocol.core.context import Context
 from wire import cbor
 
 COLLECTION = "call-receipts"  # maps a run ID to the [slot, number] pairs of the run's writes, oldest first
-MAX_RECEIPTS = 128  # per run; only reached if the lender does not reuse its slots
+MAX_RECEIPTS = 128  # per run; only reached by calls without a slot
 MAX_DELETIONS = 64  # per batch
 
 

@@ -52,7 +52,6 @@ class _Follower:
     leaving: tuple[str, ...] = ()
     reported: int = 0  # the index in its last acknowledgement
     copying: int = 0  # the position of the last snapshot that it was sent
-    refuses_older: bool = False
 
 
 class _Barrier(NamedTuple):
@@ -105,15 +104,6 @@ class Leadership:
     def hears_majority(self, now: Instant) -> bool:
         return self._voters.have_majority(self._responsive(now))
 
-    @property
-    def excludes_older(self) -> bool:
-        """Whether no older node can begin a later term, because every majority has a replica that would refuse."""
-        return self._voters.need_one_of(self._refusing())
-
-    def _refusing(self) -> set[str]:
-        own = [self._context.me.peer] if self._storage.header.refuses_older else []
-        return {*own, *(peer for peer, one in self._followers.items() if one.refuses_older)}
-
     # trimming
 
     def keep_after(self, peer: PeerId, position: int) -> None:
@@ -141,8 +131,6 @@ class Leadership:
             for peer in sorted(wanted)
             if self._peers.is_linked(peer)
         }
-        if self._voters.have_majority(set(filter(self._peers.is_upgraded, self._voters.everyone))):
-            self._storage.update(out, refuses_older=True)
         self._change_voters(now, out)
         self._recent_commit = self._storage.commit
         for peer, follower in self._followers.items():
@@ -175,7 +163,7 @@ class Leadership:
         if follower is None or ack.term != self.term or not follower.acked < ack.serial <= follower.asked:
             return
         follower.acked, follower.acked_at, follower.leaving = ack.serial, now, ack.leaving
-        follower.reported, follower.refuses_older = ack.index, ack.refuses_older
+        follower.reported = ack.index
         while follower.in_flight and follower.in_flight[0] <= ack.serial:
             follower.in_flight.popleft()
         if ack.matches:
@@ -225,8 +213,6 @@ class Leadership:
         wanted = tuple(peer for peer in self._peers.chain_voters() if peer not in leaving)
         is_copying = any(peer in responsive - caught_up for peer in wanted if peer not in self._voters.current)
         is_ready = LogVoters(wanted).have_majority(caught_up) and not is_copying
-        if self._storage.header.refuses_older and not LogVoters(wanted).need_one_of(self._refusing()):
-            return  # the older ones among them could choose an older leader
         if wanted != self._voters.current and len(wanted) <= MAX_VOTERS and is_ready:
             self._set_voters(LogVoters(wanted, self._voters.current), out)
 

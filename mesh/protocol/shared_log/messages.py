@@ -34,10 +34,6 @@ class LogVoters(Struct, frozen=True, array_like=True):
     def have_majority(self, peers: Container[str]) -> bool:
         return all(2 * sum(voter in peers for voter in voters) > len(voters) for voters in self.sets)
 
-    def need_one_of(self, peers: Container[str]) -> bool:
-        """Whether each set of voters has no majority without at least one of `peers`."""
-        return all(2 * sum(voter in peers for voter in voters) >= len(voters) for voters in self.sets)
-
 
 class LogEntry(Struct, frozen=True, array_like=True):
     """One entry. It has either the state machine's `data`, or the `voters` that apply from this entry on."""

@@ -21,19 +21,17 @@ from mesh.protocol.commands import Vote
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import reach
 from mesh.protocol.core.shared_leader import LEAD, MAX_VOTERS, Lead, lead_details
-from mesh.protocol.core.versions import needs_newer_nodes
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.messages import LogVoters
 from mesh.protocol.shared_log.peers import LogPeers
 from mesh.protocol.shared_log.replica import LogReplica
 from wire.errors import Overloaded, RemoteError
-from wire.ids import SwarmId
 from wire.time import SECOND, Instant
 
 _DEADLINE_S = 30  # longer than the voters' clocks may differ
 _MOST_DOUBLINGS = 6  # each attempt adds blocks to the chain, so attempts that keep failing become rare
-_ADOPTION = "set_protocol_version"  # custom actions need newer rules than most fleets are founded with
+_ADOPTION = "set_protocol_version"  # for a fleet that is still waiting for `RulesUpgrade`
 _REASON = "approved automatically for the fleet's shared tasks"
 
 
@@ -52,14 +50,10 @@ class Nomination:
         self._attempts = 0  # this voter's proposals since it last saw a working leader
         self._silent_terms = 0  # consecutive terms in which it saw none
 
-    def obstacle(self, *, unknown_too: bool = True) -> str:
-        """Return why no leader can be named, or "". With `unknown_too`, a node of unknown version counts as old."""
-        context = self._context
-        if len(context.chain.validators()) > MAX_VOTERS:
-            return f"shared tasks support at most {MAX_VOTERS} voters"
-        if context.chain.standing.protocol_version < CUSTOM_ACTIONS:
-            return needs_newer_nodes(context, "a shared task", CUSTOM_ACTIONS, unknown_too=unknown_too)
-        return ""
+    def obstacle(self) -> str:
+        """Return why no leader can be named, or ""."""
+        is_too_large = len(self._context.chain.validators()) > MAX_VOTERS
+        return f"shared tasks support at most {MAX_VOTERS} voters" if is_too_large else ""
 
     def leader_changed(self, now: Instant) -> None:
         self._silent_terms = self._silent_terms + 1 if self._replica.heard_at is None else 0
@@ -89,18 +83,16 @@ class Nomination:
                 self._voting.vote(vote, now, out)
 
     def _could_pass(self, now: Instant) -> bool:
-        """Whether a proposal could be approved. Older voters would pass it to their operators instead."""
+        """Whether a proposal could be approved."""
         voters = self._peers.chain_voters()
-        capable = [peer for peer in voters if peer == self._context.me.peer or self._peers.is_linked(peer)]
-        is_majority = LogVoters(voters).have_majority(capable)
+        linked = [peer for peer in voters if peer == self._context.me.peer or self._peers.is_linked(peer)]
+        is_majority = LogVoters(voters).have_majority(linked)
         return is_majority and self._voting.refusal("", now) is None and not self.obstacle()
 
     def _is_vacant(self, now: Instant) -> bool:
         """Whether the named leader appears to be gone. A leader that has stepped down never resumes its term."""
         leader, profile = self._replica.leader, self._context.config.profile
         if leader is None or leader.peer == self._context.me.peer or leader.peer not in self._peers.chain_voters():
-            return True
-        if self._replica.refuses(leader.peer):
             return True
         heard_at, patience = self._replica.heard_at, profile.missed_probes * profile.probe
         if not self._peers.is_linked(leader.peer):
@@ -119,17 +111,12 @@ class Nomination:
         context, leader = self._context, self._replica.leader
         self._due_since = now if self._due_since is None else self._due_since
         rivals = [swarm for swarm in reach(context, now).able if leader is None or swarm != leader.swarm]
-        rivals = [swarm for swarm in rivals if not self._refuses(swarm)]
         if leader is not None and leader.swarm == context.me.swarm:
             turn = 0
         else:
             turn = sum(swarm < context.me.swarm for swarm in rivals)
             turn += len(rivals) if leader is not None and not self._replica.is_current else 0
         return now >= max(self._next_try, self._due_since + turn * context.config.profile.rank_delay)
-
-    def _refuses(self, swarm: SwarmId) -> bool:
-        member = self._context.chain.member(swarm)
-        return member is not None and self._replica.refuses(member.peer)
 
     def _propose(self, now: Instant, out: Outbox) -> None:
         context, secret, leader = self._context, self._peers.secret(), self._replica.leader
@@ -165,8 +152,6 @@ class Nomination:
         if (lead := lead_details(body)) is None:
             details = read_details(body.subject, body.action, body.details)
             return details == SetProtocolVersion(version=CUSTOM_ACTIONS) and not self.obstacle()
-        if self._refuses(SwarmId(body.proposer)):
-            return False
         if leader is None:
             return not lead.founders or not self._replica.storage.last
         is_free = body.proposer == leader.swarm or (not is_leading and self._is_vacant(now))

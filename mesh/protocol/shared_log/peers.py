@@ -11,7 +11,6 @@ from consensus.secret import Secret
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import in_reach
 from mesh.protocol.core.service import Inbound
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.shared_log import messages
@@ -43,7 +42,7 @@ class LogPeers:
         self._proofs: dict[PeerId, bytes] = {}  # the last one on each link
 
     def send(self, peer: str, body: type[Struct], *fields: object, out: Outbox) -> None:
-        """Send a message with this node's proof and `fields`, if the peer is connected and supports the log."""
+        """Send a message with this node's proof and `fields`, if the peer is connected."""
         secret, peer = self.secret(), PeerId(peer)
         if secret is not None and self.is_linked(peer):
             out.send(peer, Channel.MESH, _TYPES[body], body(secret.proof(self._context.me.peer, peer), *fields))
@@ -70,13 +69,8 @@ class LogPeers:
         secret = self.secret()
         return secret is not None and secret.proves(self._proofs.get(peer, b""), peer, self._context.me.peer)
 
-    def is_linked(self, peer: str, feature: Feature = Feature.SHARED_TASKS) -> bool:
-        link = self._context.links.get(PeerId(peer))
-        return link is not None and link.established and feature in link.features
-
-    def is_upgraded(self, peer: str) -> bool:
-        """Whether `peer` is this node, or is connected and could lead an upgraded log."""
-        return peer == self._context.me.peer or self.is_linked(peer, Feature.SHARED_UPGRADE)
+    def is_linked(self, peer: str) -> bool:
+        return self._context.links.is_established(PeerId(peer))
 
     def chain_voters(self) -> tuple[str, ...]:
         """Return the peer IDs of the federation's voters, sorted."""
@@ -89,10 +83,8 @@ class LogPeers:
         context, found = self._context, []
         for peer in (PeerId(one) for one in peers if one != context.me.peer):
             link, name = context.links.get(peer), context.name_of_peer(peer)
-            if link is None or link.swarm is None or not in_reach(context, link.swarm, now):
+            if link is None or not link.established or not link.swarm or not in_reach(context, link.swarm, now):
                 found.append(f"{name} is unreachable")
-            elif not self.is_linked(peer):
-                found.append(f"{name} needs {needed_for(Feature.SHARED_TASKS)}")
             elif peer in self._proofs and not self.is_proven(peer):
                 found.append(f"{name} has a different secret")
         return found

@@ -98,8 +98,6 @@ class Recovery:
     def on_promise(self, peer: PeerId, promise: LogPromise, out: Outbox) -> None:
         if promise.term == self._leader.term:
             self._promises[peer] = promise
-            if promise.refuses_older:
-                self._replica.storage.update(out, refuses_older=True)
             if self._source != self._best()[0]:
                 self._request_entries(out)
 

@@ -5,9 +5,6 @@ response follows the record that it depends on, so a promise or an acknowledgeme
 
 A replica whose disk may have lost entries is *doubtful* until it has caught up with a leader. Its promise does not
 count towards a majority, because it could hide a committed entry.
-
-An older leader would silently drop the records that it does not know. Once a leader sees that a majority of the
-voters is upgraded, it tells the replicas to refuse older leaders permanently. Older voters still store the log.
 """
 
 from __future__ import annotations
@@ -78,16 +75,10 @@ class LogReplica:
         is_named = leader is not None and (leader.peer, leader.term) == (peer, term)
         if not is_named or term < self.storage.header.promised or self.machine is None or not self._own_log.confirmed:
             return False
-        if self.storage.header.refuses_older and not self._peers.is_upgraded(peer):
-            return False
         self.check_disk(out)
-        if term > self.storage.header.promised:
-            self.storage.update(out, promised=term)
+        if term > self.storage.header.promised or not self.storage.header.refuses_older:
+            self.storage.update(out, promised=term, refuses_older=True)
         return True
-
-    def refuses(self, peer: str) -> bool:
-        """Whether `peer` is connected, and too old to lead this log."""
-        return self.storage.header.refuses_older and self._peers.is_linked(peer) and not self._peers.is_upgraded(peer)
 
     def position(self) -> tuple[int, int]:
         return self.storage.last, self.storage.term_at(self.storage.last)
@@ -113,8 +104,6 @@ class LogReplica:
         index = part.after + len(part.entries) if matches else self.storage.retry_point(part)
         if matches and index >= append.last and self.storage.header.is_doubtful:
             self.storage.update(out, is_doubtful=False)
-        if append.refuses_older:
-            self.storage.update(out, refuses_older=True)
         # The acknowledgement goes first, because it proves the secret that `fetch_snapshot` relies on.
         state = matches, index, self.leaving(now), self.storage.header.refuses_older
         self._peers.send(peer, LogAck, append.term, append.serial, *state, out=out)

@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import reach
-from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.messages import LogReport, LogSurvey, LogVoters
 from mesh.protocol.shared_log.peers import LogPeers
@@ -146,7 +145,7 @@ class Salvage:
         """Ask the voters that have not responded. Return True once no more responses are expected."""
         voters = dict.fromkeys([*self._voters(attempt).everyone, *self._peers.chain_voters()])
         silent = [peer for peer in voters if peer not in self._all_reports(attempt)]
-        asked = [peer for peer in silent if self._peers.is_linked(peer, Feature.SHARED_SALVAGE)]
+        asked = [peer for peer in silent if self._peers.is_linked(peer)]
         for peer in asked:
             self._ask(attempt, peer, None, out)
         return not silent or now >= (attempt.since if asked else self._context.started) + PATIENCE

@@ -14,7 +14,7 @@ therefore has one instance of the state machine, and one sequence of entries.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from consensus.governance.actions import Expel, SetWeight, read_details
 from consensus.governance.proposals import ProposalBody
@@ -28,7 +28,6 @@ from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, re
 from mesh.protocol.core.shared_leader import Leader, named_leader
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -45,7 +44,6 @@ from mesh.protocol.shared_log.messages import (
     LogPromise,
     LogReport,
     LogSurvey,
-    LogVoters,
     LogWanted,
 )
 from mesh.protocol.shared_log.nomination import Nomination
@@ -119,18 +117,6 @@ class SharedLog(Service):
     def is_leading(self) -> bool:
         """True from `LogMachine.lead` until `LogMachine.step_down`."""
         return self._is_serving
-
-    @property
-    def excludes_older(self) -> bool:
-        """Whether this leader has confirmed that none of its successors can be an older node."""
-        return self._leadership is not None and self._leadership.excludes_older
-
-    def older_voters(self) -> list[str]:
-        """Return the names of the voters that are not known to be upgraded."""
-        return self._names(peer for peer in self._peers.chain_voters() if not self._peers.is_upgraded(peer))
-
-    def _names(self, peers: Iterable[str]) -> list[str]:
-        return sorted(self._context.name_of_peer(PeerId(peer)) for peer in peers)
 
     @property
     def base(self) -> int:
@@ -210,7 +196,7 @@ class SharedLog(Service):
         """Return why shared tasks cannot work on this node until an operator acts, or ""."""
         if self.secret is None:
             return "shared tasks require a fleet: start every node with the same --secret-file"
-        return "" if self._is_in_use else self._nomination.obstacle(unknown_too=False)
+        return "" if self._is_in_use else self._nomination.obstacle()
 
     def waiting_reason(self, now: Instant) -> str:
         """Explain why no leader may be serving at the moment."""
@@ -219,8 +205,7 @@ class SharedLog(Service):
         if self._is_superseded:
             return _SUPERSEDED
         recovery, own = self._recovery, self.storage.voters
-        is_voter = self._context.me.peer in self._peers.chain_voters()  # a worker does not know every node's version
-        if is_voter and not self._is_in_use and (obstacle := self._nomination.obstacle()):
+        if not self._is_in_use and (obstacle := self._nomination.obstacle()):
             return obstacle
         if recovery is not None and recovery.has_majority:
             if not self._replica.is_covered:
@@ -238,12 +223,7 @@ class SharedLog(Service):
         if problems:
             return f"a majority of the voters is required: {', '.join(problems)}"
         choosing = "the voters, which must all have the secret, are choosing a leader"
-        reason = reach(self._context, now).refusal or self._own_obstacle() or choosing
-        return "; ".join(filter(None, (reason, self._too_old_to_lead())))
-
-    def _too_old_to_lead(self) -> str:
-        names = ", ".join(self._names(filter(self._replica.refuses, self._peers.chain_voters())))
-        return names and f"only a voter with {needed_for(Feature.SHARED_UPGRADE)} can lead: upgrade {names}"
+        return reach(self._context, now).refusal or self._own_obstacle() or choosing
 
     # for the services that change the voters
 
@@ -256,10 +236,6 @@ class SharedLog(Service):
     def is_settled(self) -> bool:
         """Whether the log's voters are the chain's voters, so that another change may begin."""
         return not self._is_in_use or self.storage.settled_voters == self._peers.chain_voters()
-
-    def can_store(self, swarm: SwarmId) -> bool:
-        """Whether a member's release allows it to be a voter of the log, if there is a log."""
-        return not self._is_in_use or self._peers.is_linked(self._context.chain.state.membership.everyone[swarm].peer)
 
     def release(self, peer: PeerId, now: Instant) -> bool:
         """Ask the log to continue without a voter that is about to be removed. Return True once it does."""
@@ -362,11 +338,8 @@ class SharedLog(Service):
             yield Coded(Code.VOTERS_MISSING, warning)
 
     def _failover_warning(self, leader: Leader, now: Instant) -> str:
-        """Warn if older, new or absent voters would keep the others from replacing a leader that is working."""
+        """Warn if new or absent voters would keep the others from replacing a leader that is working."""
         context, seen, voters = self._context, reach(self._context, now), self._peers.chain_voters()
-        older = set(filter(self._replica.refuses, voters))
-        if LogVoters(voters).have_majority(older) or (older and set(voters) <= {leader.peer} | older):
-            return f"shared tasks cannot fail over, because {self._too_old_to_lead()}"
         stored = self.storage.voters_at(self.commit) if self._replica.is_current else None
         if stored and len(voters) > 2 and not stored.have_majority(set(stored.everyone) - {leader.peer}):
             return "shared tasks cannot fail over until the new voters have copied them"

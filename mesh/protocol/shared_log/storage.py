@@ -32,7 +32,7 @@ class Header(Struct, frozen=True, array_like=True):
     queen_term: int = 1  # of the node that wrote this; a new term usually follows the loss of a disk
     seal: bytes = b""  # the recovery that has closed this replica (see `salvage.py`)
     is_sealed_by_peer: bool = False
-    refuses_older: bool = False  # it makes no promise to a leader without `Feature.SHARED_UPGRADE`
+    refuses_older: bool = False  # set by every promise, and sent, because a 0.11 leader waits for it
 
 
 class _Change(Struct, frozen=True, array_like=True):
@@ -46,7 +46,7 @@ class _Change(Struct, frozen=True, array_like=True):
 
 
 class _PackedSnapshot(Struct, frozen=True, array_like=True):
-    """The record of a snapshot whose entries are in `packs`. Older nodes reject it, instead of misreading it."""
+    """The record of a snapshot whose entries are in `packs`."""
 
     number: int
     header: Header

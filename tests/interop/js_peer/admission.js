@@ -10,7 +10,7 @@ const [ACCEPTED, PENDING] = JOIN_STATUS.keys()
 export async function beAdmitted ({ ticket, home, name, project, ask, tell }) {
   const certificate = makeCertificate(ticket.federation, { ...home, name, project })
   const join = makeJoin(ticket, certificate)
-  const request = { federation: ticket.federation, grant: ticket.grant, certificate, join, rules: 2n }
+  const request = { federation: ticket.federation, grant: ticket.grant, certificate, join, rules: 8n, software: '' }
   for (;;) {
     const { status, reason, genesis, retry_after_ms: pauseMs } = await ask(request)
     tell('join', { status: JOIN_STATUS[status], reason })

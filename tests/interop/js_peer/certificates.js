@@ -30,7 +30,7 @@ const Params = record([
   ['entries_per_owner', int(1, 10000000)], ['bytes_per_owner', int(1024, 2 ** 40)]
 ], { closed: true, defaults: ['ticket', 'auto', 'lan', 3, 10000, 4194304] })
 const Genesis = record([
-  ['version', int(1, 2)], ['name', text(0, 64)], ['params', Params], ['members', list(envelope, 1, 1)], ['created_ms', uint]
+  ['version', int(1, 8)], ['name', text(0, 64)], ['params', Params], ['members', list(envelope, 1, 1)], ['created_ms', uint]
 ], { closed: true })
 
 const Anchor = record([['epoch', uint], ['height', uint], ['block_hash', hash]], { closed: true })

@@ -74,12 +74,12 @@ const REGISTRY = [
   [40, 'SYNC_BYE', 'sync', 1 * KIB, record([['nonce', uint]])],
   [48, 'JOIN_REQUEST', 'join', 60 * KIB, record([
     ['federation', nullable(hash)], ['grant', envelope], ['certificate', envelope], ['join', envelope],
-    ['rules', uint]
-  ], { defaults: [1n] })],
+    ['rules', uint], ['software', text(0, 64)]
+  ], { defaults: [1n, ''] })],
   [49, 'JOIN_RESPONSE', 'join', 60 * KIB, record([
     ['status', int(0, 3)], ['reason', text(0, 512)], ['genesis', nullable(bytes(0, 32768))], ['height', uint],
-    ['retry_after_ms', uint], ['addresses', list(text(0, 255), 32)]
-  ])]
+    ['retry_after_ms', uint], ['addresses', list(text(0, 255), 32)], ['software', text(0, 64)]
+  ], { defaults: [''] })]
 ]
 
 // A message without a layout here carries bytes that mean something elsewhere: an envelope, a batch, a transaction.

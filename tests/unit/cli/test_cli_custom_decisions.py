@@ -19,7 +19,7 @@ BALLOT = 'beta: REJECT, "Friday\\nalpha: APPROVE"\n'
 
 
 def test_a_rejected_first_custom_action_is_listed_with_its_own_id(tmp_path: Path) -> None:
-    with serving_sim(sim_of(2, None), tmp_path, "alpha") as (alpha,):
+    with serving_sim(sim_of(2, None, version=2), tmp_path, "alpha") as (alpha,):
         proposal = alpha.json(*DEPLOY)["proposal"]
         alpha.json("vote", proposal, "reject")
         with Client(alpha.home.path) as client:
@@ -30,8 +30,8 @@ def test_a_rejected_first_custom_action_is_listed_with_its_own_id(tmp_path: Path
 
 
 def test_a_custom_action_is_decided_and_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with serving_sim(sim_of(3, None), tmp_path, "alpha", "beta") as (alpha, beta):
-        note = "also adopts rules version 7. After that, all nodes and relays require zenmesh 0.7 or newer."
+    with serving_sim(sim_of(3, None, version=2), tmp_path, "alpha", "beta") as (alpha, beta):
+        note = "also adopts rules version 7."
         assert note in alpha(*DEPLOY).err
         assert note in alpha("proposals").out
         first = alpha.json("proposals")["proposals"][0]["proposal"]

@@ -133,13 +133,12 @@ def test_saved_fleet_options_differ_only_from_changed_ones(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("before", "options", "after"),
     [
-        ("8", ["--abandon"], 8),
+        ("6", ["--abandon"], 8),
         ("8", ["--abandon", "--rules", "2"], 2),
-        ("8", ["--switch"], 2),
-        ("6", ["--abandon"], 2),
+        ("2", ["--switch"], 8),
     ],
 )
-def test_abandoning_a_federation_keeps_the_rules_that_autopilot_requires(
+def test_a_new_federation_has_rules_8_unless_others_are_specified(
     tmp_path: Path, before: str, options: list[str], after: int
 ) -> None:
     home = ["--home", str(tmp_path / "home")]

@@ -274,36 +274,18 @@ def test_missing_quorum_exits_with_5_and_suggests_a_fix(tmp_path: Path) -> None:
         assert {row["health"]["state"] for row in gamma.json("members")["members"]} == {"active", "suspected"}
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize(
-    ("version", "answer", "warns", "votes"),
-    [
-        ("0.5", "\n", True, False),
-        ("0.5", "y\n", True, True),
-        ("0.5", None, True, True),
-        ("0.10.0", "\n", False, True),
-    ],
-)
-def test_an_upgrade_names_the_members_that_it_would_stop(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, answer: str | None, warns: bool, votes: bool
-) -> None:
-    monkeypatch.setattr("mesh.protocol.discovery.handshake.SOFTWARE", f"zenmesh/{version}")
-    monkeypatch.setattr("frontends.cli.governance.governing.can_ask", lambda: answer is not None)
-    monkeypatch.setattr("sys.stdin", io.StringIO(answer))
-    with serving_sim(sim_of(2, set_protocol_version=None), tmp_path, "alpha") as (alpha,):
-        ran = alpha("federation", "upgrade")
-        assert [mentions(line, "not have upgraded", f": beta ({version})") for line in ran.err.splitlines()].count(
-            True
-        ) == warns
-        assert (ran.code == 0, len(alpha.json("proposals")["proposals"])) == (votes, votes)
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(("voters", "warns"), [(4, True), (5, False)])
 def test_leave_warns_if_no_remaining_voter_may_fail(tmp_path: Path, voters: int, warns: bool) -> None:
     with serving_sim(sim_of(voters), tmp_path, "alpha") as (alpha,):
         ran = alpha("leave", "--yes")
         assert (ran.code, "3 of 3" in ran.err) == (0, warns)
+
+
+def test_each_voter_votes_for_the_latest_rules_with_one_command(tmp_path: Path) -> None:
+    with serving_sim(sim_of(2, None, version=2), tmp_path, "alpha", "beta") as (alpha, beta):
+        assert [node("federation", "upgrade").code for node in (alpha, beta)] == [0, 0]
+        assert beta.json("federation", "upgrade") == {"protocol_version": 8}
 
 
 @pytest.mark.long

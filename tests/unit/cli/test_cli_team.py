@@ -12,6 +12,7 @@ import pytest
 from chaos.coding.workloads.output import MAINTAINER
 from consensus.genesis import Params
 from consensus.tickets import parse_ticket, peek_grant
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import Invite
 from tests.support.borrower import submit
 from tests.support.commands import serving_sim
@@ -75,24 +76,15 @@ def test_a_script_gives_a_vote_and_a_missing_answer_gives_nothing(tmp_path: Path
         assert (ran.code, "zm1" in ran.out) == (2, False)
 
 
-def test_only_voter_reports_once_that_it_upgraded_the_rules(tmp_path: Path) -> None:
-    with serving_sim(sim_of(1, None), tmp_path, "alpha") as (alpha,):
-        assert ["require zenmesh 0.6" in alpha("invite", "--no-vote").err for _ in range(2)] == [True, False]
-
-
-def test_only_voter_does_not_upgrade_the_rules_past_an_old_member(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("mesh.protocol.discovery.handshake.SOFTWARE", "zenmesh/0.5")
-    sim = SimFederation("server", "ana", params=Params(max_unvouched_per_inviter=0))
-    sim.form()
-    with serving_sim(sim, tmp_path, "server") as (server,):
-        assert mentions(server("invite", "--no-vote").error(6), "upgrade", "ana (0.5)")
-    assert status(sim, "server")["consensus"]["protocol_version"] == 2
+def test_only_voter_upgrades_the_rules_for_a_ticket_without_a_vote(tmp_path: Path) -> None:
+    sim = sim_of(1, None, version=2)
+    with serving_sim(sim, tmp_path, "alpha") as (alpha,):
+        assert not alpha.json("invite", "--no-vote")["votes"]
+    assert status(sim, "alpha")["consensus"]["protocol_version"] == 6
 
 
 def test_one_of_two_voters_does_not_upgrade_the_rules(tmp_path: Path) -> None:
-    sim = sim_of(2)
+    sim = sim_of(2, version=2)
     with serving_sim(sim, tmp_path, "alpha") as (alpha,):
         assert mentions(
             alpha("invite", "--no-vote").error(6), "non-voting", "each voter", "`zenmesh federation upgrade`"
@@ -102,7 +94,8 @@ def test_one_of_two_voters_does_not_upgrade_the_rules(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("voters", [["server"], ["server", "second"]])
 def test_laptop_that_asks_to_join_is_admitted_without_a_vote(tmp_path: Path, type_: Type, voters: list[str]) -> None:
-    sim = SimFederation(*voters, "ana", params=Params(admission="vote"), version=2 if len(voters) == 1 else 6)
+    version, config = 2 if len(voters) == 1 else 8, NodeConfig(proposes_rules=False)
+    sim = SimFederation(*voters, "ana", params=Params(admission="vote"), config=config, version=version)
     sim.form(voters)
     sim.ask_to_join("ana", "server")
     with serving_sim(sim, tmp_path, *voters) as machines:

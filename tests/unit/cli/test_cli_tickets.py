@@ -11,7 +11,6 @@ import pytest
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Invite, ListTickets, RevokeTicket
 from mesh.protocol.core.revocations import has_revoked
-from mesh.protocol.features import FEATURES
 from mesh.protocol.members.intent import JoinIntent
 from tests.support.commands import serving_sim
 from tests.support.governed import result, status
@@ -47,8 +46,8 @@ def has_eve(sim: SimFederation) -> bool:
     return any(node.context.chain.member_by_name("eve") for node in sim.nodes())
 
 
-def as_older(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    """Let this node ignore revocations, as an older one does."""
+def ignore_revocations(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    """Let this node act as if it had not learned of any revocation."""
     monkeypatch.setattr(
         "mesh.protocol.core.revocations.has_revoked",
         lambda context, *ticket: context.me.name != name and has_revoked(context, *ticket),
@@ -102,18 +101,17 @@ def test_a_revoked_ticket_is_refused_and_another_still_admits(shown_to: str) -> 
     sim.world.run_until(lambda: sim.node("beta").context.chain.member_by_name("fay") is not None)
 
 
-def test_voter_refuses_a_revoked_ticket_forwarded_by_an_older_laptop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_voter_refuses_a_revoked_ticket_forwarded_by_a_laptop_that_lags(monkeypatch: pytest.MonkeyPatch) -> None:
     sim = federation("server", laptop=True)
-    as_older(monkeypatch, "ana")
+    ignore_revocations(monkeypatch, "ana")
     revoke(sim, "server", ticket := sim.ticket("server"))
     show(sim, ticket, "ana")
     assert not has_eve(sim)
-    sim.world.run_until(lambda: "may have been revoked" in status(sim, "eve")["lifecycle_reason"])
 
 
-def test_a_refusal_outlasts_the_late_answer_of_an_older_laptop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refusal_outlasts_the_late_answer_of_a_laptop_that_lags(monkeypatch: pytest.MonkeyPatch) -> None:
     sim = federation("server", laptop=True)
-    as_older(monkeypatch, "ana")
+    ignore_revocations(monkeypatch, "ana")
     revoke(sim, "server", ticket := sim.ticket("server"))
     addresses = tuple(f"{sim[name].address}/p2p/{sim[name].peer}" for name in ("ana", "server"))
     sim.swarms["eve"].intent = JoinIntent(ticket=replace(parse_ticket(ticket), addresses=addresses))
@@ -137,15 +135,14 @@ def test_a_ticket_that_waits_for_a_quorum_can_be_revoked(inviter: str, off: str)
     assert not has_eve(sim)
 
 
-def test_older_voters_are_named_and_status_warns_if_they_admit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.protocol.discovery.handshake.FEATURES", tuple(set(FEATURES) - {"revocations"}))
+def test_status_warns_if_a_voter_admits_with_a_revoked_ticket(monkeypatch: pytest.MonkeyPatch) -> None:
     sim = SimFederation("alpha", "beta", "eve")
     sim.world.start(sim["alpha"])
     sim.join("beta", sim.ticket("alpha"))
     sim.settle()
-    as_older(monkeypatch, "beta")
+    ignore_revocations(monkeypatch, "beta")
     ticket = sim.ticket("alpha")
-    assert revoke(sim, "alpha", ticket)["older"] == ["beta"]
+    revoke(sim, "alpha", ticket)
     show(sim, ticket, "beta")
     assert has_eve(sim)
     assert any("the revoked ticket" in warning for warning in status(sim, "alpha")["warnings"])

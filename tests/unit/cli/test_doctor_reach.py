@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
-from mesh.protocol.peers.relay_io import FULL, OTHER_PEER, REFUSED
+from mesh.protocol.peers.relay_address import RelayAddress
+from mesh.protocol.peers.relay_io import FULL, OTHER_PEER, REFUSED, RelayState
+from mesh.protocol.releases import too_old_text
 
 
 def relay(host: str = "192.0.2.1", error: str | None = None) -> dict[str, object]:
-    return {"name": host, "address": f"/ip4/{host}/tcp/1", "peer_id": "r", "connected": not error, "error": error}
+    return RelayState(RelayAddress(f"/ip4/{host}/tcp/1", "r", "token"), not error, error or "", True).row()
 
 
 @pytest.mark.parametrize(
@@ -18,6 +20,7 @@ def relay(host: str = "192.0.2.1", error: str | None = None) -> dict[str, object
         (REFUSED, "new address"),
         (OTHER_PEER, "key has changed"),
         (FULL, "--max-nodes"),
+        (too_old_text("0.4", "the relay"), "same release"),
         ("connection refused", "its port"),
     ],
 )

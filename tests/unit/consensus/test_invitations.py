@@ -6,7 +6,7 @@ import pytest
 
 from consensus import snapshot
 from consensus.blocks import block_hash, join_tx, resign_tx, sign_core
-from consensus.genesis import VERSION, Params
+from consensus.genesis import Params
 from consensus.invitations import MAX_WITHOUT_VOTE
 from consensus.membership import Member, MemberState
 from consensus.tickets import seal_join
@@ -21,7 +21,7 @@ from wire.ids import sha256
 class Queens:
     """Queens that were admitted by decision, and guests that join by ticket. All voters sign each block."""
 
-    def __init__(self, size: int = 4, version: int = VERSION) -> None:
+    def __init__(self, size: int = 4, version: int = 2) -> None:
         self.names = NAMES[:size]
         self.builder = governed_builder(self.names, Params(), version)
         self.chain = self.builder.chain

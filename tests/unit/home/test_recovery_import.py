@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
 from bootstrap.identity.switching import MembershipStatus
@@ -15,7 +13,6 @@ from mesh.protocol.replication.carried_entries import CarriedEntries
 from mesh.protocol.replication.shared import SharedAdd, SharedDiscard, SharedIncrement, SharedPut, SharedRemove
 from tests.support.lenders import ask
 from tests.support.small_swarms import formed
-from wire.errors import Rejected
 
 
 def test_import_is_repeated_after_a_crash_without_counting_twice() -> None:
@@ -76,10 +73,6 @@ def test_import_keeps_only_the_idempotency_keys_that_a_counter_remembers() -> No
 )
 def test_quota_leaves_room_after_the_import(entries: int, size: int, expected: tuple[int, int]) -> None:
     usage = {"entries": entries, "bytes": size}
-    leaving = MembershipStatus(
-        genesis=None, others=[], is_member=True, has_backups=False, term=1, rules=8, memory_usage=usage
-    )
+    leaving = MembershipStatus(genesis=None, others=[], is_member=True, has_backups=False, term=1, memory_usage=usage)
     params = _with_room_for_import(Params(), leaving)
     assert (params.entries_per_owner, params.bytes_per_owner) == expected
-    with pytest.raises(Rejected, match="older zenmesh"):  # its status has no `memory_usage`
-        _with_room_for_import(Params(), replace(leaving, memory_usage=None))

@@ -119,8 +119,8 @@ class Autopilot(Service):
         if config.autopilot and self._holder.votes and context.chain.standing.protocol_version < AUTOPILOT:
             yield Coded(
                 Code.OLD_RULES,
-                f"--autopilot has no effect until the federation uses rules version {AUTOPILOT}: upgrade all nodes,"
-                f" then run `zenmesh federation upgrade{config.home_option}` on each voter",
+                f"--autopilot has no effect until the federation uses rules version {AUTOPILOT}: if the voters do"
+                f" not adopt it by themselves, run `zenmesh federation upgrade{config.home_option}` on each voter",
             )
         if self._is_active() and not self.observed.stable:
             for swarm in self._lost_voters():
@@ -278,7 +278,7 @@ class Autopilot(Service):
         """
         config, stable = self._context.config, self.observed.stable
         needed = min(config.stabilization, config.replace_voter_after)
-        ready = [swarm for swarm in stable if stable[swarm] >= needed and self._log.can_store(swarm)]
+        ready = [swarm for swarm in stable if stable[swarm] >= needed]
         return sorted(ready, key=lambda swarm: -stable[swarm]) if self._log.is_settled else []
 
     def _has_vacancy(self) -> bool:

@@ -24,12 +24,12 @@ from wire.errors import FailureKind, ProtocolViolation
 from wire.time import SECOND
 
 RULES = dict.fromkeys(("set_protocol_version", "custom:count"), Choice.APPROVE)
-CONFIG = NodeConfig(voting=VotingPolicy(rules=RULES), checkpoint_every=4, leap_from=12)
+CONFIG = NodeConfig(voting=VotingPolicy(rules=RULES), checkpoint_every=4, leap_from=12, proposes_rules=False)
 V2 = {"version": "v2", "canary": 0.1}
 
 
 def federation(*names: str, upgraded: bool = True) -> SimFederation:
-    sim = SimFederation(*names, config=CONFIG)
+    sim = SimFederation(*names, config=CONFIG, version=2)
     sim.form()
     sim.world.run_until(lambda: all(voting(node) for node in sim.nodes()))
     if upgraded:

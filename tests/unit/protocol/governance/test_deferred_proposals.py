@@ -46,7 +46,7 @@ def assert_nothing_is_left(sim: SimFederation, proposal: str) -> None:
 
 
 def test_one_vote_each_adopts_the_rules_and_decides_the_action() -> None:
-    sim = sim_of(2, None)
+    sim = sim_of(2, None, version=2)
     proposed = ask(sim, "alpha", deploy())
     proposal = proposed["proposal"]
     voted = ask(sim, "beta", Vote(proposal=proposal[:8], choice="approve", reason="tests pass"))
@@ -66,7 +66,7 @@ def test_one_vote_each_adopts_the_rules_and_decides_the_action() -> None:
 @pytest.mark.matrix
 @pytest.mark.parametrize("outcome", ["REJECTED", "EXPIRED"])
 def test_rules_change_only_if_the_deferred_proposal_is_approved(outcome: str) -> None:
-    sim = sim_of(2, None)
+    sim = sim_of(2, None, version=2)
     proposal = ask(sim, "alpha", deploy(deadline_s=5))["proposal"]
     ask(sim, "beta", Vote(proposal=proposal, choice="reject" if outcome == "REJECTED" else "approve"))
     assert decision(sim, "alpha", proposal)["status"] == outcome
@@ -76,7 +76,7 @@ def test_rules_change_only_if_the_deferred_proposal_is_approved(outcome: str) ->
 
 @pytest.mark.long
 def test_votes_survive_restarts_and_do_not_need_the_proposer() -> None:
-    sim = sim_of(4, None)
+    sim = sim_of(4, None, version=2)
     proposal = ask(sim, "alpha", deploy())["proposal"]
     sim.world.run(SECOND)
     sim.world.stop(sim["alpha"])
@@ -91,7 +91,7 @@ def test_votes_survive_restarts_and_do_not_need_the_proposer() -> None:
 
 @pytest.mark.long
 def test_two_deferred_proposals_are_decided_separately() -> None:
-    sim = sim_of(2, None)
+    sim = sim_of(2, None, version=2)
     first, second, third = (ask(sim, "alpha", deploy({"n": number}))["proposal"] for number in range(3))
     for proposal, choice, outcome in (
         (first, "reject", "REJECTED"),
@@ -107,7 +107,7 @@ def test_two_deferred_proposals_are_decided_separately() -> None:
 @pytest.mark.long
 def test_approving_only_the_rules_does_not_approve_the_action() -> None:
     """Nodes that do not know deferred proposals vote like this."""
-    sim = sim_of(2, None)
+    sim = sim_of(2, None, version=2)
     proposal = ask(sim, "alpha", deploy())["proposal"]
     ask(sim, "alpha", Vote(proposal=proposal, choice="approve"))
     ask(sim, "beta", Vote(proposal=deferred.paired_id(bytes.fromhex(proposal)).hex(), choice="approve"))
@@ -126,22 +126,14 @@ def test_approving_only_the_rules_does_not_approve_the_action() -> None:
     ],
 )
 def test_policy_decides_outcome_and_rules(policy: dict[str, Choice], outcome: str, version: int) -> None:
-    sim = sim_of(2, None, **policy)
+    sim = sim_of(2, None, version=2, **policy)
     assert ask(sim, "alpha", deploy(deadline_s=5, wait=True))["status"] == outcome
     assert rules(sim) == {version}
 
 
-def test_an_old_member_prevents_proposing_and_approving(monkeypatch: pytest.MonkeyPatch) -> None:
-    sim = sim_of(2, None)
-    proposal = ask(sim, "alpha", deploy())["proposal"]
-    monkeypatch.setattr(sim.node("alpha").context.dialer, "last_version", lambda peer: "0.6.0")
-    for command in (deploy(), Vote(proposal=proposal, choice="approve")):
-        assert "beta (0.6.0)" in refused(sim.world.ask(sim["alpha"], command)).message
-
-
 @pytest.mark.long
 def test_built_in_actions_accept_swarm_names() -> None:
-    sim = sim_of(2)
+    sim = sim_of(2, version=2)
     beta = sim.node("beta").context.me.swarm
     assert result(propose(sim, "alpha", "set_policy", swarm="beta", max_agents=1))["details"]["swarm"] == beta.hex()
     assert sim.node("alpha").context.chain.standing.policy_of(beta).max_agents == 1
@@ -157,7 +149,7 @@ def test_built_in_actions_accept_swarm_names() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("where", ["log", "chain"])
 def test_a_proposer_cannot_replace_the_action_that_a_voter_has_read(where: str) -> None:
-    sim = sim_of(2, None)
+    sim = sim_of(2, None, version=2)
     proposal = ask(sim, "alpha", deploy())["proposal"]
     sim.world.run(SECOND)
     assert ask(sim, "beta", GetProposals())["proposals"][0]["details"] == V2

@@ -80,7 +80,7 @@ def test_inviter_and_newcomer_are_told_for_whom_they_wait() -> None:
 
 
 def test_a_vote_that_the_running_quorum_needs_is_not_removed() -> None:
-    sim = SimFederation("alpha", "beta", "gamma", "delta", version=6)
+    sim = SimFederation("alpha", "beta", "gamma", "delta")
     sim.form()
     close(sim, "delta")
     details = {"swarm": swarm_hex(sim, "beta"), "weight": 0}

@@ -84,7 +84,7 @@ def test_under_version_1_a_joiner_that_claims_extra_weight_is_refused_and_status
     assert mentions(answer["reason"], "weight must be 1,", "1000000")
     (warning,) = result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"]
     assert "stolen ticket" in warning
-    assert "--action set_protocol_version --details '{\"version\": 2}'" in warning
+    assert "`zenmesh federation upgrade`" in warning
     result(propose(sim, "alpha", "set_protocol_version", version=2))
     assert result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"] == []
 
@@ -97,7 +97,7 @@ def test_a_node_that_does_not_know_the_rules_is_told_so_and_uses_up_no_ticket() 
     sim.config = replace(now, rules=1)
     ask_in(sim, "beta", ticket=ticket)
     told = pending(sim, "beta")
-    assert (told["state"], mentions(told["reason"], "up to version 1", "zenmesh 0.2")) == ("rejected", True)
+    assert (told["state"], mentions(told["reason"], "up to version 1", "newer version")) == ("rejected", True)
     sim.world.stop(sim["beta"])
     sim.config = now
     sim.world.start(sim["beta"])

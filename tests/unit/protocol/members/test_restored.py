@@ -40,7 +40,7 @@ def writes(sim: SimFederation, name: str) -> bool:
 @pytest.mark.matrix
 @pytest.mark.parametrize("lost", ["alpha", "beta"])
 def test_a_restored_member_of_two_writes_and_decides_again(lost: str) -> None:
-    sim = sim_of(2)
+    sim = sim_of(2, version=2)
     other = "beta" if lost == "alpha" else "alpha"
     result(sim.world.ask(sim[lost], MemoryPut(key="kept", value=b"1")))
     sim.settle()

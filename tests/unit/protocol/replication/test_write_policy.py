@@ -21,9 +21,7 @@ from wire.time import SECOND
 
 @pytest.fixture
 def sim() -> SimFederation:
-    sim = SimFederation(
-        "alpha", "beta", "gamma", config=NodeConfig(voting=VotingPolicy(default=Choice.APPROVE)), version=5
-    )
+    sim = SimFederation("alpha", "beta", "gamma", config=NodeConfig(voting=VotingPolicy(default=Choice.APPROVE)))
     sim.form()
     sim.world.run_until(lambda: all(map(voting, sim.nodes())))
     result(put(sim, "gamma", "before"))
@@ -100,7 +98,7 @@ def test_write_limit_of_zero_hides_all_of_a_swarms_shared_values(sim: SimFederat
 
 
 def test_under_old_rules_status_warns_until_the_members_vote_for_the_new_ones() -> None:
-    sim = sim_of(3)
+    sim = sim_of(3, version=2)
     decide(sim, "gamma", write=False)
     result(put(sim, "gamma", "still"))
     (warning,) = result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"]

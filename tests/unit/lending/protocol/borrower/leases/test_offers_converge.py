@@ -64,15 +64,6 @@ def test_repairs_back_off_while_the_checksums_differ():
     assert repairs == [0, 2, 6, 14, 30, 60, 90]
 
 
-def test_an_older_borrower_gets_the_offers_again_once_for_each_height():
-    sent = {MessageType.AGENT_OFFERS: b"offers"}
-    declarations = Declarations(sent=dict(sent))
-    repairs = [
-        declarations.repair(Ping(1, 0, height, bytes(32)), 9 * at * SECOND) for at, height in enumerate((3, 3, 4, 4))
-    ]
-    assert repairs == [sent, {}, sent, {}]
-
-
 @pytest.mark.long
 def test_a_new_member_keeps_the_early_offers_of_lenders_that_never_repeat_them(monkeypatch):
     monkeypatch.setattr(Declarations, "repair", lambda self, probe, now: {})
