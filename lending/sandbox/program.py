@@ -345,6 +345,8 @@ class Setup:
             environment["ZENMESH_STATE"] = str(view.state)
         else:
             environment["PYTHONUNBUFFERED"] = "1"  # otherwise an agent that forgets to flush would wait forever
+        if self.pool.mode is Mode.LINES:  # a replay must iterate over a set of strings in the same order
+            environment.setdefault("PYTHONHASHSEED", "0")
         if self._closed:  # a coding agent keeps its history in HOME, so that is `state`
             home = view.state if self.pool.mode is Mode.ACP else Path("/tmp")
             environment |= {"HOME": str(home), "TMPDIR": "/tmp"}

@@ -153,14 +153,19 @@ class Agent:
 
 
 def _with_checks(work: Callable[[Task], object], is_strict: bool, on_warning: str) -> Callable[[Task], object]:
-    if not (parameter := find_default_parameter(work)) and is_strict and on_warning == "fail":
+    if parameter := find_default_parameter(work):
+        raise TypeError(
+            f"the second parameter of the agent's function, {parameter!r}, has a default value, so it would never"
+            f" receive the task's input. To receive the input, remove the default, as in `{parameter}: T | None`."
+            f" Otherwise, make it keyword-only, as in `(task, *, {parameter}=...)`"
+        )
+    if is_strict and on_warning == "fail":
         return work
 
     @wraps(work)
     def call(task: Task) -> object:
         __tracebackhide__ = True
         task._context.is_strict = is_strict
-        task._input.parameter = parameter
         task._context.replay.warnings.are_fatal = on_warning == "fail"
         return work(task)
 

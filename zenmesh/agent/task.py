@@ -17,11 +17,11 @@ from zenmesh.agent.attempt.step_reports import Try
 from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.common.waiting import Runner, resolve_awaitable, run_blocking
 from zenmesh.agent.conversion.typed_json import to_json
-from zenmesh.agent.replay.task_input import TaskInput
 from zenmesh.agent.saved_state import SavedState
 from zenmesh.agent.session import TaskSession
 from zenmesh.agent.steps.blocking import off_loop
 from zenmesh.agent.steps.calls import Call, run_call
+from zenmesh.agent.steps.captures.step_data import StepData
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.messages import Inbox, Sender
 from zenmesh.agent.steps.once import refuse_generator
@@ -101,7 +101,8 @@ class Task:
         has_state = resumed and next(self._directories["state"].glob("*"), None) is not None
         self._context = TaskContext(self._attempt, message, hooks or Hooks(), self._directories, has_state=has_state)
         self._handlers = CancelHandlers(self._context)
-        self._input = TaskInput(self._context.replay, message["input"])
+        self.input: Any = message["input"]
+        """The input, decoded from JSON. Text input is a `str`."""
         self._inbox = Inbox(self._context)
         self.session = TaskSession(self._context, message.get("session"))
         """The task's session, with its `name` and `state`. It is false if the task has none."""
@@ -124,15 +125,6 @@ class Task:
     def _use_directory(self, role: str) -> Path:
         self._create_directories()
         return self._directories[role]
-
-    @property
-    def input(self) -> Any:
-        """The input, decoded from JSON. Text input is a `str`."""
-        return self._input.read()
-
-    @input.setter
-    def input(self, value: Any) -> None:
-        self._input.value = value
 
     @property
     def after(self) -> list[dict[str, Any]]:
@@ -328,10 +320,11 @@ class Task:
         _validate_timeout(limit)
         refuse_generator(key, action)
         context = self._context
-        await context.replay.prepare_action(key, runner)
+        data = StepData(context.captures, key, action, is_once=True, note=f"once:{key}")
+        await context.replay.prepare_action(key, runner, partial(context.actions.begin, key, data))
         allowed = action if context.replay.may_start else None
-        with context.hooks.reporting(context.attempt, Try.after(key)):
-            has_run = await context.once.run(key, allowed, happened, limit, runner)
+        with context.hooks.reporting(context.attempt, Try.after(key)), data.checking():
+            has_run = await context.once.run(key, allowed, happened, limit, runner, around_action=data.running)
         return await context.replay.park(runner) if has_run is None else has_run
 
     def step(

@@ -113,7 +113,7 @@ def test_unusable_result_type_fails_before_the_function_runs():
 
 
 def test_function_that_requires_only_the_task_is_not_typed():
-    def optional(task: Task, extra: int = 1) -> str:
+    def optional(task: Task, *, extra: int = 1) -> str:
         return Ticket(id=extra)
 
     def injected(task: Task, service: Answerer) -> int:
@@ -122,6 +122,14 @@ def test_function_that_requires_only_the_task_is_not_typed():
     for worker in (optional, decorate(injected, Answerer()), wraps(answer)(lambda task: Ticket(id=1))):
         assert describe_function(agent()(worker).work) == {}
         assert run_worker(worker).result == {"id": 1}
+
+
+def test_a_second_parameter_with_a_default_value_is_refused() -> None:
+    def purge(task: Task, days: int = 30) -> int:
+        return days
+
+    with pytest.raises(TypeError, match=r"'days', has a default value.*remove the default.*keyword-only"):
+        agent(purge)
 
 
 def test_a_decorated_function_keeps_its_name_and_docstring() -> None:

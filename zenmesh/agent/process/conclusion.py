@@ -22,7 +22,8 @@ def call_function(task: Task, work: Callable[[Task], object]) -> object:
     """Call an agent's function. If it returns an awaitable, pass that to `run_cancellable`, which concludes it."""
     __tracebackhide__ = True
     replay, runner = task._context.replay, blocking_runner("step")
-    replay.function_thread, task._context.function = threading.get_ident(), work
+    replay.function_thread = threading.get_ident()
+    task._context.captures.begin(work)
     task._handlers.watch()
     outcome, is_final = _capture(task, partial(_start, task, work, runner))
     if not is_final:
@@ -58,7 +59,7 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
     """End the attempt, check its path, and record a failure in its history. Return the outcome to report."""
     __tracebackhide__ = True
     attempt, context = task._attempt, task._context
-    needs_history = context.has_history or context.is_hosted or task.session or task._input.is_ignored
+    needs_history = context.has_history or context.is_hosted or task.session
     if (needs_history or context.replay.warnings.issued) and not attempt.is_stopping:
         await context.replay.await_loaded(runner)  # the function may have skipped all its steps
     attempt.end()
@@ -70,7 +71,6 @@ async def conclude(task: Task, outcome: Outcome, runner: Runner) -> Outcome:
             if context.has_unordered_result:
                 raise Interrupted
             context.replay.check_result()
-            task._input.check_read()
             await runner.wait(
                 attempt.changes, lambda: not context.replay.warnings.unconfirmed or attempt.is_dismissed
             )

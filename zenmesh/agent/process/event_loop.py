@@ -10,6 +10,7 @@ from typing import Any
 
 from zenmesh.agent.common.waiting import resolve_awaitable, running_trio, thread_safe
 from zenmesh.agent.errors import Failed, Interrupted, unwrap_group
+from zenmesh.agent.process import ordered_wait
 from zenmesh.agent.process.conclusion import Outcome, conclude, raise_error
 from zenmesh.agent.process.failures import ends_process
 from zenmesh.agent.task import ASYNC_RUNNER, Task
@@ -55,6 +56,7 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Outcome
 
 async def _run_until_interrupted(task: Task, work: Callable[[Task], object]) -> Outcome:
     attempt = task._attempt
+    task._context.captures.begin(work)
     outcome: Outcome = partial(raise_error, Interrupted())
 
     async def run(cancel: Callable[[], object], cancelled: type[BaseException]) -> None:
@@ -93,6 +95,7 @@ async def _run_until_interrupted(task: Task, work: Callable[[Task], object]) -> 
     import asyncio
     import logging
 
+    ordered_wait.install()
     logging.getLogger("asyncio").addFilter(_is_not_interruption)
     child: asyncio.Task[None] = asyncio.ensure_future(run(lambda: child.cancel(), asyncio.CancelledError))
     try:

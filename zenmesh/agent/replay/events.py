@@ -25,9 +25,9 @@ SKIPPED = "skipped"  # an attempt stopped waiting for the function to ask for th
 # Notes, which only `path_checks.py` and `warnings.py` use. They have no position.
 CALLED = "called"  # a call or a model request has started
 ASKED = "asked"  # the function has begun to wait for an answer or a message. `causes` are the results before that
-CHANGED = "changed"  # a step has changed something that outlives it. `group` says what, and `causes` has hashes
+CHANGED = "changed"  # a step has changed something that outlives it. See `captures/step_data.py`
 WARNED = "warned"
-INPUT_READ = "input_read"
+ONCE = "once"  # a call of `Task.once`: see `captures/actions.py`
 # Entries about a cancellation handler.
 REGISTERED = "registered"
 WITHDRAWN = "withdrawn"
@@ -62,7 +62,7 @@ class Entry:
     is_concurrent: bool = False  # another step was in progress
     overtakes: bool = False  # it blocked the event loop, so it was delivered before the outcomes that were waiting
     group: str = ""  # describes the calls that can take each other's place, such as those to one agent type
-    arguments: str = ""  # a hash of a named call's input
+    arguments: str = ""  # a hash of a named call's input, or those of a once-only action's data
     after: str = ""  # the step whose outcome preceded this one
     saved: str = ""  # a hash of the saved value that the function had read or written last before this step
     began_before: str = ""  # the first other step that failed while this one was in progress

@@ -23,8 +23,8 @@ from zenmesh.agent.replay.events import (
     ERROR,
     EXCLUSIVE,
     FAILED,
-    INPUT_READ,
     OK,
+    ONCE,
     RAISING,
     REGISTERED,
     RESUMED,
@@ -67,7 +67,8 @@ class History:
         self.lasting_warnings: dict[str, str] = {}  # their codes, by text
         self.stops: dict[str, set[str]] = {}  # by `warning_id`: the warnings that have stopped a task
         self.continued: set[str] = set()  # the warnings that an attempt has continued after
-        self.has_read_input = False
+        self.actions: dict[str, Entry] = {}  # the calls of `Task.once`, by key
+        self.unfinished: dict[str, str] = {}  # `Entry.arguments` of the once-only steps that have no outcome
         self.is_exclusive = False  # see `EXCLUSIVE`
         self.failed_tries = 0  # of the function
         self.has_unsaved_failure = False  # a step has failed since the last `Task.save`
@@ -143,8 +144,8 @@ class History:
             self.changes[entry.name] = entry
         elif entry.kind == EXCLUSIVE:
             self.is_exclusive = True
-        elif entry.kind == INPUT_READ:
-            self.has_read_input = True
+        elif entry.kind == ONCE:
+            self.actions[entry.name] = entry
         elif entry.kind == WARNED and (warning := entry.warning) is not None:
             if warning["is_lasting"]:
                 self.lasting_warnings[str(warning["text"])] = str(warning["code"])
@@ -164,6 +165,10 @@ class History:
 
     def _add_step(self, entry: Entry) -> None:
         key, is_start = entry.key, entry.kind == STARTED
+        if is_start:
+            self.unfinished.setdefault(entry.name, entry.arguments)
+        elif entry.kind in (OK, ERROR):
+            self.unfinished.pop(entry.name, None)
         enclosing = [key[:length] for length in range(len(key))]
         if any(self._has_ended(outer) for outer in enclosing):
             return  # it has outlived its step, which a replay does not run

@@ -6,7 +6,7 @@ skips a once-only step, or if something new takes the place of something recorde
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from zenmesh.agent.replay import events
 from zenmesh.agent.replay.events import CALL_GROUP, Entry, Key, Scope, scope_of
@@ -40,12 +40,14 @@ class PathChecks:
         self._cancelled: set[str] = set()
         self._fresh: dict[Scope, dict[str, None]] = {}  # the results received that no question has followed yet
         self._expected: set[str] = set()  # the results that preceded a used answer, and have not been received
-        self._watched: dict[str, Callable[[], Iterable[str]]] = {}  # see `watch_data`
-        self._repeated: set[str] = set()  # the steps whose recorded changes other code has made again
 
     @property
     def _history(self) -> History:
         return self._store.history
+
+    @property
+    def saved(self) -> str:
+        return self._saved
 
     @property
     def expects_actions(self) -> bool:
@@ -103,7 +105,6 @@ class PathChecks:
         self.last = key[-1][0]
         self._calls.pop(inside := (*scope_of(key), self.last), None)
         self._fresh.pop(inside, None)
-        self._watched.pop(self.last, None)
 
     # once-only steps
 
@@ -235,23 +236,6 @@ class PathChecks:
             " may decide a race, so put slow work in a step"
         )
         self._warn(Code.ORDER_CHANGED, text, is_lasting=True)
-
-    def watch_data(self, name: str, hash_data: Callable[[], Iterable[str]]) -> None:
-        """If a concurrent branch made the change that was recorded for this step, the replay makes it again."""
-        if (change := self._history.changes.get(name)) is not None and change.causes:
-            self._watched[name] = hash_data
-
-    def check_skipped_step(self, name: str) -> None:
-        """Report a change that a step has made in an earlier attempt, but not in this one."""
-        for other, hash_data in list(self._watched.items()):  # before this outcome lets a branch change more
-            if set(self._history.changes[other].causes).issubset(hash_data()):
-                self._repeated.add(other)
-                del self._watched[other]
-        if (change := self._history.changes.get(name)) is not None and not (change.causes and name in self._repeated):
-            text = (
-                f"step {name!r} changed {change.group}, and this replay has skipped it. Return the new value instead"
-            )
-            self._warn(Code.CHANGE_LOST, text)
 
     def check_result(self) -> None:
         """Check the path of a function that has returned."""

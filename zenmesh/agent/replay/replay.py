@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
@@ -60,7 +60,7 @@ class Work:
     # Describe and repeat what a failed step has left behind in its attempt, since a replay does not run it.
     describe_traces: Callable[[], dict[str, Any]] = dict
     restore_traces: Callable[[dict[str, Any]], None] = lambda traces: None
-    hash_data: Callable[[], Iterable[str]] = list  # the current state of the data that its function could change
+    on_start: Callable[[Key], None] = lambda key: None  # called with the lock, once the history is loaded
 
 
 class _Scope(NamedTuple):
@@ -85,6 +85,7 @@ class Replay:
         self.parked: list[Key] = []  # the steps that would start something new; () for `Task.once`
         self.function_thread = 0  # the thread that runs a synchronous function
         self.outcomes = 0  # how many the function has received, outside of steps
+        self.on_outcome: Callable[[Key], None] = lambda key: None  # called with the lock, before the function reacts
         self.polling = 0  # how many calls are in `_await_replaced_call`
         self.causes = FailureCauses()
         self.store = HistoryStore(requests, attempt.task_id, self._on_store_changed)
@@ -144,10 +145,12 @@ class Replay:
         store, attempt = self.store, self._attempt
         await runner.wait(attempt.changes, lambda: store.is_loaded or store.error or attempt.is_interrupted)
 
-    async def prepare_action(self, key: str, runner: Runner) -> None:
+    async def prepare_action(self, key: str, runner: Runner, record: Callable[[], None]) -> None:
         """Before `Task.once`, store the failures that have led to it, so that no later attempt forgets them."""
         await self.await_loaded(runner)  # the history may have a warning
         with self._attempt.changes:
+            if self.store.is_loaded:
+                record()
             self.checks.asked.add(key)
             if self.history.has_unfollowed_failure and not self.is_cleanup:
                 self.store.add(Entry(events.ACTED, (*self.current_key, (key, 0)), self._list_handled()))
@@ -194,7 +197,7 @@ class Replay:
             await self.turns.await_store(turn, lambda: self._when_loaded is None)
             start = None
             if work.is_once:
-                start = Entry(events.STARTED, turn.key, handling, after=self.checks.last)
+                start = Entry(events.STARTED, turn.key, handling, after=self.checks.last, arguments=work.arguments)
                 start.may_be_nested, start.began_before = turn.may_be_nested, self._find_overlap(turn)
             caught = turn.recorded.cancellations if turn.recorded else 0
             while True:
@@ -214,6 +217,7 @@ class Replay:
                 self.turns.close(turn)
                 self.checks.note_end(turn.key)
                 self.outcomes += len(turn.key) == 1
+                self.on_outcome(turn.key)
 
     def _find_overlap(self, turn: Turn) -> str:
         """Return `Entry.began_before`."""
@@ -224,7 +228,7 @@ class Replay:
 
     def _attach(self, turn: Turn, work: Work) -> None:
         self.checks.note_asked(turn.key, work.group)
-        self.checks.watch_data(turn.name, work.hash_data)
+        work.on_start(turn.key)
         self.turns.attach(turn)
 
     async def _replay_failure(self, turn: Turn, work: Work, start: Entry | None) -> None:
@@ -248,7 +252,6 @@ class Replay:
             )
         if has_cut_text(error, failure.error or {}) or (failure.traces or {}).get("is_cut"):
             self._warn_of_outcome(turn, "failed with too much data to store. Catch the exception inside the step")
-        self._check_skipped(turn)
         self.causes.note(error, [*failure.raised, turn.name])
         raise_again(error)
 
@@ -280,8 +283,6 @@ class Replay:
         if self._failures:  # for `retry_rules.py`
             entry.causes, entry.after, entry.began_before = handling, turn.after, self._find_overlap(turn)
         await self._deliver(turn, entry, index)
-        if index is not None:
-            self._check_skipped(turn)
         with self._attempt.changes:
             if work.answer:
                 self.checks.check_answer(turn.key, work.answer)
@@ -298,11 +299,6 @@ class Replay:
 
     def _warn_of_outcome(self, turn: Turn, problem: str) -> None:
         self.stop(Coded(Code.OUTCOME_CHANGED, f"step {turn.name!r} {problem}"))
-
-    def _check_skipped(self, turn: Turn) -> None:
-        with self._attempt.changes:
-            self.checks.check_skipped_step(turn.name)
-            self._check_stopped()
 
     def _check_stopped(self) -> None:
         if self.warnings.has_stopped:
@@ -436,20 +432,6 @@ class Replay:
         digest = hashlib.sha256(text.encode()).hexdigest()[:16]
         with self._attempt.changes:
             self.checks.note_saved(digest)
-
-    def note_change(self, what: str, hashes: Iterable[str] = ()) -> None:
-        """Record that something outside the current step has changed, which a replay may not repeat.
-
-        `hashes` are the new values of `Work.hash_data`. Without them, a replay that skips the step always warns.
-        """
-        entry = Entry(events.CHANGED, self.current_key, sorted(hashes), group=what)
-        with self._attempt.changes:
-            if (earlier := self.history.changes.get(entry.name)) is not None:
-                if earlier.causes in ([], entry.causes):
-                    return
-                entry.causes = []
-            if self.store.is_loaded:
-                self.store.note(entry)
 
     def check_result(self) -> None:
         """Check the path of a function that has returned."""

@@ -14,6 +14,8 @@ from zenmesh.agent.attempt.stream import Recording, Stream
 from zenmesh.agent.attempt.suspension import Suspension
 from zenmesh.agent.replay.events import Key
 from zenmesh.agent.replay.replay import Replay
+from zenmesh.agent.steps.captures.actions import ActionRecords
+from zenmesh.agent.steps.captures.step_data import Captures
 from zenmesh.agent.steps.name_claims import StepNames
 from zenmesh.agent.steps.once import OnceActions
 
@@ -42,7 +44,8 @@ class TaskContext:
         self.stream = Stream(attempt.send)
         self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised
         self.has_unordered_result = False  # the function has received a result that its history lacks
-        self.function: object = None  # the agent's
+        self.captures = Captures(attempt, self.replay, directories)
+        self.actions = ActionRecords(self.replay, has_state=has_state)
         self.show_session_state: Callable[[], str] = str
         self.state_uses: Counter[Key] = Counter()  # how often each step has used `session.state`; () is the function
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, NoReturn
 
@@ -56,6 +57,7 @@ class OnceActions:
         limit: float | None,
         runner: Runner,
         report_done: Callable[[], None] | None = None,
+        around_action: Callable[[], AbstractContextManager[object]] = nullcontext,
     ) -> bool | None:
         """Return True if this call has run `action`, and False if it had already happened.
 
@@ -81,7 +83,8 @@ class OnceActions:
                     if not before or (before == "unknown" and happened is not None):
                         if action is None:
                             return None
-                        await runner.resolve(self._hooks.call_action(key, action))
+                        with around_action():
+                            await runner.resolve(self._hooks.call_action(key, action))
                         report_done()
                         return True
                 if before != "running":

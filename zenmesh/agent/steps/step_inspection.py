@@ -110,16 +110,6 @@ def fingerprint_arguments(args: tuple[object, ...], directories: Mapping[str, Pa
     return Fingerprint(data, _hash(args, describe_relative, True)[:16] if len(others) > len(opaque) else "", opaque)
 
 
-def rehash_arguments(args: tuple[object, ...], before: Fingerprint) -> str:
-    """Return the current hash of the data in a step's arguments, to compare with their fingerprint."""
-    if all(value is None or isinstance(value, (str, bytes, int, float)) for value in args):
-        return before.data
-    try:
-        return hash_arguments(args)
-    except RuntimeError:  # another thread is changing a dictionary
-        return os.urandom(16).hex()
-
-
 def _describe_path(value: object) -> str:
     return repr(os.fspath(value)) if isinstance(value, os.PathLike) else "?"
 

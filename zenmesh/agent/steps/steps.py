@@ -18,14 +18,13 @@ from zenmesh.agent.common.waiting import Runner, running_trio
 from zenmesh.agent.conversion.round_trip import find_certain_change
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, is_storable, unstored, unwrap_group
 from zenmesh.agent.replay.replay import Work
-from zenmesh.agent.steps.closures import find_variables, hash_variable
+from zenmesh.agent.steps.captures.step_data import SESSION_STATE, Changes, StepData
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.once import fail_as_unknown, refuse_generator
 from zenmesh.agent.steps.step_inspection import (
     Fingerprint,
     fingerprint_arguments,
     hash_arguments,
-    rehash_arguments,
     result_type_of,
 )
 from zenmesh.agent.steps.step_results import (
@@ -61,6 +60,7 @@ class Step(NamedTuple):
     retries: int = 0
     keeps_result: bool = True  # otherwise, only its completion is stored
     group: str = ""  # describes the steps that can take each other's place, such as the requests to one model
+    tool: object = None  # for an adapter's step, the program's function that it calls
     strict: bool | None = None  # `run_step` replaces None with the agent's default
 
 
@@ -81,9 +81,9 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
     fingerprint = fingerprint_arguments(step.args, context.directories)
     for value in fingerprint.opaque:
         context.hooks.note_opaque_argument(step.name, value)
-    delay_s = 0.0
+    data, delay_s = _inspect_data(context, step, fingerprint), 0.0
     for retry in itertools.count():
-        use = _Use(context, step, fingerprint, runner, delay_s, retry >= step.retries)
+        use = _Use(context, step, fingerprint, data, runner, delay_s, retry >= step.retries)
         try:
             stored = await use.run()
             break
@@ -93,6 +93,14 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
                 raise
             delay_s = _backoff_s(retry, error)
     return await use.load(stored)
+
+
+def _inspect_data(context: TaskContext, step: Step, fingerprint: Fingerprint) -> StepData:
+    is_adapter = str(getattr(step.function, "__module__", "")).startswith("zenmesh.contrib.")
+    function = (step.tool or step.function) if step.strict else None
+    return StepData(
+        context.captures, step.name, function, step.args, fingerprint.opaque, is_once=step.once, is_tool=is_adapter
+    )
 
 
 def _is_retryable(error: BaseException) -> bool:
@@ -119,6 +127,7 @@ class _Use:
         context: TaskContext,
         step: Step,
         fingerprint: Fingerprint,
+        data: StepData,
         runner: Runner,
         delay_s: float,
         is_last_try: bool,
@@ -139,9 +148,10 @@ class _Use:
             group=step.group if step.strict else "",
             describe_traces=self._describe_traces,
             restore_traces=self._restore_traces,
-            hash_data=self._hash_data,
+            arguments=f"{fingerprint.data} {data.captures}" if step.once else "",
+            on_start=data.watch,
         )
-        self._variables = find_variables(step.function, context.function)
+        self._data = data
         self._began = 0.0
         self._outcomes = context.replay.outcomes
         self._has_changed_state = False
@@ -160,6 +170,7 @@ class _Use:
             context.suspension.working(name),
             self._shield,
             self._recorded(),
+            self._data.checking(),
         ):
             try:
                 return await context.replay.run(name, self._runner, self._work)
@@ -178,6 +189,7 @@ class _Use:
         check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", split_arguments(stored)[0])
         if step.strict:
             self._check_arguments(*split_arguments(stored))
+            self._data.compare(stored.get("captures", ""))
         result, writes = split_value(stored)
         if not self._recording.writes:  # each attempt's stream starts empty
             for value in writes:
@@ -258,41 +270,32 @@ class _Use:
     async def _call(self, function: Callable[..., object]) -> object:
         context, step = self._context, self._step
         state, uses = context.show_session_state(), context.state_uses[()]
-        before = {f":{self._fingerprint.data}", *self._hash_variables()}
-        try:
-            async with context.hooks.running_step(step.name, self._runner, once=step.once):
-                result = await _within(step, self._runner.resolve(function(*step.args)))
-        finally:
-            self._note_changes(before, state, uses)
+        with self._data.running() as changes:
+            try:
+                async with context.hooks.running_step(step.name, self._runner, once=step.once):
+                    result = await _within(step, self._runner.resolve(function(*step.args)))
+            finally:
+                self._note_state_change(state, uses, changes)
         return context.suspension.accept_result(result if step.keeps_result else None)
 
-    def _hash_variables(self) -> list[str]:
-        return [f"{name}:{hash_variable(cell)}" for name, cell in self._variables.items()]
-
-    def _hash_data(self) -> list[str]:
-        """Return `:HASH` for the step's arguments, and `NAME:HASH` for each variable in its closure."""
-        return [f":{rehash_arguments(self._step.args, self._fingerprint)}", *self._hash_variables()]
-
-    def _note_changes(self, before: set[str], state: str, uses: int) -> None:
-        """Look for what the step's function has changed. The arguments are from before it was called."""
+    def _note_state_change(self, state: str, uses: int, changes: Changes) -> None:
+        """`state` and `uses` are from before the step's function was called."""
         context, replay = self._context, self._context.replay
-        if changed := [one for one in self._hash_data() if one not in before]:
-            name = changed[0].partition(":")[0]
-            replay.note_change(f"the variable {name!r}" if name else "its arguments", changed)
         if context.show_session_state() != state:
             # Otherwise, a concurrent branch may have made the change.
             self._has_changed_state = replay.outcomes == self._outcomes and context.state_uses[()] == uses
             if not self._has_changed_state and context.state_uses[replay.current_key]:
-                replay.note_change("the session's state, or read it while other code changed it")
+                changes |= SESSION_STATE
 
     def _describe(self, describe: Callable[..., Answer], result: object) -> Answer:
         data, paths, _ = self._fingerprint
         if paths:
             data, self._work.paths = f"{data}:{paths}", paths
         try:
-            return describe(
+            fields = describe(
                 self._step.name, self._step.result_type, data, self._recording.values, result, self._began
             )
+            return {**fields, "captures": self._data.captures} if self._data.captures else fields
         except Exception as error:
             if self._step.once or isinstance(error, Failed):  # the action has happened, or a limit is exceeded
                 unstored(error)
@@ -344,6 +347,10 @@ class _Use:
 
     async def _act(self) -> Answer:
         context, step, runner = self._context, self._step, self._runner
+        if earlier := context.replay.history.unfinished.get(step.name):  # `happened` would look for another action
+            arguments, _, captures = earlier.partition(" ")
+            self._check_arguments(arguments, "")
+            self._data.compare(captures)
         action = self._run_action if context.replay.may_start else None
         happened = step.happened and self._has_happened
         if (

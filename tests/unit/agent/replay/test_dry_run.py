@@ -22,6 +22,7 @@ from tests.support.generated_workers import (
 )
 from tests.unit.agent.replay.test_generated_replays import seeds
 from zenmesh.agent import UnknownOutcome, agent
+from zenmesh.agent.steps.captures.actions import ActionRecords
 from zenmesh.testing import attempts
 
 
@@ -103,7 +104,7 @@ def suspend_without_answer():
         ("mail", 5, "Ship?", "continues", "wait for the answer to 'Ship?'"),
         ("mail", 6, "Ship?", "fails", "different arguments"),
         ("mail", 5, "Send it?", "fails", "belongs to a different question"),
-        ("letter", 5, "Ship?", "repeats", "skips the once-only action 'mail'"),
+        ("letter", 5, "Ship?", "fails", "has taken the place of 'mail'"),
     ],
 )
 def test_an_edit_is_found_before_the_answer(mail: str, amount: int, text: str, outcome: str, detail: str) -> None:
@@ -205,7 +206,9 @@ def build_payer(key: str, *, before: bool = False, after=lambda task: None):
     ids=["first", "step", "call", "last"],
 )
 def test_a_renamed_action_is_found_without_an_open_question(before: bool, after, outcome: str, unreached) -> None:
-    execution = suspend(build_payer("pay", before=before, after=after), agents={"other": lambda given: 1})
+    with pytest.MonkeyPatch.context() as patch:  # the history of a task that 0.11 started has no such actions
+        patch.setattr(ActionRecords, "begin", lambda *_: None)
+        execution = suspend(build_payer("pay", before=before, after=after), agents={"other": lambda given: 1})
     del execution.steps[False, "ship"]
     found = predict(execution, build_payer("charge", before=before, after=after))
     assert (found.outcome, found.unreached) == (outcome, unreached)

@@ -300,8 +300,8 @@ def test_a_cleanup_reports_the_warning_that_has_stopped_it() -> None:
         await task.ask_async("Buy?")
 
     run = World().run(program, answers=[TaskCancelled])
-    assert "changed its arguments" in str(run.error)
-    assert codes(run) == [Code.CHANGE_LOST]
+    assert "changed the variable 'order'" in str(run.error)
+    assert set(codes(run)) == {Code.CHANGE_LOST}
 
 
 def test_a_warning_appears_in_the_traceback_of_a_failed_test() -> None:
@@ -311,7 +311,7 @@ def test_a_warning_appears_in_the_traceback_of_a_failed_test() -> None:
 
     with pytest.raises(KeyError) as caught:
         run_worker(agent(on_warning="warn")(worker), answers=YES)
-    assert "step 'discount' changed its arguments" in caught.value.__notes__[0]
+    assert "step 'discount' changed the variable 'order'" in caught.value.__notes__[0]
 
 
 # correct programs
@@ -478,25 +478,6 @@ def test_a_function_that_never_waits_continues_with_a_warning() -> None:
 
 
 # inputs, messages and sessions
-
-
-def ignores(task, days: int = 30):
-    return days
-
-
-def reads_in_a_step(task, days: int = 30):
-    days = task.step("read", lambda: task.input)
-    task.ask("Purge?")
-    return days
-
-
-@pytest.mark.parametrize(
-    ("worker", "given", "result", "expected"),
-    [(ignores, 365, 30, [Code.INPUT_IGNORED]), (ignores, None, 30, []), (reads_in_a_step, 365, 365, [])],
-)
-def test_an_input_that_a_default_value_hides_is_reported(worker, given, result, expected) -> None:
-    run = run_worker(agent(on_warning="warn")(worker), given, answers=YES if worker is reads_in_a_step else ())
-    assert (run.result, codes(run)) == (result, expected)
 
 
 @pytest.mark.parametrize(

@@ -216,7 +216,7 @@ def test_receiving_inside_a_step_is_refused_even_in_a_thread() -> None:
     assert run_worker(in_thread, messages={"a": [1]}).result == 1
     for function in (in_thread, lambda task: task.receive("a")):
         with pytest.raises(ValueError, match="inside a step"):
-            run_worker(lambda task, function=function: task.step("outer", lambda: function(task)))
+            run_worker(lambda task, *, function=function: task.step("outer", lambda: function(task)))
 
 
 @pytest.mark.parametrize(("name", "timeout"), [("", None), ("a" * 101, None), ("a\n", None), ("a", -1), ("a", 1e9)])

@@ -237,7 +237,7 @@ def test_a_step_can_create_asyncio_futures() -> None:
         with pytest.raises(RuntimeError, match="no running event loop"):
             await task.step_async("start", start)
         with pytest.raises(RuntimeError, match="StopIteration"):
-            await task.step_async("empty", next, iter(()))
+            await task.step_async("empty", lambda: next(iter(())))
         return await task.step_async("both", lambda: asyncio.gather(asyncio.sleep(0, 1), asyncio.sleep(0, 2)))
 
     assert run_worker(worker).result == [1, 2]

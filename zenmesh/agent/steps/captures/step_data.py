@@ -1,0 +1,331 @@
+"""Stops a replay in which a step captures other data than before, or which skips a step that changed data.
+
+The hashes of what a step captures are stored with its result. A change is rare, so it is noted in the history.
+Another branch of the function may have made that change while the step was running. The note therefore has the
+hashes from after the step, and a replay continues if its variables reach those values too.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import cached_property
+from pathlib import Path
+from types import CodeType
+
+from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.common.program import hash_sources, own_frames, register_program
+from zenmesh.agent.replay.events import CHANGED, Entry, Key
+from zenmesh.agent.replay.replay import Replay
+from zenmesh.agent.steps.captures.hashing import OF_PROCESS, UNKNOWN, Digest, Hasher
+from zenmesh.agent.steps.captures.ownership import SCALARS, ProcessObjects
+from zenmesh.agent.steps.captures.variables import GlobalsFinder, Role, StepFinder, Variable, find_code
+from zenmesh.codes import Code, Coded
+
+_MAX_HASHES = 35  # fit into a step's `captures`. Any further variables share the last one
+_MAX_RUNS = 8  # of one step whose changes a note tells apart
+_ENCLOSING = "the enclosing step"
+_OTHERS = "one of its variables"
+_RESULT, _ANY = "result", "any"  # the other keys of a note are the numbers of the uses that have failed
+_ALWAYS = ""  # instead of the hash after a change that no replay can repeat
+_OF_0_11 = "?"  # instead of one that cannot be compared
+
+Changes = dict[str, str]  # the hash of each changed variable, by its description
+
+SESSION_STATE: Changes = {"the session's state, or read it while other code changed it": _ALWAYS}
+
+
+class Captures:
+    """What the steps of one attempt share."""
+
+    def __init__(self, attempt: Attempt, replay: Replay, directories: Mapping[str, Path]) -> None:
+        self.attempt = attempt
+        self.replay = replay
+        self.process = ProcessObjects()
+        self.globals = GlobalsFinder(self.process)
+        self.agent_code: CodeType | None = None
+        self.outcomes: Counter[Key] = Counter()  # how many each step and the function have received, at any depth
+        self.starts = 0
+        self.latest: dict[str, Digest] = {}  # by variable: its hash when a step that uses it last started
+        self.watched: dict[StepData, None] = {}  # the replayed steps whose changes other code has yet to repeat
+        self._directories = directories
+        self._agent_globals: dict[str, object] = {}
+        replay.on_outcome = self._on_outcome
+
+    @cached_property
+    def hasher(self) -> Hasher:
+        paths = {str(path): f"<{role}>" for role, path in self._directories.items()}
+        return Hasher(self.process, {**paths, self.attempt.task_id: "<id>"})
+
+    @cached_property
+    def version(self) -> str:
+        """A hash of the agent's function and of its file."""
+        return _hash(hash_sources([code]) + code.co_name) if (code := self.agent_code) else UNKNOWN
+
+    def begin(self, agent: object) -> None:
+        """Note the agent's function. Only the first call counts."""
+        if self.agent_code is None and (function := find_code(agent)) is not None:
+            register_program(function.__module__)
+            self.agent_code = function.__code__
+            self.process.add_agent(agent)
+            self._agent_globals = function.__globals__
+
+    def inspect_caller(self) -> list[CodeType]:
+        """Note the globals that the code around a step reads, and return that code."""
+        places = [(frame.f_code, frame.f_globals) for frame in own_frames()]
+        if self.agent_code is not None:
+            places.append((self.agent_code, self._agent_globals))
+        for code, namespace in places:
+            self.process.add_globals(namespace)
+            self.globals.visit_frame(code, namespace)
+        return [code for code, _ in places]
+
+    def count_outcomes_outside(self, key: Key) -> int:
+        return self.outcomes[()] - self.outcomes[key]
+
+    def _on_outcome(self, key: Key) -> None:
+        self.outcomes.update(key[:length] for length in range(len(key) + 1))
+        digests: dict[int, Digest] = {}
+        for data in list(self.watched):  # before this outcome lets a branch change more
+            data.sample(digests)
+
+
+class StepData:
+    """The data of one call of `Task.step` or `Task.once`.
+
+    A step with strict=False has no `function`. With `is_tool`, only the function's changes to globals count, because
+    an adapter compares and restores the rest.
+    """
+
+    def __init__(
+        self,
+        shared: Captures,
+        name: str,
+        function: object,
+        args: Sequence[object] = (),
+        uncompared: Sequence[object] = (),
+        *,
+        is_once: bool,
+        is_tool: bool = False,
+        note: str = "",
+    ) -> None:
+        self._shared, self._replay, self._name, self._is_once = shared, shared.replay, name, is_once
+        self._variables: dict[str, Variable] = {}  # by description
+        self._before: dict[str, Digest] = {}
+        self._inputs: dict[str, str] = {}  # the stored hashes, by variable
+        self._codes: list[CodeType] = []
+        self._note_name = note or name
+        self._is_checked = function is not None
+        self._is_compared = self._is_checked and not is_tool
+        self._key: Key = ((name, 0),)
+        self._has_run = False
+        self._expected: dict[str, Changes] = {}  # the recorded changes that this attempt has not seen, like a note's
+        self._own_change = ""  # the variable that the function has evidently changed itself
+        if function is not None:
+            with shared.attempt.changes:
+                self._inspect(function, args, uncompared, is_tool)
+        self._seen_at = self._count_events()
+
+    def _inspect(self, function: object, args: Sequence[object], uncompared: Sequence[object], is_tool: bool) -> None:
+        shared, finder = self._shared, StepFinder(self._shared.process)
+        self._codes = shared.inspect_caller()
+        finder.visit_step(function, args, uncompared)
+        self._codes += finder.codes[:1]
+        if not is_tool and (outer := self._replay.current_key):
+            self._inputs[_ENCLOSING] = _hash(outer[-1][0])
+        for variable in finder.variables:  # the list grows
+            if variable.role is not Role.GLOBAL and not is_tool:
+                functions: list[object] = []
+                name = self._add(variable, shared.hasher.digest(variable.read(), functions))
+                if variable.role is Role.CAPTURED:
+                    self._inputs[name] = self._before[name].stored
+                for one in functions:
+                    finder.visit_stored(variable.name, one)
+        for variable in _find_shared_globals(finder.variables, shared.globals.variables):
+            self._add(variable, shared.hasher.digest_contents(variable.read()))
+        shared.starts += 1
+        shared.latest |= self._before
+
+    def _add(self, variable: Variable, digest: Digest) -> str:
+        kind = "the global" if variable.role is Role.GLOBAL else "the variable"
+        name = f"its {variable.name}" if " " in variable.name else f"{kind} {variable.name!r}"
+        while name in self._variables:  # of another function or object
+            name += " "
+        self._variables[name], self._before[name] = variable, digest
+        return name
+
+    def _digest(self, name: str, known: dict[int, Digest] | None = None) -> Digest:
+        variable, hasher = self._variables[name], self._shared.hasher
+        if variable.role is Role.GLOBAL:
+            return hasher.digest_contents(variable.read())
+        value = variable.read()
+        if known is None or type(value) in SCALARS:
+            return hasher.digest(value)
+        return known.get(id(value)) or known.setdefault(id(value), hasher.digest(value))
+
+    def _count_events(self) -> tuple[int, int]:
+        return self._shared.outcomes[()], self._shared.starts
+
+    # what it captures
+
+    @cached_property
+    def captures(self) -> str:
+        """Two hashes of the code, and then those of each variable's name and value."""
+        if not self._inputs:
+            return ""
+        hashes = (label + digest for label, (_, digest) in self._labelled.items())
+        return "".join([self._shared.version, _hash(hash_sources(self._codes)), *hashes])
+
+    @cached_property
+    def _labelled(self) -> dict[str, tuple[str, str]]:
+        """The name and the hash of each variable, by a hash of its name."""
+        inputs = list(self._inputs.items())
+        if len(inputs) > _MAX_HASHES:
+            inputs[_MAX_HASHES - 1 :] = [(_OTHERS, _hash(repr(inputs[_MAX_HASHES - 1 :])))]
+        labelled: dict[str, tuple[str, str]] = {}
+        for name, digest in inputs:
+            salted = name
+            while (label := _hash(salted)[:3]) in labelled:
+                salted += "+"
+            labelled[label] = name, digest
+        return labelled
+
+    def compare(self, stored: str) -> None:
+        """Stop the task if the same code has presented other data than when `stored` was its `captures`."""
+        if not (self._is_compared and stored) or stored == self.captures or stored[:4] != self._shared.version:
+            return
+        earlier = {stored[start : start + 3]: stored[start + 3 : start + 7] for start in range(8, len(stored), 7)}
+        if earlier.get(_hash(_ENCLOSING)[:3]) != self._inputs.get(_ENCLOSING):
+            text = (
+                f"the name {self._name!r} was already used inside another step, whose result it would receive. Add"
+                f' what tells them apart to the name, as in `f"{self._name} {{month}}"`'
+            )
+            self._replay.stop(Coded(Code.OUTCOME_CHANGED, text))
+        for label, (name, digest) in self._labelled.items() if stored[:8] == self.captures[:8] else ():
+            if name != _ENCLOSING and _differ(earlier.get(label, UNKNOWN), digest):
+                text = (
+                    f"step {self._name!r} uses {name.strip()}, which had another value in an earlier attempt. Compute"
+                    f' that value in a step of its own, as in `{self._show(name)} = task.step("choose", ...)`'
+                )
+                way_out = "" if self._is_once else ", or pass strict=False if it does not matter"
+                self._replay.stop(Coded(Code.OUTCOME_CHANGED, text + way_out))
+
+    def _show(self, name: str) -> str:
+        return one.name if (one := self._variables.get(name)) and " " not in one.name else "value"
+
+    # what it changes
+
+    @property
+    def _use(self) -> str:
+        return str(self._key[-1][1])
+
+    def watch(self, key: Key) -> None:
+        """Begin a use of the step. Requires the lock and the history."""
+        self._key, self._has_run, self._own_change = key, False, ""
+        recorded = self._read_note() if self._is_checked else {}
+        self._expected = {run: dict(recorded[run]) for run in (_RESULT, _ANY, self._use) if run in recorded}
+        if self._expected:
+            self._shared.watched[self] = None
+
+    def sample(self, known: dict[int, Digest]) -> None:
+        """Tick off the recorded changes that other code has made in this attempt too."""
+        for changes in self._expected.values():
+            for name, after in list(changes.items()):
+                if after == _OF_0_11:
+                    is_repeated = any(self._digest(one, known) != old for one, old in self._before.items())
+                else:
+                    is_repeated = name in self._variables and self._digest(name, known).short == after
+                if is_repeated:
+                    del changes[name]
+        if not any(self._expected.values()):
+            self._shared.watched.pop(self, None)
+
+    @contextmanager
+    def running(self) -> Iterator[Changes]:
+        """Note the changes of the step's function. Yield a dictionary for those that the caller finds."""
+        shared = self._shared
+        with shared.attempt.changes:
+            self._has_run = True
+            shared.watched.pop(self, None)
+            if self._seen_at != self._count_events():
+                self._before = {name: self._digest(name) for name in self._before}
+                shared.latest |= self._before
+            self._seen_at = -1, -1
+            outcomes = shared.count_outcomes_outside(self._key)
+        changes: Changes = {}
+        try:
+            yield changes
+        finally:
+            with shared.attempt.changes:
+                after = {name: new for name, old in self._before.items() if (new := self._digest(name)) != old}
+                if outcomes == shared.count_outcomes_outside(self._key):
+                    self._own_change = next((one for one in after if shared.latest[one] == self._before[one]), "")
+                self._note({name: digest.short for name, digest in after.items()} | changes)
+
+    def _read_note(self) -> dict[str, Changes]:
+        if (entry := self._replay.history.changes.get(self._note_name)) is None or not entry.group:
+            return {}
+        return entry.traces or {_ANY: {entry.group: _OF_0_11 if entry.causes else _ALWAYS}}
+
+    def _note(self, changes: Changes) -> None:
+        earlier = self._read_note()
+        runs = {run: one for run, one in (earlier | {_RESULT: changes, self._use: changes}).items() if one}
+        if len(runs) > _MAX_RUNS:
+            runs = {_ANY: dict.fromkeys(next(iter(runs.values())), _ALWAYS)}
+        elif _ANY in earlier:
+            runs = earlier
+        if runs != earlier and self._replay.store.is_loaded:
+            what = next((name for one in runs.values() for name in one), "")
+            self._replay.store.note(Entry(CHANGED, ((self._note_name, 0),), traces=runs, group=what))
+
+    @contextmanager
+    def checking(self) -> Iterator[None]:
+        """When the step has its outcome, report a change that it has made, or that this attempt has skipped."""
+        has_result = False
+        try:
+            yield
+            has_result = True
+        finally:
+            with self._shared.attempt.changes:
+                if self._expected and not self._has_run:
+                    self.sample({})
+                self._shared.watched.pop(self, None)
+            if not self._shared.attempt.is_stopping:
+                self._report(_RESULT if has_result else self._use)
+
+    def _report(self, run: str) -> None:
+        if self._own_change:
+            problem = f"step {self._name!r} changed {self._own_change.strip()}, so a replay would have to stop"
+            self._replay.warnings.foresee(Coded(Code.CHANGE_LOST, f"{problem}. {self._advise(self._own_change)}"))
+        elif not self._has_run and (lost := [*self._expected.get(run, ()), *self._expected.get(_ANY, ())]):
+            problem = f"step {self._name!r} changed {lost[0].strip()}, and this replay has skipped it"
+            self._replay.stop(Coded(Code.CHANGE_LOST, f"{problem}. {self._advise(lost[0])}"))
+
+    def _advise(self, name: str) -> str:
+        advice = f"Return the new value instead, as in `{self._show(name)} = task.step({self._name!r}, ...)`"
+        if "." in name:
+            advice += ". If it belongs to a client or a cache, mark that class with `@zenmesh.contrib.not_stored`"
+        return advice if self._is_once else f"{advice}. If nothing depends on it, pass strict=False"
+
+
+def _find_shared_globals(inside: Sequence[Variable], outside: Sequence[Variable]) -> Iterator[Variable]:
+    """Yield the globals that the code around a step reads, if the step can reach them too."""
+    if not outside:
+        return
+    roots = [one.root or one for one in inside]
+    places, objects = {one.place for one in roots}, {id(one.read()) for one in roots}
+    for variable in outside:
+        value = (root := variable.root or variable).read()
+        if (root.place is not None and root.place in places) or (type(value) not in SCALARS and id(value) in objects):
+            yield variable
+
+
+def _differ(old: str, new: str) -> bool:
+    """A value cannot be compared if only one of two processes has a name for it."""
+    return UNKNOWN not in (old, new) and old.startswith(OF_PROCESS) == new.startswith(OF_PROCESS) and old != new
+
+
+def _hash(text: str) -> str:
+    return f"{zlib.crc32(text.encode(errors='replace')) & 0xFFFF:04x}"

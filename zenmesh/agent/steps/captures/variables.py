@@ -1,0 +1,281 @@
+"""Finds the variables that a step's function can read or change, also through the functions that it calls.
+
+Of the program's own objects, only the attributes that the code names count. For `bot.chat`, that may be
+`self.history` but not `self.started_at`. An object counts as a whole where the code passes it on.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from enum import Enum, auto
+from functools import cached_property, partial
+from types import (
+    BuiltinMethodType,
+    CodeType,
+    FunctionType,
+    MemberDescriptorType,
+    MethodType,
+    MethodWrapperType,
+    ModuleType,
+)
+from typing import Any, NamedTuple
+
+from zenmesh.agent.common.program import is_own_module
+from zenmesh.agent.steps.captures.bytecode import Use, list_uses
+from zenmesh.agent.steps.captures.ownership import (
+    SCALARS,
+    ProcessObjects,
+    find_credentials,
+    is_credential,
+    is_not_stored,
+    read_cell,
+    read_namespace,
+)
+
+_WRITE_ONLY = ("append", "extend", "add", "write")  # methods that add to a log without reading it
+
+
+class Role(Enum):
+    """What a replay requires of a variable."""
+
+    CAPTURED = auto()  # it must be the same in every attempt, and the step must not change it
+    ARGUMENT = auto()  # the step must not change it. The hash of the step's arguments has its value
+    GLOBAL = auto()  # the step must not change it if the code around the step reads it
+
+
+class Variable(NamedTuple):
+    """A variable or an attribute. `read` returns its current value, even if it has been assigned since."""
+
+    name: str
+    read: Callable[[], object]
+    role: Role
+    root: Variable | None = None  # the global variable, or the object of the process, through which it was found
+    place: object = None  # identifies a global variable, whose value may be replaced
+
+
+def _read_global(label: str, owner: object, name: str, read: Callable[[], object]) -> Variable:
+    root = Variable(label, read, Role.GLOBAL, place=(id(owner), name))
+    return root._replace(root=root)
+
+
+def _hold(name: str, value: object, role: Role) -> Variable:
+    return Variable(name, lambda: value, role)
+
+
+class Finder:
+    """Collects the variables of some code. Subclasses decide which functions and values count."""
+
+    is_inside_step: bool
+
+    def __init__(self, process: ProcessObjects) -> None:
+        self.variables: list[Variable] = []
+        self.codes: list[CodeType] = []
+        self._process = process
+        self._seen: dict[object, object] = {}  # holding the objects keeps their IDs unique
+
+    def visit_code(self, code: CodeType, namespace: dict[str, Any], names: Mapping[str, Variable]) -> None:
+        """Follow the globals that `code` uses, and those of its other variables that are in `names`."""
+        credentials = find_credentials(tuple(names))
+        for use in list_uses(code, with_nested=self.is_inside_step):
+            if use.is_global and use.name in namespace and not is_credential(use.name):
+                self._follow(_read_global(use.name, namespace, use.name, partial(namespace.get, use.name)), use)
+            elif not use.is_global and use.name in names and use.name not in credentials:
+                self._follow(names[use.name], use)
+
+    def visit_call(
+        self, callee: Variable, args: Sequence[Variable] = (), keywords: Mapping[str, Variable] | None = None
+    ) -> None:
+        """Follow a function, with the values that are passed to it."""
+        function: Any = callee.read()
+        kind, keywords = type(function), dict(keywords or {})
+        role = Role.GLOBAL if callee.role is Role.GLOBAL else Role.CAPTURED
+
+        def part(name: str, value: object) -> Variable:
+            root = _hold(name, value, role) if role is Role.GLOBAL else None
+            return Variable(name, lambda: value, role, root)
+
+        if issubclass(kind, partial):
+            bound = [part(f"argument {number}", one) for number, one in enumerate(function.args, 1)]
+            keywords = {name: part(name, one) for name, one in function.keywords.items()} | keywords
+            self.visit_call(part(callee.name, function.func), [*bound, *args], keywords)
+        elif kind is MethodType:
+            self.visit_call(part(callee.name, function.__func__), [part("self", function.__self__), *args], keywords)
+        elif issubclass(kind, type):
+            self._pass_on(args, keywords)
+        elif (wrapped := read_namespace(function).get("__wrapped__")) is not None and self._is_new(function, args):
+            self.visit_call(part(callee.name, wrapped), args, keywords)
+        elif kind is FunctionType and is_own_module(function.__globals__.get("__name__")):
+            self._visit_function(function, callee, args, keywords)
+        elif type(call := _find_in_class(kind, "__call__")) is FunctionType and is_own_module(call.__module__):
+            self._visit_function(call, callee, [part("self", function), *args], keywords)
+        else:  # a library's function may use all of its arguments, and of the object that it is bound to
+            is_bound = kind in (BuiltinMethodType, MethodWrapperType) and type(function.__self__) is not ModuleType
+            self._pass_on([part("self", function.__self__), *args] if is_bound else args, keywords)
+
+    def _visit_function(
+        self, function: FunctionType, callee: Variable, args: Sequence[Variable], keywords: Mapping[str, Variable]
+    ) -> None:
+        code = function.__code__
+        if not self._is_new(code, args, function):
+            return
+        self.codes.append(code)
+        parameters = code.co_varnames[: code.co_argcount]
+        names = {} if callee.role is Role.GLOBAL else self._read_closure(function)
+        names |= {name: one._replace(name=name) for name, one in zip(parameters, args, strict=False)}
+        named = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        names |= {name: one for name, one in keywords.items() if name in named}
+        self.visit_code(code, function.__globals__, names)
+        self._pass_on(args[len(parameters) :], {name: one for name, one in keywords.items() if name not in named})
+
+    def _pass_on(self, args: Sequence[Variable], keywords: Mapping[str, Variable]) -> None:
+        credentials = find_credentials(tuple(keywords))
+        for one in (*args, *(one for name, one in keywords.items() if name not in credentials)):
+            self._follow(one, Use(one.name, (), is_global=False, is_called=False))
+
+    def _read_closure(self, function: FunctionType) -> dict[str, Variable]:
+        code = function.__code__
+        if not (function.__closure__ or function.__defaults__ or function.__kwdefaults__):
+            return {}
+        self._process.add_globals(function.__globals__)
+        if "<locals>" not in function.__qualname__ or self._process.find_name(function):
+            return {}
+        defaults = dict(zip(code.co_varnames[: code.co_argcount][::-1], (function.__defaults__ or ())[::-1]))  # noqa: B905
+        defaults |= function.__kwdefaults__ or {}
+        names = {name: _hold(name, value, Role.CAPTURED) for name, value in defaults.items()}
+        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            if not self._process.find_name(cell):  # otherwise, it belongs to the function that created the agent
+                names[name] = Variable(name, partial(read_cell, cell), Role.CAPTURED)
+        return names
+
+    def _is_new(self, subject: object, args: Sequence[Variable], function: object = None) -> bool:
+        values = [subject, function, *(one.read() for one in args)]
+        is_new = (key := tuple(map(id, values))) not in self._seen
+        self._seen[key] = values
+        return is_new
+
+    def _follow(self, variable: Variable, use: Use) -> None:
+        """Follow the attributes in an expression, as far as they belong to the program's own objects."""
+        value = variable.read()
+        for number, name in enumerate(use.attributes):
+            if variable.role is not Role.GLOBAL and self._is_of_process(value):
+                self._add(variable)
+                variable = variable._replace(role=Role.GLOBAL, root=variable)
+            if is_not_stored(value):
+                return
+            if (inner := self._enter(variable, value, name, use)) is None:
+                return
+            if inner is variable:
+                if self.is_inside_step or not _only_hands_over(value, use.attributes[number:], use.is_called):
+                    self._add(variable)
+                return
+            variable, value = inner, inner.read()
+        if type(value) in SCALARS or not callable(value):
+            if self.is_inside_step or use.attributes or not _is_service(value):
+                self._add(variable)
+        elif self.is_inside_step or use.is_called:
+            self._visit_callable(variable, value)
+
+    def _visit_callable(self, variable: Variable, value: Any) -> None:
+        if not isinstance(value, type) and self._is_new(None, [variable]):
+            if variable.role is not Role.GLOBAL and self._is_of_process(value):
+                variable = variable._replace(role=Role.GLOBAL, root=variable)
+            self.visit_call(variable)
+
+    def _enter(self, variable: Variable, owner: Any, name: str, use: Use) -> Variable | None:
+        """Return the attribute `name`. Return `variable` if it counts as a whole, and None if nothing more counts."""
+        kind, label = type(owner), f"{variable.name}.{name}"
+        if issubclass(kind, ModuleType | type):
+            if not is_own_module(owner.__module__ if issubclass(kind, type) else owner.__name__):
+                return None
+            if issubclass(kind, type):
+                return _read_global(label, owner, name, partial(_find_in_class, owner, name))
+            return _read_global(label, vars(owner), name, partial(vars(owner).get, name))
+        if name == "input" and str(kind.__module__).startswith("zenmesh."):
+            return Variable(label, partial(read_namespace(owner).get, name), Role.ARGUMENT)
+        if not is_own_module(kind.__module__) or issubclass(kind, BaseException | Enum):
+            return variable
+        member, namespace = _find_in_class(kind, name), read_namespace(owner)
+        if name in find_credentials((*namespace, *getattr(kind, "__slots__", ()), name)):
+            return None
+        if isinstance(member, property | cached_property):
+            member, use = member.fget if isinstance(member, property) else member.func, use._replace(is_called=True)
+        elif type(member) is MemberDescriptorType:
+            return variable._replace(name=label, read=partial(getattr, owner, name, None))
+        elif name in namespace or not (callable(member) or hasattr(kind, "__getattr__")):
+            return variable._replace(name=label, read=partial(namespace.get, name))
+        if not (callable(member) and is_own_module(getattr(member, "__module__", None))):
+            return variable
+        if self.is_inside_step or use.is_called:
+            self.visit_call(_hold(label, member, variable.role), [variable])
+        return None
+
+    def _is_of_process(self, value: object) -> bool:
+        return type(value) not in SCALARS and bool(self._process.find_name(value))
+
+    def _add(self, variable: Variable) -> None:
+        value = variable.read()
+        if (key := (variable.name, id(value), variable.role)) not in self._seen:
+            self._seen[key] = value
+            self.variables.append(variable)
+
+
+class StepFinder(Finder):
+    """Collects what a step's function can reach."""
+
+    is_inside_step = True
+
+    def visit_step(self, function: object, args: Sequence[object], uncompared: Sequence[object]) -> None:
+        """`uncompared` are the objects that the hash of the step's arguments does not cover."""
+        others = set(map(id, uncompared))
+        passed = [
+            _hold(f"argument {number}", one, Role.CAPTURED if id(one) in others else Role.ARGUMENT)
+            for number, one in enumerate(args, 1)
+        ]
+        self.visit_call(_hold("the function", function, Role.CAPTURED), passed)
+
+    def visit_stored(self, name: str, function: object) -> None:
+        """Follow a function that is part of a variable's data, as in a dictionary of tools."""
+        self._visit_callable(_hold(name, function, Role.CAPTURED), function)
+
+
+class GlobalsFinder(Finder):
+    """Collects the globals that the code around steps reads. It follows only the functions that this code calls."""
+
+    is_inside_step = False
+
+    def visit_frame(self, code: CodeType, namespace: dict[str, Any]) -> None:
+        if self._is_new(code, ()):
+            self.visit_code(code, namespace, {})
+
+
+def find_code(function: Any) -> FunctionType | None:
+    """Return the function behind decorators, `partial` and bound methods."""
+    while True:
+        function = inspect.unwrap(function) if callable(function) else None
+        if isinstance(function, partial | MethodType):
+            function = function.func if isinstance(function, partial) else function.__func__
+        elif function is None or isinstance(function, FunctionType):
+            return function
+        elif not isinstance(function := _find_in_class(type(function), "__call__"), FunctionType):
+            return None
+
+
+def _find_in_class(kind: type, name: str) -> Any:
+    for base in kind.__mro__:
+        if name in (members := vars(base)):
+            member = members[name]
+            return member.__func__ if isinstance(member, staticmethod | classmethod) else member
+    return None
+
+
+def _only_hands_over(owner: object, attributes: tuple[str, ...], is_called: bool) -> bool:
+    """Return whether an expression uses a method without reading its object, as `LOG.append` does."""
+    return callable(_find_in_class(type(owner), attributes[0])) and (not is_called or attributes[0] in _WRITE_ONLY)
+
+
+def _is_service(value: object) -> bool:
+    """Passing on a global client is not reading it. Its attributes count where the code names them."""
+    kind = type(value)
+    is_record = hasattr(kind, "__dataclass_fields__") or hasattr(kind, "__pydantic_fields__")
+    return is_own_module(kind.__module__) and not (is_record or issubclass(kind, list | dict | set))
