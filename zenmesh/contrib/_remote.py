@@ -22,11 +22,6 @@ from zenmesh.contrib._steps import run_step
 from zenmesh.errors import Rejected, TaskFailed, UsageError, ZenmeshError
 
 _CANCEL_S = 5.0  # how long a cancelled call tries to cancel its task
-_SCHEMA_UNSUPPORTED = (  # the refusal of a call has no code
-    "unknown option 'schema'",  # a call, if the borrower has version 0.9
-    "has no field 'schema'",  # a submission to such a node
-    "on every node that could take it over",  # one of the borrower's backups or voters has that version
-)
 
 
 class InvalidArguments(Exception):
@@ -97,15 +92,11 @@ class RemoteAgent:
             try:
                 return await self._run(value, {"schema": required, **self.options})
             except (Failed, UsageError) as error:
-                if required is None or "schema" in self.options:
+                # The refusal of a call has no code, but it names the missing schema.
+                if required is None or "schema" in self.options or required not in str(error):
                     raise
-                if any(text in str(error) for text in _SCHEMA_UNSUPPORTED):
-                    required = None
-                elif required in str(error):  # the refusal of a call has no code, but it names the missing schema
-                    find = partial(self._find_equivalent, required)
-                    required = await run_step(f"new schema:{self.type}", (lender, required), find)
-                else:
-                    raise
+                find = partial(self._find_equivalent, required)
+                required = await run_step(f"new schema:{self.type}", (lender, required), find)
 
     async def _find_equivalent(self, missing_hash: str) -> str:
         """Return the hash of the agent's current schema, if its input is the same. Raises Rejected otherwise.

@@ -13,6 +13,7 @@ from functools import cached_property
 from numbers import Number
 from typing import Any, NamedTuple
 
+from zenmesh.agent.steps.captures.ownership import find_credentials, is_credential
 from zenmesh.contrib._objects import (
     SCALARS,
     VALUES,
@@ -106,10 +107,15 @@ class Snapshot:
         return hashlib.sha256(ascii(parts).encode()).hexdigest()[:16]
 
     def describe_changes(self, changed: Iterable[int]) -> list[Change]:
-        """Describe how the given objects have changed. A change that cannot be stored has a `problem`."""
+        """Describe how the given objects have changed. A change that cannot be stored has a `problem`.
+
+        Credentials are left out, because the borrower can read the changes. A client fetches its token again.
+        """
         encoder, changes = Encoder({key: path for key, path in self.paths.items() if key not in self._unordered}), []
         for key in changed:
             (value, old), path = self.nodes[key], self.paths[key]
+            if any(map(is_credential, path)):
+                continue
             change: Change = {"id": uuid.uuid4().hex, "path": []}
             where = ".".join(map(str, path))
             try:
@@ -153,6 +159,8 @@ def _describe(value: object, old: Any, encoder: Encoder) -> Change:
     kept = [key for key in old if key in new]
     kept = set(kept if kept == list(new)[: len(kept)] or not isinstance(value, dict) else ())  # type: ignore[assignment]
     updated = [key for key in new if key not in kept or not _is_same(old[key], new[key])]
+    credentials = find_credentials(tuple(key for key in new if isinstance(key, str)))
+    updated = [key for key in updated if key not in credentials]
     lazy = [key for key in updated if is_lazy(value, key, old)]
     if not any(type(new[key]) is bool for key in updated if lazy):  # a flag may say that the client exists
         updated = [key for key in updated if key not in lazy]

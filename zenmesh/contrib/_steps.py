@@ -256,6 +256,12 @@ def fingerprint_run(context_digest: str, instructions: object, variables: Sequen
     return [context_digest[:8], digest[:8], " ".join(map(str, times[:_MAX_TIMES])), str(int(time.time())), *variables]
 
 
+def identify_reply(calls: Sequence[Sequence[object]], call_id: object) -> str | None:
+    """Identify the model's reply that contains a tool call. `calls` has the call IDs of each message."""
+    last = max((index for index, ids in enumerate(calls) if call_id in ids), default=None)
+    return None if last is None else hash_arguments(([id for ids in calls[: last + 1] for id in ids],))[:16]
+
+
 def identify_turn(prompts: Sequence[object], calls: Sequence[Sequence[object]]) -> str:
     """Identify a run's reply to the last user message, by that message and the ID of the first tool call after it.
 

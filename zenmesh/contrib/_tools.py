@@ -93,6 +93,8 @@ class Invocation:
     context: object  # the framework's context object, for `key` and `happened`
     arguments: Mapping[str, Any]
     turn: str | None = None  # see `identify_turn`
+    reply: str | None = None  # see `identify_reply`
+    is_error: Callable[[Any], bool] = lambda result: False  # whether the framework has made it from an exception
     usage: Usage | None = None
     owner: object = None  # the framework's object through which it can call more of the user's functions
 
@@ -127,7 +129,9 @@ class _Action:
     turn: str | None = None  # likewise
     calls: set[str | None] = field(default_factory=set)  # some providers use the same IDs in every run
     subjects: list[_Subject] = field(default_factory=list)  # before and after the first call
-    record: Record | None = None
+    record: Record | None = None  # that of the latest try
+    replies: dict[str | None, str | None] = field(default_factory=dict)  # the ID of the first call in each reply
+    errors: dict[tuple[str | None, str | None], Record] = field(default_factory=dict)  # by reply and call ID
 
 
 async def run_tool(
@@ -152,6 +156,7 @@ async def run_once(
     The identity must not include the ID of the call or anything about the run: a model that repeats a call gives it a
     new ID, and a run may be repeated after an error. `dump` converts the result of `happened` like that of the tool.
     A tool that has stopped to ask for approval runs again in another `stage`, unless `happened` reports its action.
+    So does one whose exception was passed to the model, if the model calls it again.
     """
     if (task := CURRENT_TASK.get()) is None:
         return await call.body()
@@ -163,14 +168,20 @@ async def run_once(
         for other in [None] if key is None else fingerprint_arguments((key,), {}).opaque:
             refuse(f"the key of the tool {call.tool!r} must be data, such as an ID, and not {type(other).__name__}")
         identity, name = ("key", key), name_step(label, ("key", key, stage))
-    action, body = attempt_local(task, name, _Action), call.body
+    action, has_failed = attempt_local(task, name, _Action), False
 
     async def happened() -> Any:
         result = await find_outcome(call, options)
         return None if result is None else await resolve_awaitable(dump(result))
 
-    async def resume() -> Any:
-        return await happened() or await body()
+    async def perform() -> Any:
+        nonlocal has_failed
+        if (stage or action.errors) and (found := await happened()):
+            return found
+        if call.is_error(result := await call.body()):  # the action may have happened although its reply was lost
+            has_failed = not (found := await happened())
+            return found or result
+        return result
 
     def verify(record: Record) -> None:
         is_unsure = record.get("call", call.call_id) != call.call_id and subject.digest not in record["subjects"]
@@ -179,7 +190,9 @@ async def run_once(
         if options.key is None and (is_unsure or record.get("turn", call.turn) != call.turn):
             _warn_of_repeat(call.tool)
 
-    async with attempt_local(task, (label, name_step(label, identity)), asyncio.Lock):
+    lock = attempt_local(task, (label, name_step(label, identity)), asyncio.Lock)
+    is_parallel = lock.locked()
+    async with lock:
         if options.key is None and action.subjects and not any(map(subject.matches, action.subjects)):
             _refuse_repeat(call.tool)
         if action.name is None:
@@ -187,6 +200,17 @@ async def run_once(
             action.name = unkeyed if is_adopted else name
         is_reused = call.call_id in action.calls
         action.calls.add(call.call_id)
+        is_in_same_reply = action.replies.setdefault(call.reply, call.call_id) != call.call_id
+        is_in_same_reply &= call.reply is not None or is_parallel
+        if options.key is None and is_in_same_reply:
+            _warn_of_equal_calls(call.tool)
+        if (earlier := action.errors.get((call.reply, call.call_id))) is not None:
+            return copy.deepcopy(earlier["result"])
+        if action.record is not None and action.record.get("has_failed") and not is_in_same_reply:
+            if options.happened is None:
+                _warn_of_repeated_error(call.tool)
+            else:
+                action.name, action.record = name_step(label, (name, "try", len(action.errors))), None
         if action.record is not None:
             is_exact = any((one.digest, one.data) == (subject.digest, subject.data) for one in action.subjects)
             if options.key is None and (is_reused or call.turn != action.turn or not is_exact):
@@ -199,15 +223,18 @@ async def run_once(
         def fields() -> Record:
             after = _describe_subject(call)
             digests = [subject.digest, after.digest, subject.stable, after.stable]
-            return {"call": call.call_id, "turn": call.turn, "subjects": digests}
+            failure = {"has_failed": True} if has_failed else {}
+            return {"call": call.call_id, "turn": call.turn, "subjects": digests, **failure}
 
         try:
-            guarded, check = replace(call, body=resume if stage else body), happened if options.happened else None
+            guarded, check = replace(call, body=perform), happened if options.happened else None
             action.record = await _run(
                 task, action.name, guarded, fields, verify, check, once=True, timeout=options.timeout
             )
         finally:
             action.subjects.append(_describe_subject(call))
+        if action.record.get("has_failed"):
+            action.errors[call.reply, call.call_id] = action.record
     return copy.deepcopy(action.record["result"])
 
 
@@ -355,6 +382,23 @@ def _warn_of_repeat(tool: str) -> None:
         Code.TOOL_RESULT_REUSED,
         f"the once-only tool {tool!r} did not run, and returned its result for an earlier user message, run or"
         " context. Give the tool a `key` option that is equal only for calls that are the same action",
+    )
+
+
+def _warn_of_equal_calls(tool: str) -> None:
+    warn(
+        Code.TOOL_RESULT_REUSED,
+        f"one reply of the model calls the once-only tool {tool!r} twice with the same arguments, and the second call"
+        " would not run. Give the tool a `key` option that is equal only for calls that are the same action, or an"
+        " argument that tells them apart",
+    )
+
+
+def _warn_of_repeated_error(tool: str) -> None:
+    warn(
+        Code.TOOL_RESULT_REUSED,
+        f"the once-only tool {tool!r} has failed, and the model's next call would only receive that error again. Give"
+        " the tool a `happened` option that finds out whether it has acted, so that it can be tried again",
     )
 
 

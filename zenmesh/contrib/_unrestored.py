@@ -15,6 +15,8 @@ from numbers import Number
 from types import ModuleType
 from typing import Any
 
+from zenmesh.agent.steps.captures.hashing import Hasher
+from zenmesh.agent.steps.captures.ownership import ProcessObjects
 from zenmesh.contrib._objects import (
     CONTAINERS,
     VALUES,
@@ -116,10 +118,21 @@ def watch_unrestored(restorable: Snapshot, settings: object) -> Callable[[], lis
     roots["the run's metadata or configuration"] = settings
     before = Snapshot(roots, read=lambda value: None if id(value) in restorable.nodes else read_data(value))
 
+    # These keep their data outside their attributes, as a buffer or an array does.
+    others = (one for one in before.opaque if id(one) not in restorable.nodes)
+    sealed = [one for one in others if not is_framework(str(type(one).__module__))]
+    hasher = Hasher(ProcessObjects(), {})
+    digests = [hasher.digest(one) for one in sealed]
+
     def has_changed(value: object, old: Any) -> bool:
         new: Any = read_data(value) or type(old)()
         for name in [name for name in new if is_lazy(value, name, old)] if isinstance(old, dict) else ():
             old = {**old, name: new[name]}
         return not are_same(old, new)
 
-    return lambda: sorted({before.paths[key][0] for key, node in before.nodes.items() if has_changed(*node)})
+    def find_lost() -> list[str]:
+        changed = [key for key, node in before.nodes.items() if has_changed(*node)]
+        changed += (id(one) for one, old in zip(sealed, digests, strict=True) if hasher.digest(one) != old)
+        return sorted({before.paths[key][0] for key in changed})
+
+    return find_lost

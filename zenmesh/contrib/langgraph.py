@@ -36,6 +36,7 @@ from zenmesh.contrib._steps import (
     describe_request,
     fingerprint_run,
     hash_variables,
+    identify_reply,
     identify_turn,
     name_step,
     refuse,
@@ -215,7 +216,8 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
     async def run_stored(interrupts: Interrupts, events: list[object]) -> Any:
         stage, invocation = len(interrupts.answers), _describe_call(request, partial(run, interrupts, events))
         if options.once:
-            invocation = replace(invocation, turn=_identify_turn(request) or call["id"])
+            turn, reply = _locate_call(request)
+            invocation = replace(invocation, turn=turn, reply=reply, is_error=_is_error)
             return await run_once(arguments, invocation, options, dump, stage and digest_data(interrupts.answers))
         identity = (call["id"], arguments, stage) if stage else (call["id"], arguments)
         try:
@@ -299,13 +301,19 @@ def _describe_call(request: ToolCallRequest, body: Callable[[], Awaitable[Any]])
     )
 
 
-def _identify_turn(request: ToolCallRequest) -> str | None:
-    """The state may have several lists of messages, under any names."""
+def _is_error(stored: Any) -> bool:
+    return bool(stored.get("type") == "tool" and stored["data"].get("status") == "error")
+
+
+def _locate_call(request: ToolCallRequest) -> tuple[str | None, str | None]:
+    """Return a call's turn and reply. The state may have several lists of messages, under any names."""
+    call_id = request.tool_call["id"]
     for messages in (one for _, one in Snapshot(request.state).nodes.values() if isinstance(one, list)):
         ids = [[call["id"] for call in one.tool_calls] if isinstance(one, AIMessage) else [] for one in messages]
-        if any(request.tool_call["id"] in one for one in ids):
-            return identify_turn([one.content if isinstance(one, HumanMessage) else None for one in messages], ids)
-    return None
+        if reply := identify_reply(ids, call_id):
+            prompts = [one.content if isinstance(one, HumanMessage) else None for one in messages]
+            return identify_turn(prompts, ids), reply
+    return call_id, None
 
 
 def _read_settings(config: Any) -> dict[str, object]:

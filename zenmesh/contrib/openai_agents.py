@@ -40,6 +40,7 @@ from zenmesh.contrib._steps import (
     describe_request,
     fingerprint_run,
     hash_variables,
+    identify_reply,
     identify_turn,
     refuse,
     refuse_own_history,
@@ -85,6 +86,8 @@ __all__ = ["DurableModel", "durable_tool", "remote_tool"]
 _RESPONSE_FIELDS = ("response_id", "request_id", "raw_usage", "checkpoint_reason", "end_turn")
 _FINAL_EVENTS = ("response.completed", "response.incomplete", "response.failed")
 _OBJECT = "zenmesh_object"  # the only key of a stored output that is not JSON data
+
+_Turns = dict[str, tuple[str, str | None]]  # the turn and the reply of each tool call, by its ID
 
 _RUN_CONTEXT: ContextVar[object] = ContextVar("zenmesh_run_context", default=None)  # the SDK does not tell a model
 _USAGE: ContextVar[_Usage | None] = ContextVar("zenmesh_usage", default=None)  # that of the current tool call
@@ -237,17 +240,21 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
         if (task := CURRENT_TASK.get()) is None:
             return await tool.on_invoke_tool(context, text)
         usage = _Usage(context.usage if tool._is_agent_tool else None)
+        errors: list[Exception] = []  # those that the SDK has turned into a message for the model
+        turn, reply = attempt_local(task, _note_turn, _Turns).get(context.tool_call_id, (context.tool_call_id, None))
         call = Invocation(
             tool=tool.qualified_name,
             call_id=context.tool_call_id,
-            body=partial(self._invoke, context, text, usage),
+            body=partial(self._invoke, context, text, usage, errors),
             function=self._function,
             is_threaded=getattr(tool.on_invoke_tool, _SYNC_FUNCTION_TOOL_MARKER, False),
             shared={"context": context.context},
             subject=context.context if self._takes_context else None,
             context=context,
             arguments=parsed if isinstance(parsed, dict) else {},
-            turn=attempt_local(task, _note_turn, dict[str, str]).get(context.tool_call_id, context.tool_call_id),
+            turn=turn,
+            reply=reply,
+            is_error=lambda result: bool(errors),
             usage=usage,
             owner=self._invoke_tool_impl,
         )
@@ -274,9 +281,8 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
             *self._tool.params_json_schema.get("properties", ())
         }
 
-    async def _invoke(self, context: ToolContext[Any], text: str, usage: _Usage) -> object:
+    async def _invoke(self, context: ToolContext[Any], text: str, usage: _Usage, errors: list[Exception]) -> object:
         tool = self._tool
-        errors: list[Exception] = []
 
         async def invoke_function(context: ToolContext[Any], text: str) -> object:
             try:
@@ -397,8 +403,9 @@ def _note_turn(input: Any, output: Any) -> None:
         items = [{"role": "user", "content": input}] if isinstance(input, str) else input
         prompts = [item.get("content") if item.get("role") == "user" else None for item in items]
         ids = [item.call_id for item in output if item.type == "function_call"]
-        turn = identify_turn(prompts, [*([item["call_id"]] if "call_id" in item else [] for item in items), ids])
-        attempt_local(task, _note_turn, dict[str, str]).update(dict.fromkeys(ids, turn))
+        calls = [*([item["call_id"]] if "call_id" in item else [] for item in items), ids]
+        position = identify_turn(prompts, calls), identify_reply(calls, next(iter(ids), None))
+        attempt_local(task, _note_turn, _Turns).update(dict.fromkeys(ids, position))
 
 
 def _fingerprint(instructions: str | None, tools: object) -> Fingerprint | None:

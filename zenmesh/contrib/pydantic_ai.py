@@ -28,6 +28,7 @@ from zenmesh.contrib._steps import (
     describe_request,
     fingerprint_run,
     hash_variables,
+    identify_reply,
     identify_turn,
     is_upgraded,
     run_request,
@@ -203,6 +204,8 @@ async def _call_tool(name: str, params: Any, body: Body) -> object:
         context=context,
         arguments=params.tool_args,
         turn=_identify_turn(context.messages),
+        reply=identify_reply(list(map(_list_call_ids, context.messages)), context.tool_call_id),
+        is_error=lambda result: result["kind"] in ("model_retry", "tool_failed"),
         usage=_Usage(context.usage),
         owner=context.agent if isinstance(params, DynamicToolsetCallToolParams) else None,  # it has no `function`
     )
@@ -260,6 +263,10 @@ def _identify_turn(messages: Sequence[ModelMessage]) -> str:
         [part.content if isinstance(part, UserPromptPart) else None for part in parts],
         [[part.tool_call_id] if isinstance(part, ToolCallPart) else [] for part in parts],
     )
+
+
+def _list_call_ids(message: ModelMessage) -> list[str]:
+    return [part.tool_call_id for part in message.parts if isinstance(part, ToolCallPart)]
 
 
 def _arguments_as_sent(params: Any) -> object:

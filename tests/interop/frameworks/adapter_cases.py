@@ -160,9 +160,9 @@ async def test_a_once_only_tool_runs_once_even_if_the_model_repeats_the_call(con
 
     async def worker(task):
         first, second = ("refund", {"order": "A"}), ("refund", {"order": "B"})
-        return await converse(refund, [first, first], [first, second], once=True)
+        return await converse(refund, [first], [first, second], once=True)
 
-    assert (await run_worker_async(worker)).result == ["receipt A"] * 3 + ["receipt B"]
+    assert (await run_worker_async(worker)).result == ["receipt A"] * 2 + ["receipt B"]
     assert refunds == ["A", "B"]
 
 
