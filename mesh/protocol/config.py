@@ -189,7 +189,6 @@ class MeshConfig:
     roll_call_patience: int = seconds(20)  # plus the wait for a decision, this stays below the control API's 60 s
     indirect_probes: int = 3  # number of peers asked to probe an unresponsive member
     accuse_again: int = seconds(30)  # a failed member is accused again, since accusations expire
-    suspend_after: int = seconds(60)  # ignored; a failed member keeps its vote
     absence_interval: int = seconds(900)  # interval between checks for absent voters
     long_absence_days: int = 7  # after this many days, `status` suggests expelling the member
     submit_retry: int = seconds(1)  # interval for rebroadcasting a transaction that has not been ordered
@@ -207,7 +206,6 @@ class MeshConfig:
     replicated_deadline: int = seconds(10)
 
     compact_bytes: int = 16 * 1024 * 1024  # journal written since the last compaction
-    retain_bytes: int = 4 * 1024 * 1024  # ignored; `crdt.owner_log.Limits.retained_bytes` is the limit
     max_pending_joins: int = 64
     max_pending_ops: int = 4096
     relays: tuple[str, ...] = field(default=(), repr=False)  # with their tokens
