@@ -1,6 +1,6 @@
 """A task's stored steps, from which a client can replay it."""
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class StepRecord(TypedDict):
@@ -16,7 +16,7 @@ class StepRecord(TypedDict):
     """The result as JSON text, in base64; null if it has none."""
     arguments: str
     """The hash of its arguments."""
-    captures: str
+    captures: NotRequired[str]
     """The hashes of the variables that its function used."""
     kind: str
     """What has stored it, such as `step`, `call` or `ask`."""
