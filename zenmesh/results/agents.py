@@ -69,9 +69,9 @@ class Agent(_For, _Abilities):
     """The ID of the task that the agent is running; otherwise null."""
     cost: Cost
     """The price of one agent, in resource units per hour."""
-    problem: NotRequired[str | None]
+    problem: str | None
     """Why the agent is unable to work; otherwise null. The node retries automatically."""
-    problem_code: NotRequired[str | None]
+    problem_code: str | None
     """The code of `problem`; null if it has none."""
 
 
@@ -86,21 +86,21 @@ class Offer(_Abilities):
     """The number of agents in the pool; 0 while the lender's node is draining."""
     free: int
     """The number of agents that can be borrowed now."""
-    failing: NotRequired[int]
-    """The number of agents that have crashed or cannot start; 0 if the lender is too old to report it."""
-    assigned: NotRequired[int]
+    failing: int
+    """The number of agents that have crashed or cannot start."""
+    assigned: int
     """The number of slots, busy or idle, in processes serving or draining for another borrower, such as `@fleet`."""
     cost: Cost
     """The price of one agent, in resource units per hour."""
     tags: list[str]
     """The labels that the lender gave the pool."""
-    paused: NotRequired[str | None]
+    paused: str | None
     """Why lending is paused, for example because of lending hours or a quota; otherwise null."""
-    resumes_ms: NotRequired[int | None]
+    resumes_ms: int | None
     """When lending resumes; null if it is not paused, or the time is unknown."""
-    hosts: NotRequired[list[str] | None]
+    hosts: list[str] | None
     """The hosts that the agents may connect to, where `*` means any; null if not reported."""
-    tools: NotRequired[list[str]]
+    tools: list[str]
     """The programs that the lender lists as available."""
 
 
@@ -213,7 +213,7 @@ class KnownPool(TypedDict):
     """The number of agents in the pool."""
     free: int | None
     """The number of agents that this swarm can borrow now; null if there is no current offer."""
-    failing: NotRequired[int]
+    failing: int
     """The number of agents that have crashed or cannot start; 0 if that is not known."""
     allowed: bool
     """Whether the federation's policy allows this swarm to borrow this type."""
@@ -297,17 +297,17 @@ class Agents(TypedDict):
 
     agents: list[Agent]
     """This node's own agents."""
-    draining: NotRequired[bool]
+    draining: bool
     """Whether the node is draining, and so is not accepting new tasks."""
     offers: list[Offer]
     """The pools that other swarms offer to this one."""
-    projects: NotRequired[list[OfferedProject]]
+    projects: list[OfferedProject]
     """The projects that this swarm can ask."""
-    without_access: NotRequired[list[ClosedPool]]
+    without_access: list[ClosedPool]
     """The pools that members lend only to other swarms."""
-    runs: NotRequired[list[RecentRun]]
+    runs: list[RecentRun]
     """The last 200 runs on this node's agents since it started."""
-    allowed_types: NotRequired[list[str] | None]
+    allowed_types: list[str] | None
     """The agent types that the policy allows this swarm to borrow; null if all are allowed."""
     federation: NotRequired[FederationAgents]
     """The agents of all members. Added by `zenmesh agents --all`."""

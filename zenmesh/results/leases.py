@@ -28,7 +28,7 @@ class Lease(TypedDict):
     """The price of one agent, in resource units per hour."""
     ends_ms: int | None
     """When the lease ends; null if the agent is not held for a fixed time."""
-    priority: NotRequired[Priority | None]
+    priority: Priority | None
     """The priority that the queens assigned, or else the requested one unless it is `normal`; otherwise null."""
     context: NotRequired[str | None]
     """What the borrower wants the agents for. Only reported on the lender's node."""
@@ -106,9 +106,9 @@ class Leases(HeldLeases):
 
     lent: list[Lease]
     """The leases that borrowers have on this node's agents."""
-    bookings: NotRequired[list[Booking]]
+    bookings: list[Booking]
     """The bookings that this node has made with lenders."""
-    promised: NotRequired[list[Booking]]
+    promised: list[Booking]
     """The bookings that other swarms have made with this node."""
 
 
@@ -131,7 +131,7 @@ class Move(_From):
     """The number of bytes transferred so far."""
     total: int
     """The total number of bytes to transfer."""
-    conversation: NotRequired[str | None]
+    conversation: str | None
     """The conversation ID, if a conversation is moved between turns; otherwise null."""
     pause_ms: int | None
     """How long the agent was paused, in milliseconds; null unless the state is `DONE`."""
@@ -166,9 +166,9 @@ class Drain(Moves):
     """Whether the node is draining, and so is not accepting new tasks."""
     working: int
     """The number of agents that are still running a task on this node."""
-    moving: NotRequired[int]
+    moving: int
     """The number of moves in progress."""
-    staying: NotRequired[list[Staying]]
+    staying: list[Staying]
     """The work that cannot be moved."""
-    results: NotRequired[int]
+    results: int
     """The number of results that borrowers have not fetched yet."""

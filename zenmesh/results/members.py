@@ -49,9 +49,9 @@ class Quorum(TypedDict):
     """How many voters can crash without blocking decisions."""
     byzantine_faults_tolerated: int
     """How many malicious voters the federation tolerates."""
-    failure_tolerance: NotRequired[int]
+    failure_tolerance: int
     """How many more voters can fail without blocking decisions, given the voters that this node can currently reach.
-    It is 0 if there is no quorum. Nodes older than 0.8 omit this field."""
+    It is 0 if there is no quorum."""
 
 
 class BackupCopy(TypedDict):
@@ -124,7 +124,7 @@ class Member(_Member):
     """Whether it has responded to this node recently."""
     queen_key: Hash
     """The public key that signs for the swarm in this term."""
-    version: NotRequired[str | None]
+    version: str | None
     """The zenmesh version that its node last reported; null if it has never connected."""
     may_return: NotRequired[bool]
     """True for a fleet's expired worker, which is LEFT but can rejoin by itself. Absent for other members."""
@@ -149,7 +149,7 @@ class Members(TypedDict):
     """The current and former members."""
     warnings: list[str]
     """Warnings to show to the user."""
-    warning_codes: NotRequired[list[str]]
+    warning_codes: list[str]
     """The code of each entry in `warnings`, in the same order."""
 
 
@@ -168,11 +168,11 @@ class Invitation(TypedDict):
     """What the new member must wait for before it can vote; otherwise null."""
     reach: NotRequired[Literal["machine", "private", "ipv6", "public", "relay"]]
     """From where the addresses in the ticket can be reached."""
-    reach_note: NotRequired[str | None]
+    reach_note: str | None
     """What to do if the new member is outside that range; otherwise null."""
-    wait_note: NotRequired[str | None]
+    wait_note: str | None
     """Which members a new swarm would currently have to wait for; null if none."""
-    id: NotRequired[Id]
+    id: Id
     """The ticket ID, for `ticket/revoke`. It is not secret."""
 
 
@@ -186,7 +186,7 @@ class SharedSalvage(TypedDict):
     read: list[str]
     """The nodes whose copies were compared, including this one."""
     missing: list[str]
-    """The voters that are unreachable, have a different secret, or run a version before 0.10."""
+    """The voters that are unreachable or have a different secret."""
 
 
 class UnusedTicket(TypedDict):
@@ -233,9 +233,9 @@ class RelayStatus(TypedDict):
     """Whether this node is connected to the relay."""
     error: str | None
     """Why the last connection attempt failed; otherwise null."""
-    error_code: NotRequired[str | None]
+    error_code: str | None
     """The code of `error`; null if there is none."""
-    checks_members: NotRequired[bool]
+    checks_members: bool
     """Whether the relay knows this federation's current members."""
     dropped_by: NotRequired[list[str]]
     """The members that have dropped the relay."""
@@ -308,8 +308,8 @@ class Fleet(TypedDict):
     """The number of machines that are expected to vote; 0 if not specified."""
     admits: bool
     """Whether this node is a voter, and so admits machines that have the secret."""
-    autopilot: NotRequired[bool]
-    """Whether autopilot is enabled on this node. Only present on a node that runs 0.8 or later."""
+    autopilot: bool
+    """Whether autopilot is enabled on this node."""
 
 
 class Readiness(TypedDict):
@@ -356,7 +356,7 @@ class PairingAdmitted(TypedDict):
     """The height of this node's latest block."""
     note: str | None
     """Why the new member cannot vote immediately; otherwise null."""
-    wait_note: NotRequired[str | None]
+    wait_note: str | None
     """Which members a new swarm would currently have to wait for; null if none."""
 
 
@@ -395,7 +395,7 @@ class Renewed(TypedDict):
     """When the new certificate expires."""
     height: int
     """The chain height after the renewal."""
-    backups: NotRequired[list[Backup]]
+    backups: list[Backup]
     """The backup nodes that the certificate lists."""
 
 

@@ -45,13 +45,13 @@ class PlanStepInfo(TypedDict):
     """Why the step is waiting, or why it failed; otherwise null."""
     usd: float
     """The step's estimated model cost so far, in US dollars."""
-    review: NotRequired[ReviewState | None]
+    review: ReviewState | None
     """The review state of the step's change to a lender's project; null if there is none."""
-    reason_code: NotRequired[str | None]
+    reason_code: str | None
     """The code of `reason`; null if it has none."""
-    warnings: NotRequired[list[str]]
+    warnings: list[str]
     """The task's warnings, for example about an earlier change that it does not include."""
-    warning_codes: NotRequired[list[str]]
+    warning_codes: list[str]
     """The code of each entry in `warnings`, in the same order."""
 
 

@@ -71,7 +71,7 @@ class Review(AskedReview):
     """Whether `diff` was truncated."""
     tests: list[str]
     """The paths of the first 20 changed test files."""
-    added_tests: NotRequired[list[str]]
+    added_tests: list[str]
     """The entries of `tests` whose only changes are new tests."""
     project_file: bool
     """Whether the change modifies `.zenmesh.toml`."""
@@ -91,17 +91,17 @@ class Review(AskedReview):
     """When the review was decided; null until then."""
     replaced_by: str | None
     """The ID of the later turn's review that replaced this one; otherwise null."""
-    earlier_answers: NotRequired[list[str]]
+    earlier_answers: list[str]
     """The agent's answers before each revision that led to this change, oldest first."""
     told: bool
     """Whether the borrower's node has received the decision."""
-    commit_count: NotRequired[int]
+    commit_count: int
     """The number of the agent's commits that the branch preserves."""
     commits: NotRequired[list[str]]
     """The messages of those commits, while the review is open. Added by `zenmesh review show`."""
-    builds_on: NotRequired[list[AcceptedChange]]
+    builds_on: list[AcceptedChange]
     """Previously accepted changes that this one builds on, and that the base did not contain."""
-    warning_codes: NotRequired[list[str]]
+    warning_codes: list[str]
     """The code of each entry in `warnings`, in the same order."""
 
 
@@ -172,7 +172,7 @@ class OfferedProject(TypedDict):
     takes_changes: bool
     """Whether the project accepts change requests. The owner reviews each one."""
     answers: bool
-    """Whether the project answers questions. False if the owner's node is too old."""
+    """Whether the project answers questions."""
     unavailable: str | None
     """Why the project is not accepting tasks now; otherwise null."""
 

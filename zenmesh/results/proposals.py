@@ -58,7 +58,7 @@ class OpenProposal(_Proposal):
 
     proposer: str
     """The name of the swarm that made the proposal."""
-    left_s: NotRequired[float]
+    left_s: float
     """The seconds until voting closes, by the chain's clock."""
     status: Literal["OPEN"]
     """Always `OPEN`."""
@@ -66,7 +66,7 @@ class OpenProposal(_Proposal):
     """The height of the block that opened the proposal."""
     ballots: dict[str, Choice]
     """The votes so far, by swarm name."""
-    waits_for: NotRequired[list[str]]
+    waits_for: list[str]
     """The voters that have not voted yet."""
     votes: NotRequired[list[Ballot]]
     """The votes so far, with their reasons."""
@@ -101,7 +101,7 @@ class _Decided(_Proposal):
     """The height of the block that decided the proposal."""
     decided_ms: int
     """The time of that block."""
-    votes: NotRequired[list[Ballot] | None]
+    votes: list[Ballot] | None
     """The votes cast before the decision; null if their blocks are unavailable."""
 
 
@@ -190,7 +190,7 @@ class WaitingProposal(TypedDict):
     """The proposal ID."""
     proposer: str
     """The name of the swarm that made the proposal."""
-    subject: NotRequired[Subject]
+    subject: Subject
     """The category of the proposal."""
     action: str
     """The proposed action. With the subject `CUSTOM`, a name that the proposer chose."""

@@ -138,7 +138,7 @@ class WithoutVote(TypedDict):
     """The member's name."""
     reason: str
     """Why it has no vote."""
-    intended: NotRequired[bool]
+    intended: bool
     """Whether it was deliberately invited without a vote, or its vote was removed."""
 
 
@@ -319,7 +319,7 @@ class Status(Swarm):
     superseded_by: NotRequired[str]
     """The name of the recovered federation that this node should join. Present only until the node has moved."""
     memory_usage: NotRequired[MemoryUsage]
-    """The size of the shared memory. Only present on a member that runs a version later than 0.8."""
+    """The size of the shared memory. Only present on a member."""
     federation: NotRequired[FederationStatus]
     """The reports of all members. Added by `zenmesh status --all`."""
     members: list[MemberStatus]
@@ -347,7 +347,7 @@ class Status(Swarm):
     shared_tasks: NotRequired[SharedTasks]
     """Where the fleet's shared tasks are served. Only present in a fleet."""
     readiness: NotRequired[Readiness]
-    """The result of the readiness check. Only present on a member that runs 0.8 or later."""
+    """The result of the readiness check. Only present on a member."""
     pending_join: Joining | None
     """This node's own request to join; null once it is a member."""
     pending_joins: list[Applicant]
@@ -393,4 +393,4 @@ class Status(Swarm):
     backups: NotRequired[dict[str, BackupCopy]]
     """The replication status of this queen's backups, by peer ID."""
     version: NotRequired[str]
-    """The zenmesh version that the node is running. Reported since 0.6."""
+    """The zenmesh version that the node is running."""

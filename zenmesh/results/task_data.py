@@ -172,9 +172,9 @@ class Removed(TypedDict):
     """The number of tasks that were removed, including subtasks."""
     bytes: int
     """The size of the removed tasks, in bytes."""
-    lenders: NotRequired[list[LenderCopies]]
+    lenders: list[LenderCopies]
     """The lenders of these tasks, and any lender that has not yet confirmed an earlier deletion."""
-    warnings: NotRequired[list[str]]
+    warnings: list[str]
     """Warnings to show to the user."""
 
 

@@ -63,7 +63,7 @@ class Attempt(TypedDict):
     """When the attempt ended; null while it is running."""
     cause: str | None
     """Why the attempt ended; null if no reason was recorded."""
-    cause_code: NotRequired[str | None]
+    cause_code: str | None
     """The code of `cause`; null if it has none."""
     release: NotRequired[str]
     """The ID of the release that ran the attempt. Only present if the agent is a Python function."""
@@ -82,9 +82,9 @@ class ProjectCheck(TypedDict):
     """The last part of the command's output."""
     rounds: int
     """How many times the check failed earlier and was sent back to the agent to fix."""
-    tree: NotRequired[str | None]
-    """A hash of the files that were checked. Older lenders do not report it."""
-    warnings: NotRequired[list[str]]
+    tree: str | None
+    """A hash of the files that were checked."""
+    warnings: list[str]
     """Reasons why a check that passed might fail on a fresh checkout."""
 
 
@@ -119,9 +119,9 @@ class Candidate(TypedDict):
     """The paths of the first 20 changed test files."""
     cost: ModelCost | None
     """The estimated model cost; null if the task used no tokens."""
-    unreadable_files: NotRequired[int]
+    unreadable_files: int
     """How many of the changed files cannot be reviewed from their diff."""
-    unreadable: NotRequired[list[str]]
+    unreadable: list[str]
     """The first 5 of those files, each with the reason."""
 
 
@@ -263,15 +263,15 @@ class OpenQuestion(TypedDict):
     """When the question was first asked."""
     expires_ms: int | None
     """When the question times out; null if it has no timeout."""
-    to: NotRequired[Literal["caller"] | None]
+    to: Literal["caller"] | None
     """`caller` if the agent has addressed the question to its caller; otherwise null."""
-    key: NotRequired[str | None]
+    key: str | None
     """The key that you gave that task, or its top-level task if it is a subtask; null if you gave none."""
-    user: NotRequired[str | None]
+    user: str | None
     """The person for whom that task was submitted, as its submitter claims; null if none was given."""
-    caller: NotRequired[str | None]
+    caller: str | None
     """If that task serves a request to this node's hosted agent, the swarm that sent the request; otherwise null."""
-    caller_key: NotRequired[str | None]
+    caller_key: str | None
     """The key of the request at `caller`."""
 
 
@@ -325,9 +325,9 @@ class AskedReview(TypedDict):
     """Whether the owner's agent is revising the change. The task's result and review are updated when it is done."""
     sent_back: NotRequired[list[str]]
     """The comments with which the owner sent this task's change back for revision, oldest first."""
-    warnings: NotRequired[list[str]]
+    warnings: list[str]
     """What the change omits, and what was not checked."""
-    warning_codes: NotRequired[list[str]]
+    warning_codes: list[str]
     """The code of each entry in `warnings`, in the same order."""
 
 
@@ -370,7 +370,7 @@ class TaskInfo(TypedDict):
     """The agent's latest progress message."""
     result: Any
     """The agent's answer; null until there is one."""
-    want_files: NotRequired[bool]
+    want_files: bool
     """Whether the agent's files are returned with the result."""
     files: str | None
     """The root hash of the returned files; null if there are none."""
@@ -390,133 +390,132 @@ class TaskInfo(TypedDict):
     """When the task ended; null until then."""
     revision: int
     """A number that changes whenever the task does. Pass it as `seen` to `task/wait`."""
-    # Older nodes omit the fields below.
-    summary: NotRequired[str]
+    summary: str
     """The beginning of the task's input."""
-    usage: NotRequired[Tokens | None]
+    usage: Tokens | None
     """The model tokens used; null if there were none."""
-    cost: NotRequired[ModelCost | None]
+    cost: ModelCost | None
     """The estimated model cost; null if no tokens were used."""
-    attempts: NotRequired[list[Attempt]]
+    attempts: list[Attempt]
     """The last 20 attempts."""
-    exit_status: NotRequired[int | None]
+    exit_status: int | None
     """The exit status, if the agent is a plain program; otherwise null."""
-    conversation: NotRequired[str | None]
+    conversation: str | None
     """The ID of the task's conversation; null if it is not part of one."""
-    continues: NotRequired[str | None]
+    continues: str | None
     """The task ID of the previous turn; null if there is none."""
-    parent: NotRequired[str | None]
+    parent: str | None
     """The ID of the task that this one is a subtask, attempt or check of; otherwise null."""
-    repo: NotRequired[bool]
+    repo: bool
     """Whether the files that were sent are a git repository."""
-    sent_files: NotRequired[str | None]
+    sent_files: str | None
     """The root hash of the files that were sent; null if there were none."""
-    output_files: NotRequired[str | None]
+    output_files: str | None
     """The root hash of output that was too large for `result`; otherwise null."""
-    output_exact: NotRequired[bool]
+    output_exact: bool
     """Whether `result` reproduces the output exactly. If false, use `task/output` to get the exact bytes."""
-    output: NotRequired[str | None]
+    output: str | None
     """The last part of a failed task's output; otherwise null."""
-    expected_ms: NotRequired[int | None]
+    expected_ms: int | None
     """For a queued task, the time by which the next agent should be free; null if unknown."""
-    not_before_ms: NotRequired[int | None]
+    not_before_ms: int | None
     """The earliest time of the next attempt; null if it is not delayed."""
-    error_code: NotRequired[str | None]
+    error_code: str | None
     """The code of `error`; null if there is none."""
-    error_type: NotRequired[str | None]
+    error_type: str | None
     """The type of the agent's error, such as the name of a Python exception class; null if it reported none."""
-    error_public: NotRequired[bool]
+    error_public: bool
     """Whether `error` is meant for an outside caller: an `InvalidInput`, or a `Failed` that the agent raised."""
-    reason_code: NotRequired[str | None]
+    reason_code: str | None
     """The code of `reason`; null if it has none."""
-    warnings: NotRequired[list[str]]
+    warnings: list[str]
     """Warnings to show to the user."""
-    warning_codes: NotRequired[list[str]]
+    warning_codes: list[str]
     """The code of each entry in `warnings`, in the same order."""
-    check: NotRequired[ProjectCheck | None]
+    check: ProjectCheck | None
     """The result of the project's check; null if the task has none."""
-    agent_history: NotRequired[AgentHistory | None]
+    agent_history: AgentHistory | None
     """The coding agent's saved history; null if there is none."""
-    checkpoint_due: NotRequired[bool]
+    checkpoint_due: bool
     """Whether the task has ended but its coding agent is still saving its work."""
-    model: NotRequired[str | None]
+    model: str | None
     """The model selected for the conversation; null for the default."""
-    effort: NotRequired[str | None]
+    effort: str | None
     """The reasoning effort selected for the conversation; null for the default."""
-    plan: NotRequired[bool]
+    plan: bool
     """Whether the task is in plan mode and no plan has been approved yet."""
-    question: NotRequired[TaskEvent | None]
+    question: TaskEvent | None
     """The question or plan that is waiting for an answer; otherwise null."""
-    words: NotRequired[list[Words]]
+    words: list[Words]
     """The messages that were sent to the task while it was queued or running."""
-    next_turn: NotRequired[str | None]
+    next_turn: str | None
     """The ID of the turn that the node created from a late message or a send-back; otherwise null."""
-    name: NotRequired[str | None]
+    name: str | None
     """The name given at submission; null if there is none."""
-    after: NotRequired[list[str]]
+    after: list[str]
     """The IDs of the tasks that must succeed before this one starts."""
-    first_turn: NotRequired[str | None]
+    first_turn: str | None
     """The ID of an earlier turn whose changes are included in this task's changes; otherwise null. In a change
     request other than its conversation's first, this is the request ID."""
-    comparison: NotRequired[Comparison | None]
+    comparison: Comparison | None
     """The candidates of a best-of or `task/check` task, which ends with the winner's result; otherwise null."""
-    works_on: NotRequired[bool]
+    works_on: bool
     """Whether the agent works on the lender's own project."""
-    review: NotRequired[AskedReview | None]
+    review: AskedReview | None
     """The review of the task's change to the lender's project; null if there is none."""
-    limits: NotRequired[TaskLimits]
+    limits: TaskLimits
     """The spending limits that apply to the task."""
-    image: NotRequired[str | None]
+    image: str | None
     """The sandbox's container image, with its digest; null if there is none."""
-    start_in: NotRequired[str | None]
+    start_in: str | None
     """The subdirectory in which the chat was started; null if there is none."""
-    decided_alone: NotRequired[list[str]]
+    decided_alone: list[str]
     """Summaries of the agent's questions that nobody answered."""
-    read: NotRequired[bool]
+    read: bool
     """Whether an attached client has received the task's failure or its unanswered questions."""
-    dismissed: NotRequired[bool]
+    dismissed: bool
     """Whether the task was dismissed with `conversation/dismiss`."""
-    read_only: NotRequired[bool]
+    read_only: bool
     """Whether the task is a question, which changes no files."""
-    commit: NotRequired[str | None]
+    commit: str | None
     """The commit of the lender's project that the agent saw; null if there is none."""
-    requests: NotRequired[list[str]]
+    requests: list[str]
     """The IDs of the change requests that the agent made to other projects."""
-    requested_from: NotRequired[str | None]
+    requested_from: str | None
     """The project, if this task is a change request made by an agent; otherwise null."""
-    retried_as: NotRequired[str | None]
+    retried_as: str | None
     """If this task failed or was cancelled, the ID of the newest task that has reused its key; otherwise null."""
-    retried_state: NotRequired[TaskState | None]
+    retried_state: TaskState | None
     """The state of the task `retried_as`."""
-    cleans_up: NotRequired[str | None]
+    cleans_up: str | None
     """If this is a cleanup task, the ID of the cancelled task whose `on_cancel` handlers it runs; otherwise null."""
-    cleanup_state: NotRequired[CleanupState | None]
+    cleanup_state: CleanupState | None
     """If the task `retried_as`, or else this task, is a cleanup task, the state of its handlers; otherwise null."""
-    wakes_ms: NotRequired[int | None]
+    wakes_ms: int | None
     """When the task's next named sleep ends; null if it has none."""
-    waiting_for: NotRequired[WaitKind | None]
+    waiting_for: WaitKind | None
     """What the task is waiting for; null if it has ended."""
-    waiting_since_ms: NotRequired[int | None]
+    waiting_since_ms: int | None
     """When that wait began. For `retry`, the time of the first failure."""
-    current_step: NotRequired[str | None]
+    current_step: str | None
     """The step that is slow or failing, if `waiting_for` is `step` or `retry`; otherwise null."""
-    starts_ms: NotRequired[int | None]
+    starts_ms: int | None
     """When the task's delay ends; null if the task is not waiting for that."""
-    started_by: NotRequired[str | None]
+    started_by: str | None
     """The ID of the task that has started this one with `task.start`; otherwise null."""
-    shared: NotRequired[bool]
+    shared: bool
     """Whether the task belongs to the fleet, instead of to this node."""
-    user: NotRequired[str | None]
+    user: str | None
     """The person for whom the task was submitted, as its submitter claims; null if none was given."""
-    hosted: NotRequired[bool]
+    hosted: bool
     """Whether the task was sent to a hosted agent. Its steps, log and subtasks then stay at `swarm`."""
-    caller: NotRequired[str | None]
+    caller: str | None
     """If the task serves a request to this node's hosted agent, the swarm that sent the request; otherwise null."""
-    caller_key: NotRequired[str | None]
+    caller_key: str | None
     """The key of the task at `caller`. It is null in a subtask."""
-    session: NotRequired[str | None]
+    session: str | None
     """The name of the task's session; null if it has none."""
-    schema: NotRequired[str | None]
+    schema: str | None
     """The hash of the schema that the task requires of its agent; null if it requires none."""
 
 
@@ -603,7 +602,7 @@ class TaskWithTree(TaskInfo):
     """A task and its tree."""
 
     tree: NotRequired[TaskTree]
-    """The task's tree. Absent if the node is older than 0.9, or if the command runs inside a task."""
+    """The task's tree. Absent if the command runs inside a task."""
 
 
 class WorkChange(TypedDict):

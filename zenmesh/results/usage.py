@@ -22,12 +22,11 @@ class Spent(TypedDict):
     """The number of tokens that the model generated."""
     tokens_per_day: int | None
     """In `lent`: the borrower's daily token quota; null if there is none."""
-    # Older nodes omit the fields below.
-    cost: NotRequired[ModelCost]
+    cost: ModelCost
     """The estimated model cost."""
-    usd_per_day: NotRequired[float | None]
+    usd_per_day: float | None
     """The borrower's daily quota in US dollars; null if there is none."""
-    unpriced_tokens_per_day: NotRequired[int | None]
+    unpriced_tokens_per_day: int | None
     """The borrower's daily token quota for models with no known price; null if there is none."""
     own: NotRequired[bool]
     """In `borrowed`: whether the work ran on your own agents. If so, it is also listed in `lent`."""
@@ -149,12 +148,11 @@ class LentRun(TypedDict):
     """The model tokens used; null if there were none."""
     cost: ModelCost | None
     """The estimated model cost; null if no tokens were used."""
-    # Older nodes omit the fields below.
-    refused_hosts: NotRequired[list[str]]
+    refused_hosts: list[str]
     """The hosts that the run was denied access to."""
-    counts: NotRequired[LentCounts]
+    counts: LentCounts
     """Totals of the run's commands, files and hosts."""
-    deleted: NotRequired[bool]
+    deleted: bool
     """Whether the details were deleted because the borrower removed the task or left the federation."""
     progress: NotRequired[LentProgress]
     """The work so far. Only present while the task is running."""
@@ -162,7 +160,7 @@ class LentRun(TypedDict):
     """From `lent/show`: the first 500 commands that were run."""
     files: NotRequired[list[str]]
     """From `lent/show`: the first 500 changed files."""
-    read_only: NotRequired[bool]
+    read_only: bool
     """Whether the task is a question, which changes no files."""
     question: NotRequired[str]
     """From `lent/show`: the full text of a question, up to 16,000 bytes."""
