@@ -13,19 +13,19 @@ LOAD_TIMES_MS = {"/home": 80, "/search": 900, "/cart": 120}
 ROUNDS = 20
 
 
-@agent(strict=True)
+@agent
 def research(task: Task) -> str:
     """Return the slowest page."""
     return max(task.input, key=task.input.get)
 
 
-@agent(strict=True)
+@agent
 def write_patch(task: Task) -> str:
     """Return a fix for a page. A real agent would call a model here."""
     return f"cache {task.input}"
 
 
-@agent(strict=True)
+@agent
 def benchmark(task: Task) -> dict[str, float]:
     """Measure the load time with a patch, and add it to a report file, which stands in for an external service."""
     samples = task.saved or []  # after a migration or a crash, resume from the checkpoint

@@ -30,7 +30,7 @@ async def find_receipt(order: int) -> str | None:
     return (await payments.get(str(order))).raise_for_status().json()
 
 
-@agent(concurrency=100, on_warning="fail")
+@agent(concurrency=100)
 async def support(task: Task, ticket: Ticket) -> str:
     """Handle a complaint about an order."""
     if not await task.step_async("assess", assess, ticket.text):

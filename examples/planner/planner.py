@@ -11,7 +11,7 @@ import zenmesh
 from zenmesh.agent import Task, agent
 
 
-@agent(version="1", strict=True)
+@agent(version="1")
 def plan(task: Task) -> list[str]:
     """Submit all subtasks, then wait for them."""
     findings = f"review/{task.id}"

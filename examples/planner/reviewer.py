@@ -21,7 +21,7 @@ def faults(source: str) -> Iterator[tuple[int, str]]:
                 yield part.lineno, "all calls share this default value"
 
 
-@agent(version="1", strict=True)
+@agent(version="1")
 def review(task: Task) -> int:
     """Return the number of findings."""
     found = list(faults(task.input["source"]))

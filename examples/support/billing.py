@@ -49,7 +49,7 @@ assessor = Agent(
 )
 
 
-@agent(concurrency=20, on_warning="fail")
+@agent(concurrency=20)
 async def billing(task: Task, complaint: Complaint) -> str:
     """Assess a complaint about an order, and refund the order if that is justified."""
     order = await task.step_async("order", find_order, complaint.order_id)

@@ -44,7 +44,7 @@ graph = (
 )
 
 
-@agent(concurrency=20, strict=True)
+@agent(concurrency=20)
 async def knowledge(task: Task, question: str) -> str:
     """Answer a general question, for example about shipping, returns or accounts."""
     history = messages_from_dict(task.session.state or [])

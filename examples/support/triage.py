@@ -31,7 +31,7 @@ assistant = Agent(
 )
 
 
-@agent(concurrency=20, on_warning="fail")
+@agent(concurrency=20)
 async def triage(task: Task, ticket: Ticket) -> str:
     """Reply to a support ticket."""
     tools = [await remote_tool(name, session=task.session.name, retries=2) for name in ("billing", "knowledge")]

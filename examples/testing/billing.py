@@ -17,7 +17,7 @@ def is_charged(order: str) -> bool:
     return BANK.exists() and order in BANK.read_text().split()
 
 
-@agent(on_warning="fail")
+@agent
 def bill(task: Task) -> str:
     order = task.input["order"]
     charge(order)

@@ -23,7 +23,7 @@ def pay(refund: Refund) -> str:
     return f"receipt R-{refund.order}"
 
 
-@agent(hosted=True, on_warning="fail")
+@agent(hosted=True)
 async def refund(task: Task, request: Refund) -> str:
     """Pay a refund, once billing's staff have approved it."""
     if not await task.ask_async(f"Refund ${request.usd} to {task.user}, for {task.caller}?", answer_type=bool):

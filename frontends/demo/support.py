@@ -18,7 +18,7 @@ class Ticket:
     order: int
 
 
-@agent(on_warning="fail")
+@agent
 async def support(task: Task, ticket: Ticket) -> str:
     """Check that an order was returned, and ask billing for a refund."""
 
