@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
+import io
+from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -11,8 +14,11 @@ from functools import partial
 import pytest
 
 from zenmesh.agent import Failed, agent
+from zenmesh.agent.replay.events import CHANGED, Entry
+from zenmesh.agent.steps.captures.step_data import StepData
 from zenmesh.codes import Code
-from zenmesh.testing import run_worker
+from zenmesh.contrib import not_stored
+from zenmesh.testing import run_with_crashes, run_worker
 
 
 @dataclass
@@ -97,3 +103,185 @@ def test_a_step_is_not_blamed_for_the_change_of_a_concurrent_branch(is_argument:
 
     run = run_worker(agent(on_warning="warn")(worker), answers=["yes"])
     assert (run.result, [warning.code for warning in run.warnings]) == (110, [Code.CHANGE_LOST] * changes_order)
+
+
+class Assistant:
+    def __init__(self) -> None:
+        self.history, self.token, self.expires_at, self._pool = [], None, 0, None
+
+    def chat(self) -> None:
+        self._remember("hello")
+
+    def _remember(self, text: str) -> None:
+        self.history.append(text)
+
+    def log_in(self) -> None:
+        self.token, self.expires_at, self._pool = "made up", 3600, asyncio.Lock()
+
+
+@not_stored
+class Service(Assistant):
+    pass
+
+
+CHANGES = {
+    "plain object": (Assistant, lambda data: data.chat()),
+    "buffer": (io.StringIO, lambda data: data.write("a")),
+    "library's object": (argparse.Namespace, lambda data: setattr(data, "usd", 90)),
+    "library's container": (Counter, lambda data: data.update("a")),
+    "last of many rows": (lambda: [{"n": n} for n in range(5000)], lambda data: data[-1].update(n=0)),
+    "last of many records": (lambda: [Order() for _ in range(500)], lambda data: data[-1].fees.update(tax=1)),
+}
+
+
+@pytest.mark.parametrize("kind", CHANGES)
+def test_a_change_fails_the_first_run_of_a_test_and_stops_a_replay(kind: str) -> None:
+    create, change = CHANGES[kind]
+
+    def worker(task):
+        task.step("fill", change, create())
+        if task.input:
+            task.ask("Pay?")
+            task.step("pay", str, once=True)
+
+    assert "a replay would have to stop" in str(run_worker(worker, False, allow=Failed).error)
+    run = run_worker(worker, True, answers=["yes"], allow=Failed)
+    assert all(part in str(run.error) for part in ("step 'fill' changed the variable", "task.step('fill'"))
+    assert ("this replay has skipped it" in str(run.error), run.actions) == (True, [])
+
+
+@pytest.mark.parametrize(
+    ("create", "method", "options"),
+    [(Assistant, "log_in", {}), (Service, "chat", {}), (Assistant, "chat", {"strict": False})],
+)
+def test_a_login_a_marked_class_and_a_step_that_is_not_strict_may_change_data(create, method, options) -> None:
+    def worker(task):
+        task.step("fill", getattr(create(), method), **options)
+        return task.ask("Pay?")
+
+    run = run_worker(worker, answers=["yes"])
+    assert (run.result, run.warnings) == ("yes", [])
+
+
+def test_the_change_of_an_action_stops_a_replay() -> None:
+    def worker(task):
+        receipts = []
+        task.once("pay", lambda: receipts.append(1))
+        task.ask("Ship?")
+
+    assert "'receipts', and this replay has skipped" in str(run_worker(worker, answers=["yes"], allow=Failed).error)
+
+
+NOTES: list[str] = []
+METRICS = Counter()
+ASSISTANT = Assistant()
+TOTAL = 0
+
+
+def take_note() -> None:
+    METRICS["notes"] += 1
+    NOTES.append("note")
+
+
+def add_to_total() -> None:
+    global TOTAL
+    TOTAL += 1
+
+
+def count_notes() -> int:
+    return len(NOTES)
+
+
+GLOBALS = {
+    "list": (lambda task: [task.step("a", take_note), task.ask("Pay?"), len(NOTES)], "NOTES"),
+    "list in a helper": (lambda task: [task.step("a", take_note), task.ask("Pay?"), count_notes()], "NOTES"),
+    "method of a list": (lambda task: [task.step("a", NOTES.append, ""), task.ask("Pay?"), NOTES[0]], "NOTES"),
+    "number": (lambda task: [task.step("a", add_to_total), task.ask("Pay?"), TOTAL], "TOTAL"),
+    "attribute": (
+        lambda task: [task.step("a", ASSISTANT.chat), task.ask("Pay?"), ASSISTANT.history],
+        "ASSISTANT.history",
+    ),
+    "unread": (lambda task: [task.step("a", take_note), task.ask("Pay?")], ""),
+    "only written": (lambda task: [task.step("a", take_note), NOTES.append("log"), task.ask("Pay?")], ""),
+    "only handed over": (lambda task: [task.step("a", NOTES.append, ""), task.ask("Pay?")], ""),
+    "client": (lambda task: [task.step("a", Assistant.chat, ASSISTANT), task.ask("Pay?")], ""),
+}
+
+
+@pytest.mark.parametrize("kind", GLOBALS)
+def test_a_changed_global_counts_if_the_surrounding_code_reads_it(kind: str) -> None:
+    def restart_process(text: str) -> str:
+        NOTES.clear()
+        ASSISTANT.history.clear()
+        globals()["TOTAL"] = 0
+        return "yes"
+
+    worker, name = GLOBALS[kind]
+    run = run_worker(worker, answers=restart_process, allow=Failed)
+    if name:
+        assert f"step 'a' changed the global {name!r}, and this replay has skipped it" in str(run.error)
+    else:
+        assert (run.error, run.warnings) == (None, [])
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_branches_may_collect_their_results_in_what_the_steps_read(seed: int) -> None:
+    async def worker(task):
+        gate, done = asyncio.Semaphore(2), {}
+
+        async def fetch(number: int) -> int:
+            for _ in range(10 * ((number + seed) % 3)):
+                await asyncio.sleep(0)
+            return len(done)
+
+        async def add(number: int) -> None:
+            async with gate:
+                done[number] = await task.step_async(f"page {number}", fetch, number)
+
+        await asyncio.gather(*map(add, range(4)))
+        return [sorted(done), await task.ask_async("Send?")]
+
+    runs = run_with_crashes(worker, answers=lambda text: "yes")
+    assert [(run.result, run.warnings) for run in runs] == [([[0, 1, 2, 3], "yes"], [])] * len(runs)
+
+
+def test_a_step_that_runs_again_without_its_change_can_be_replayed() -> None:
+    tries = iter([True, False])
+
+    def worker(task):
+        prices = []
+
+        def price() -> None:
+            if next(tries):
+                prices.append(90)
+                raise ConnectionError
+
+        task.step("price", price)
+        return task.ask("Pay?")
+
+    assert run_worker(worker, answers=["yes"], retries=1).result == "yes"
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_change_that_0_11_recorded_stops_a_replay_unless_a_branch_repeats_it(is_own: bool, monkeypatch) -> None:
+    def note_as_0_11(data: StepData, changes: dict[str, str]) -> None:
+        for name in changes:
+            data._replay.store.note(Entry(CHANGED, data._key, ["found:0badc0de"], group=name))
+
+    async def worker(task):
+        found, has_first = [], asyncio.Event()
+
+        async def search() -> None:
+            await has_first.wait()
+            found.extend(["own"] * is_own)
+
+        async def first() -> None:
+            found.extend([await task.step_async("first", str)] * (not is_own))
+            has_first.set()
+
+        await asyncio.gather(task.step_async("search", search), first())
+        return await task.ask_async("Send?")
+
+    monkeypatch.setattr(StepData, "_note", note_as_0_11)
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert (run.result, "'found', and this replay" in str(run.error)) == (None if is_own else "yes", is_own)

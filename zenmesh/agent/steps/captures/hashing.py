@@ -77,8 +77,19 @@ class Hasher:
         """Hash a task's value, and add the functions in it to `functions`. Of the process's, only the name counts."""
         if (type(value) is str or type(value) not in SCALARS) and (name := self.process.find_name(value)):
             full = zlib.crc32(_encode(value if type(value) is str else name))
-            return Digest(f"{OF_PROCESS}{zlib.crc32(_encode(name)) & 0xFFF:03x}", full)
+            return Digest(_hash_name(name), full)
         return self.digest_contents(value, functions)
+
+    def differs(self, earlier: str, current: str, value: object) -> bool:
+        """Compare the stored hashes of two attempts. `current` is that of `value`."""
+        if earlier == current or UNKNOWN in (earlier, current):
+            return False
+        if earlier.startswith(OF_PROCESS) == current.startswith(OF_PROCESS):
+            return True
+        # Only one process has a name for the value, which may be by chance.
+        if current.startswith(OF_PROCESS):
+            return self.digest_contents(value).stored != earlier
+        return earlier in map(_hash_name, self.process.list_names())
 
     def digest_contents(self, value: object, functions: list[object] | None = None) -> Digest:
         """Like `digest`, but also for an object of the process."""
@@ -293,6 +304,10 @@ def _is_text(key: object) -> bool:
 
 def _encode(text: str) -> bytes:
     return text.encode(errors="surrogatepass")
+
+
+def _hash_name(name: str) -> str:
+    return f"{OF_PROCESS}{zlib.crc32(_encode(name)) & 0xFFF:03x}"
 
 
 def _show_scalar(value: object) -> str:

@@ -92,6 +92,9 @@ class ProcessObjects:
             return self._texts.get(value) or self._settings.get(value, "")
         return self._names.get(id(value), ("",))[0]
 
+    def list_names(self) -> list[str]:
+        return [*self._texts.values(), *(name for name, _ in self._names.values())]
+
     @cached_property
     def secrets(self) -> list[str]:
         """The values of the environment variables that hold credentials."""

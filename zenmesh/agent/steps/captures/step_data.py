@@ -19,7 +19,7 @@ from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.common.program import hash_sources, own_frames, register_program
 from zenmesh.agent.replay.events import CHANGED, Entry, Key
 from zenmesh.agent.replay.replay import Replay
-from zenmesh.agent.steps.captures.hashing import OF_PROCESS, UNKNOWN, Digest, Hasher
+from zenmesh.agent.steps.captures.hashing import UNKNOWN, Digest, Hasher
 from zenmesh.agent.steps.captures.ownership import SCALARS, ProcessObjects
 from zenmesh.agent.steps.captures.variables import GlobalsFinder, Role, StepFinder, Variable, find_code
 from zenmesh.codes import Code, Coded
@@ -115,6 +115,7 @@ class StepData:
         self._variables: dict[str, Variable] = {}  # by description
         self._before: dict[str, Digest] = {}
         self._inputs: dict[str, str] = {}  # the stored hashes, by variable
+        self._values: dict[str, object] = {}  # what they were computed from
         self._codes: list[CodeType] = []
         self._note_name = note or name
         self._is_checked = function is not None
@@ -140,7 +141,7 @@ class StepData:
                 functions: list[object] = []
                 name = self._add(variable, shared.hasher.digest(variable.read(), functions))
                 if variable.role is Role.CAPTURED:
-                    self._inputs[name] = self._before[name].stored
+                    self._inputs[name], self._values[name] = self._before[name].stored, variable.read()
                 for one in functions:
                     finder.visit_stored(variable.name, one)
         for variable in _find_shared_globals(finder.variables, shared.globals.variables):
@@ -204,7 +205,8 @@ class StepData:
             )
             self._replay.stop(Coded(Code.OUTCOME_CHANGED, text))
         for label, (name, digest) in self._labelled.items() if stored[:8] == self.captures[:8] else ():
-            if name != _ENCLOSING and _differ(earlier.get(label, UNKNOWN), digest):
+            value = self._values.get(name)
+            if name != _ENCLOSING and self._shared.hasher.differs(earlier.get(label, UNKNOWN), digest, value):
                 text = (
                     f"step {self._name!r} uses {name.strip()}, which had another value in an earlier attempt. Compute"
                     f' that value in a step of its own, as in `{self._show(name)} = task.step("choose", ...)`'
@@ -304,7 +306,8 @@ class StepData:
             self._replay.stop(Coded(Code.CHANGE_LOST, f"{problem}. {self._advise(lost[0])}"))
 
     def _advise(self, name: str) -> str:
-        advice = f"Return the new value instead, as in `{self._show(name)} = task.step({self._name!r}, ...)`"
+        line = f"{self._show(name)} = task.step({self._name!r}, ...{', once=True' * self._is_once})"
+        advice = f"Return the new value instead, as in `{line}`"
         if "." in name:
             advice += ". If it belongs to a client or a cache, mark that class with `@zenmesh.contrib.not_stored`"
         return advice if self._is_once else f"{advice}. If nothing depends on it, pass strict=False"
@@ -320,11 +323,6 @@ def _find_shared_globals(inside: Sequence[Variable], outside: Sequence[Variable]
         value = (root := variable.root or variable).read()
         if (root.place is not None and root.place in places) or (type(value) not in SCALARS and id(value) in objects):
             yield variable
-
-
-def _differ(old: str, new: str) -> bool:
-    """A value cannot be compared if only one of two processes has a name for it."""
-    return UNKNOWN not in (old, new) and old.startswith(OF_PROCESS) == new.startswith(OF_PROCESS) and old != new
 
 
 def _hash(text: str) -> str:
