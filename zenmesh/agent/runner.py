@@ -14,6 +14,7 @@ from zenmesh.agent.current import CURRENT_TASK, shared_slots
 from zenmesh.agent.process.attempt_span import AttemptSpan
 from zenmesh.agent.process.conclusion import call_function, report_result
 from zenmesh.agent.process.connection import Connection
+from zenmesh.agent.process.context_variables import call_in_own_context, isolate_thread_pools
 from zenmesh.agent.process.event_loop import run_asyncio, run_cancellable, run_until_complete
 from zenmesh.agent.process.failures import on_sigint, reporting_errors
 from zenmesh.agent.task import Task
@@ -68,7 +69,7 @@ class Agent:
             span = AttemptSpan(task)
             with reporting_errors(node, task):
                 try:
-                    value = call_function(task, self.work)
+                    value = call_in_own_context(call_function, task, self.work)
                     if inspect.isawaitable(value):
                         break
                 except BaseException as error:
@@ -107,6 +108,7 @@ class Agent:
         return "concurrency" in self._ready and shared_slots() > 0
 
     def _connect(self) -> Connection:
+        isolate_thread_pools()
         node = Connection()
         node.send("ready", **self._ready, **describe_function(self.work))
         threading.Thread(target=node.listen, daemon=True).start()

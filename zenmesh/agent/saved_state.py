@@ -13,11 +13,20 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from zenmesh.agent.conversion.round_trip import check_state
 from zenmesh.agent.steps.messages import Counts
 from zenmesh.agent.steps.step_inspection import hash_arguments
 
 SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
 _COUNTS_FILE = "zenmesh-received.json"
+
+
+def dump_saved(value: object) -> str:
+    """Return the JSON text of a value for `Task.save`, which unlike a message may contain an infinity."""
+    text = json.dumps(value)
+    if (loaded := json.loads(text)) != value:
+        check_state(value, loaded)
+    return text
 
 
 class SavedState:

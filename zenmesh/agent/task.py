@@ -6,6 +6,7 @@ import inspect
 import json
 import os
 from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Literal, TypedDict, TypeVar, TypeVarTuple, Unpack, cast, overload
@@ -16,8 +17,8 @@ from zenmesh.agent.attempt.lifetime import Attempt, TaskConnection
 from zenmesh.agent.attempt.step_reports import Try
 from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.common.waiting import Runner, resolve_awaitable, run_blocking
-from zenmesh.agent.conversion.typed_json import to_json
-from zenmesh.agent.saved_state import SavedState
+from zenmesh.agent.conversion.round_trip import Use, encode
+from zenmesh.agent.saved_state import SavedState, dump_saved
 from zenmesh.agent.session import TaskSession
 from zenmesh.agent.steps.blocking import off_loop
 from zenmesh.agent.steps.calls import Call, run_call
@@ -104,6 +105,7 @@ class Task:
         self.input: Any = message["input"]
         """The input, decoded from JSON. Text input is a `str`."""
         self._inbox = Inbox(self._context)
+        self._thread_contexts: dict[object, Context] = {}  # the context variables of its jobs, by thread of a pool
         self.session = TaskSession(self._context, message.get("session"))
         """The task's session, with its `name` and `state`. It is false if the task has none."""
 
@@ -151,12 +153,12 @@ class Task:
         return value
 
     def save(self, value: object) -> None:
-        """Atomically replace the saved value, which must be JSON-serializable.
+        """Atomically replace the saved value, which must be JSON data whose keys are strings.
 
         Like `check`, this raises `Interrupted` if the task must stop.
         """
         self._create_directories()
-        self._saved_state.write(text := json.dumps(value), self._inbox.counts())
+        self._saved_state.write(text := dump_saved(value), self._inbox.counts())
         self._context.replay.note_saved_value(text)
         self._context.replay.note_save()
         self.check()
@@ -183,7 +185,7 @@ class Task:
             TypeError: The value has no JSON form.
             ValueError: The value contains NaN, an infinity or invalid Unicode.
         """
-        self._context.stream.write(value if isinstance(value, str) else to_json(value))
+        self._context.stream.write(value if isinstance(value, str) else encode(value, Use.RESULT).data)
 
     def event(self, kind: str, **fields: object) -> None:
         """Send a typed event, such as a tool call, a diff or a to-do list. See "Events" in the manual."""
@@ -342,7 +344,7 @@ class Task:
         """Call `function(*args)`, store its result at the borrower, and return the result.
 
         A later attempt at this task returns the stored result without calling `function`. The result is converted
-        to JSON and back in the first attempt too, so every attempt receives the same value.
+        to JSON and back in the first attempt too, and is refused if it would not come back unchanged.
 
         If `function` raises an exception, that is stored instead, and is raised again when the task resumes. The
         name can then be used again. A retry of a failed task calls `function` again.

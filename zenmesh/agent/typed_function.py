@@ -17,6 +17,7 @@ from zenmesh.agent.common.introspection import find_definition, read_signature
 from zenmesh.agent.common.waiting import resolve_awaitable
 from zenmesh.agent.conversion.round_trip import Use, decode, encode
 from zenmesh.agent.conversion.typed_json import json_schema, reads_undeclared
+from zenmesh.agent.conversion.unknown_fields import refuse_unknown_fields
 from zenmesh.agent.errors import InvalidInput
 from zenmesh.agent.task import Task
 from zenmesh.agent.values import InvalidValue
@@ -30,13 +31,13 @@ def adapt_function(function: Callable[..., object]) -> Callable[[Task], object]:
         return function
     types = _Types(function)
 
-    async def finish(pending: Awaitable[object]) -> object:
-        return types.dump_result(await resolve_awaitable(pending))
+    async def finish(task: Task, pending: Awaitable[object]) -> object:
+        return types.dump_result(task, await resolve_awaitable(pending))
 
     def call(task: Task) -> object:
         __tracebackhide__ = True
-        value = function(task, types.load_input(task.input))
-        return finish(value) if inspect.isawaitable(value) else types.dump_result(value)
+        value = function(task, types.load_input(task.input, task._context.input_hints))
+        return finish(task, value) if inspect.isawaitable(value) else types.dump_result(task, value)
 
     async def call_async(task: Task) -> object:
         __tracebackhide__ = True
@@ -74,7 +75,7 @@ class _Types:
         self._function = function
 
     @cached_property
-    def _hints(self) -> dict[str, Any]:
+    def _annotations(self) -> dict[str, Any]:
         # Only these two are evaluated: `Task` may have been imported only for the type checker.
         signature = read_signature(self._function)
         found = {"input": _required(signature)[1].annotation, "output": signature.return_annotation}
@@ -90,28 +91,40 @@ class _Types:
 
     @cached_property
     def schema(self) -> dict[str, object]:
-        if self._hints["input"] is Task:
+        if self._annotations["input"] is Task:
             raise TypeError("the task must be the function's first parameter. For a method, use `agent(obj.method)`")
-        schemas = {name: json_schema(hint) for name, hint in self._hints.items()}
-        flags = {"reads_undeclared": True} if reads_undeclared(self._hints["input"]) else {}
+        schemas = {name: json_schema(hint) for name, hint in self._annotations.items()}
+        flags = {"reads_undeclared": True} if reads_undeclared(self._annotations["input"]) else {}
         return {"description": inspect.cleandoc(find_definition(self._function).__doc__ or ""), **schemas, **flags}
 
-    def load_input(self, data: object) -> object:
+    def load_input(self, data: object, hints: str | None) -> object:
         self.schema  # noqa: B018  an unsupported result type must fail before the function runs
-        try:
-            return decode(data, self._hints["input"])
-        except InvalidValue as error:
-            raise InvalidInput(f"invalid input: {error}{_hint_for(data)}") from None
+        return read_input(data, hints, self._annotations["input"])
 
-    def dump_result(self, value: object) -> object:
+    def dump_result(self, task: Task, value: object) -> object:
         try:
-            return encode(value, Use.RESULT, self._hints["output"]).data
+            task._context.typed_result = result = encode(value, Use.RESULT, self._annotations["output"])
         except InvalidValue as error:
             raise InvalidValue(f"the result does not match the function's return annotation: {error}") from None
+        return result.data
 
 
-def _hint_for(data: object) -> str:
-    """Return a hint to append to the error for invalid input, if JSON seems to have been sent as text."""
+def read_input(data: object, hints: str | None, annotation: Any) -> object:
+    """Return a task's input as an instance of `annotation`. Raises InvalidInput.
+
+    `hints` is None if a 0.11 node has accepted the task. Its caller could rely on unknown fields being ignored.
+    """
+    try:
+        value = decode(data, annotation, hints or "")
+        if hints is not None:
+            refuse_unknown_fields(value, data, hints, annotation)
+    except InvalidValue as error:
+        raise InvalidInput(f"invalid input: {error}{_advice_for(data)}") from None
+    return value
+
+
+def _advice_for(data: object) -> str:
+    """Return advice to append to the error for invalid input, if JSON seems to have been sent as text."""
     with suppress(ValueError, RecursionError):
         if isinstance(data, str) and isinstance(json.loads(data), (dict, list)):
             return (

@@ -13,6 +13,15 @@ from zenmesh.errors import TaskFailed, UsageError
 _MAX_PROBLEMS = 1000  # characters; the names of the invalid fields come from another swarm
 
 
+def value_fields(field: str, value: object, what: str = "value") -> dict[str, object]:
+    """Return the request fields for an input, an answer or a message: `field`, and any hints. Raises UsageError."""
+    try:
+        data, hints = encode(value, Use.SENT)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise UsageError(f"cannot encode the {what} as JSON: {error}") from None
+    return {field: data, "hints": hints} if hints else {field: data}
+
+
 def dump_input(value: object) -> object:
     """Return a task's input as JSON data. Raises UsageError."""
     try:

@@ -31,6 +31,7 @@ from zenmesh.agent.current import CURRENT_TASK, FAKE_SCHEMAS
 from zenmesh.agent.errors import InvalidInput, exit_as_failure, unwrap_group
 from zenmesh.agent.process.conclusion import call_function
 from zenmesh.agent.process.connection import Connection, encode_message
+from zenmesh.agent.process.context_variables import call_in_own_context
 from zenmesh.agent.process.event_loop import run_cancellable, run_until_complete
 from zenmesh.agent.process.failures import advice_for, ends_process
 from zenmesh.agent.saved_state import SAVED_FILE
@@ -47,7 +48,7 @@ from zenmesh.agent_contract import (
 )
 from zenmesh.client.session import encode
 from zenmesh.client.stream import StreamRestart
-from zenmesh.client.typed_values import dump_input
+from zenmesh.client.typed_values import value_fields
 from zenmesh.codes import Code
 from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
@@ -370,7 +371,9 @@ class _SimulatedNode:
         submission, task_id = execution.submission, execution.run.task_id
         message = {"id": task_id, "key": submission.key, "idempotency_key": task_id, "caller": submission.caller}
         message |= {name: str(directory / name) for name in ("dir", "out", "state")}
-        if len(text := encode(dump_input(submission.input))) > MAX_JSON:
+        sent = value_fields("input", submission.input)
+        message["hints"] = str(sent.get("hints", ""))
+        if len(text := encode(sent["input"])) > MAX_JSON:
             raise UsageError(f"a worker accepts at most {MAX_JSON >> 20} MiB of input: send larger input as a file")
         try:
             check_value_depth(decoded := json.loads(text))
@@ -500,9 +503,9 @@ class _SimulatedNode:
         execution.run.calls.append((type_, copy.deepcopy(message["value"])))
         failure = {"task": hashlib.sha256(name.encode()).hexdigest()[:32], "cancelled": False, "exit_status": None}
         try:
-            value = call_fake(execution.submission.agents[type_], message["value"])
+            value, hints = call_fake(execution.submission.agents[type_], message["value"], message.get("hints", ""))
         except Exception as error:
-            value, failed = failure | _describe_failure(error), True
+            value, hints, failed = failure | _describe_failure(error), "", True
         else:
             if failed := size_of(value) > MAX_SMALL:
                 value = failure | {
@@ -510,7 +513,7 @@ class _SimulatedNode:
                     "error_code": Code.INVALID_RESULT,
                     "error_type": None,
                 }
-        execution.store(False, name, {**message, "value": value, "kind": "call", "failed": failed})
+        execution.store(False, name, {**message, "value": value, "hints": hints, "kind": "call", "failed": failed})
         self.reach("after_step", name)
         return self._answer_step(message)
 
@@ -673,7 +676,7 @@ def _call(submission: Submission, task: Task) -> object:
     __tracebackhide__ = True
     agent = submission.agent
     with _as_current(submission, task):
-        value = call_function(task, agent.work)
+        value = call_in_own_context(call_function, task, agent.work)
     if not inspect.isawaitable(value):
         return value
 

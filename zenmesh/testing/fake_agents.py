@@ -8,9 +8,10 @@ from types import SimpleNamespace
 from typing import Any, get_type_hints
 
 from zenmesh.agent.common.introspection import find_definition, read_signature
-from zenmesh.agent.conversion.typed_json import from_json, json_schema, to_json
-from zenmesh.agent.errors import Failed, InvalidInput
-from zenmesh.agent.values import InvalidValue
+from zenmesh.agent.conversion.round_trip import Encoded, Use, encode
+from zenmesh.agent.conversion.typed_json import json_schema
+from zenmesh.agent.errors import Failed
+from zenmesh.agent.typed_function import read_input
 
 Fake = Callable[[Any], object]
 
@@ -38,13 +39,9 @@ def _is_fake(fake: Fake) -> bool:
     return True
 
 
-def call_fake(fake: Fake, data: object) -> object:
+def call_fake(fake: Fake, data: object, hints: str) -> Encoded:
     """Call a fake agent with its input, validated like that of a typed agent, and return its result as JSON data."""
-    try:
-        value = from_json(data, _input_type(fake))
-    except InvalidValue as error:
-        raise InvalidInput(f"invalid input: {error}") from None
-    return to_json(fake(value))
+    return encode(fake(read_input(data, hints, _input_type(fake))), Use.RESULT)
 
 
 def describe_fake(agents: Mapping[str, Fake], type_: str) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from zenmesh.agent.conversion.typed_json import to_json
+from zenmesh.agent.conversion.round_trip import Encoded, Use, encode
 from zenmesh.agent.steps.questions import INVALID_NOTE
 from zenmesh.agent_contract import MAX_WAITS, MESSAGE, TIMER, TOO_MANY_WAITS
 from zenmesh.common.waiting import resolve
@@ -106,7 +106,7 @@ class Waits:
         if (message := self.messages.take(name)) is TaskCancelled:
             self.is_cancelled = True
         elif message is not NO_MESSAGE:
-            self._close(name, to_json(message), failed=False)
+            self._close(name, encode(message, Use.SENT), failed=False)
         return message is not NO_MESSAGE
 
     def _has_no_answer(self, name: str, *, has_timer: bool = False) -> bool:
@@ -126,7 +126,7 @@ class Waits:
         if answer is TaskCancelled:
             self.is_cancelled = True
         else:
-            self._close(name, to_json(answer), failed=False)
+            self._close(name, encode(answer, Use.SENT), failed=False)
         return False
 
     def _find_answer(self, name: str, text: str) -> object:
@@ -139,8 +139,8 @@ class Waits:
     def _expire(self, name: str) -> None:
         for wait in self._open:
             self.messages.pass_timeout(wait)
-        self._close(name, None, failed=not name.startswith(TIMER))
+        self._close(name, Encoded(None), failed=not name.startswith(TIMER))
 
-    def _close(self, name: str, value: object, *, failed: bool) -> None:
+    def _close(self, name: str, value: Encoded, *, failed: bool) -> None:
         arguments = self._open.pop(name).lookup.get("arguments", "")
-        self._store(name, {"kind": "ask", "arguments": arguments, "failed": failed, "value": value})
+        self._store(name, {"kind": "ask", "arguments": arguments, "failed": failed, **value.fields})

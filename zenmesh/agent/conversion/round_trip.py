@@ -65,6 +65,11 @@ class Encoded(NamedTuple):
     data: Any
     hints: str = ""
 
+    @property
+    def fields(self) -> dict[str, Any]:
+        """The fields with which a message to the node carries the value."""
+        return {"value": self.data, "hints": self.hints} if self.hints else {"value": self.data}
+
 
 def encode(value: object, use: Use, annotation: Any = Any) -> Encoded:
     """Validate a value against `annotation`, and convert it to JSON data from which `decode` can restore it.
@@ -83,11 +88,26 @@ def encode(value: object, use: Use, annotation: Any = Any) -> Encoded:
     return Encoded(data, "" if is_read_as_json else hints.pack(hint))
 
 
+def check_state(value: object, data: object) -> None:
+    """Raise InvalidValue if JSON `data`, which may have infinities, has lost something that `Use.STATE` keeps."""
+    _Comparison(Use.STATE, allows_infinity=True).compare_whole(value, data, Any)
+
+
 def encode_model(value: object) -> Any:
     """Return a model or a dataclass in an untyped result as JSON data, like a `default` for `json.dumps`."""
     if not any(hasattr(type(value), name) for name in ("__pydantic_serializer__", "__dataclass_fields__")):
         raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
     return encode(value, Use.RESULT).data
+
+
+def find_result_hints(value: object) -> str:
+    """Return the hints of an untyped result, which only its models can have. Raises InvalidValue."""
+    with suppress(ValueError):
+        marshal.dumps(value)  # type: ignore[arg-type]  # raises unless it has only built-in types
+        return ""
+    with suppress(TypeError):  # this is reported when the result is sent
+        return encode(value, Use.RESULT).hints
+    return ""
 
 
 def decode(data: object, annotation: Any = Any, hints_text: str = "", use: Use = Use.SENT) -> Any:
@@ -158,7 +178,8 @@ class _Comparison:
     `loaded` is `ABSENT` where only the receiver knows the type, and `data` where a serializer has changed the shape.
     """
 
-    def __init__(self, use: Use) -> None:
+    def __init__(self, use: Use, *, allows_infinity: bool = False) -> None:
+        self._allows_infinity = allows_infinity
         self._use = use
         self._models = 0  # how many models enclose the current part
         self._unreadable: set[type] = set()  # the classes that cannot be used as an annotation
@@ -192,7 +213,7 @@ class _Comparison:
             if not is_kept and self._use is not Use.RESULT:
                 raise InvalidValue(describe_at(path, _SECRET))
             return {}
-        is_not_finite = isinstance(value, float) and not math.isfinite(value)
+        is_not_finite = isinstance(value, float) and not (math.isfinite(value) or self._allows_infinity)
         if is_not_finite and (isinstance(data, float) or (data is None and loaded != value)):
             raise InvalidValue(describe_at(path, _NOT_FINITE))
         if (fields := fields_of(kind)) is not None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from zenmesh.agent.conversion.parts import describe_at, use_validation_names
 from zenmesh.agent.conversion.timestamps import find_timestamp, has_digit_string, needs_strict_mode
-from zenmesh.agent.values import InvalidValue as InvalidValue
+from zenmesh.agent.values import InvalidValue
 
 _MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
 _OBJECTS = ("model", "model-fields", "dataclass", "dataclass-args", "typed-dict", "definition-ref")  # core schemas
@@ -111,7 +111,10 @@ def json_schema(annotation: Any, *, mark_decimals: bool = False) -> dict[str, An
 
 
 def reads_undeclared(annotation: Any) -> bool:
-    """Return True if `from_json` may read a field that `json_schema` does not show, such as a second alias."""
+    """Return True if `from_json` may read a field that `json_schema` does not show, such as a second alias.
+
+    A 0.11 lender needs this. It is also part of a schema's hash, which callers have stored.
+    """
     converter = None if is_any(annotation) else _converter(annotation)
     return isinstance(converter, _Pydantic) and _reads_undeclared(converter.core_schema)
 

@@ -1,4 +1,4 @@
-"""Finds the fields of an input that its type has silently ignored, such as a misspelt one."""
+"""Refuses the fields of an input that its type would silently ignore, such as a misspelt one."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import copy
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
+from itertools import islice
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 from zenmesh.agent.conversion import hints
@@ -24,29 +25,38 @@ from zenmesh.agent.conversion.parts import (
 )
 from zenmesh.agent.conversion.round_trip import is_same_json
 from zenmesh.agent.conversion.typed_json import sort_as_json
+from zenmesh.agent.values import InvalidValue
+
+_MAX_NAMED = 5  # fields in one error
+_MAX_PATH = 200  # characters
 
 
-class UnknownFields:
-    """Compares inputs with the values that were read from them as `annotation`.
+def refuse_unknown_fields(value: object, data: object, hints_text: str, annotation: Any) -> None:
+    """Raise InvalidValue if the caller has set a field in `data` that is not part of the `value` read from it.
 
     A class that sets `extra` decides for itself. As in pydantic, that setting also applies to the dataclasses and
     `TypedDict`s in it, but not to other models.
     """
+    found = _Search(annotation).find(value, data, hints.unpack(hints_text), (), is_decided=False)
+    if paths := [".".join(map(str, path))[:_MAX_PATH] for path in islice(found, _MAX_NAMED + 1)]:
+        names = ", ".join(paths[:_MAX_NAMED]) + ", …" * (len(paths) > _MAX_NAMED)
+        raise InvalidValue(
+            f'{names}: the agent has no such field. Correct it, or set extra="ignore" in the agent\'s model'
+        )
+
+
+class _Search:
+    """Compares an input with the value that was read from it as `annotation`."""
 
     def __init__(self, annotation: Any) -> None:
         self._annotation = annotation
 
-    def find(self, value: object, data: object, hints_text: str) -> Iterator[str]:
-        """Yield the path of each field that the caller has set, and that is not part of `value`."""
-        for path in self._find(value, data, hints.unpack(hints_text), (), is_decided=False):
-            yield ".".join(map(str, path))
-
-    def _find(self, value: Any, data: Any, hint: Hint, path: Path, *, is_decided: bool) -> Iterator[Path]:
+    def find(self, value: Any, data: Any, hint: Hint, path: Path, *, is_decided: bool) -> Iterator[Path]:
         if not (data and isinstance(data, (dict, list))) or value is data or is_same_json(value, data):
             return
         kind = type(value)
         if is_root_model(value):
-            yield from self._find(value.root, data, hint, path, is_decided=False)
+            yield from self.find(value.root, data, hint, path, is_decided=False)
             return
         parts: list[tuple[Any, object]] = []  # each with its key or index in `data`
         if isinstance(data, dict) and (fields := fields_of(kind)) is not None:
@@ -71,7 +81,7 @@ class UnknownFields:
         inner = hints.inner_hints(hint, data)
         for place, part in parts:
             if place is not None and place is not ABSENT:
-                yield from self._find(part, data[place], inner.get(place, {}), (*path, place), is_decided=is_decided)
+                yield from self.find(part, data[place], inner.get(place, {}), (*path, place), is_decided=is_decided)
 
     @cached_property
     def _typed_dicts(self) -> list[Any]:

@@ -45,6 +45,7 @@ class DryNode:
         data = stored.data
         message = {name: data[name] for name in ("key", "idempotency_key", "caller", "user", "session", "input")}
         message["has_history"] = True
+        message["hints"] = data.get("hints")  # a 0.11 node reports none
         message |= {"id": stored.id, "hosted": is_hosted or data["is_request"], "request": data["is_request"]}
         for name in ("dir", "out", "state"):
             (directory / name).mkdir()

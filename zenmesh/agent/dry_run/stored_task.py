@@ -10,7 +10,7 @@ from zenmesh.agent.attempt.step_requests import Answer
 from zenmesh.agent.replay.events import FAILED
 from zenmesh.agent_contract import CANCELLED, page_name
 
-_FIELDS = ("arguments", "captures", "kind", "failed", "index")
+_FIELDS = ("arguments", "captures", "hints", "kind", "failed", "index")
 
 
 class StoredTask:
@@ -65,4 +65,4 @@ class StoredTask:
 
 
 def _read_fields(step: Answer) -> Answer:
-    return {key: step[key] for key in _FIELDS if key in step}  # a 0.11 node has no `captures`
+    return {key: step[key] for key in _FIELDS if key in step}  # a 0.11 node has no `captures` or `hints`

@@ -9,6 +9,7 @@ from functools import partial
 from typing import NoReturn
 
 from zenmesh.agent.common.waiting import Runner, run_blocking
+from zenmesh.agent.conversion.round_trip import Encoded, find_result_hints
 from zenmesh.agent.errors import Interrupted
 from zenmesh.agent.process.failures import ends_process
 from zenmesh.agent.task import Task, blocking_runner
@@ -94,7 +95,9 @@ async def _await_history(task: Task, runner: Runner) -> None:
 
 
 def report_result(task: Task, value: object) -> None:
-    task._attempt.send("result", value=value)
+    if (result := task._context.typed_result) is None or result.data is not value:
+        result = Encoded(value, find_result_hints(value))
+    task._attempt.send("result", **result.fields)
 
 
 def raise_error(error: BaseException) -> NoReturn:

@@ -14,6 +14,7 @@ from zenmesh.agent.process.activity import ACTIVITY
 from zenmesh.agent.process.attempt_span import AttemptSpan
 from zenmesh.agent.process.conclusion import report_result
 from zenmesh.agent.process.connection import Connection
+from zenmesh.agent.process.context_variables import isolate_thread_pools
 from zenmesh.agent.process.event_loop import run_asyncio, run_cancellable
 from zenmesh.agent.process.failures import reporting_errors
 from zenmesh.agent.process.leftovers import Leftovers
@@ -41,6 +42,7 @@ def run(work: Work, ready: dict[str, object], loop: str) -> None:
 async def serve(work: Work, ready: dict[str, object]) -> None:
     """Perform the node's tasks in the running event loop, until the node asks the process to exit."""
     patches.install()
+    isolate_thread_pools()  # last, because the patch for attribution hides the current task from earlier ones
     enlarge_default_pool()
     node = SharedConnection()
     node.send("ready", creates_directories=True, **ready, **describe_function(work))

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, Answer, size_of
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Runner, Signal
-from zenmesh.agent.conversion.round_trip import Use, decode, encode
+from zenmesh.agent.conversion.round_trip import Encoded, Use, decode, encode
 from zenmesh.agent.conversion.typed_json import check_annotation
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.replay.events import CALL_GROUP
@@ -63,9 +63,10 @@ class Call(NamedTuple):
         return {name: value for name, value in options.items() if value is not None}
 
 
-def describe_input(call: Call) -> tuple[object, str, str]:
+def describe_input(call: Call) -> tuple[Encoded, str, str]:
     """Return a call's input as JSON data, the hash of its arguments, and the hash for its default name."""
-    if size_of(value := encode(call.input, Use.SENT).data) > MAX_SMALL:
+    value = encode(call.input, Use.SENT)
+    if size_of(value.data) + len(value.hints) > MAX_SMALL:
         raise Failed(f"the input for {call.type!r} exceeds the limit of {MAX_SMALL >> 20} MiB for a call")
     work = (call.type, call.input) if call.session is None else (call.type, call.input, call.session)
     arguments = hash_arguments(work, with_paths=True)
@@ -82,7 +83,7 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
     check_annotation(call.result_type)
     value, arguments, scope = describe_input(call)
     names = (f"{call.type[:64]}:{scope[:16]}:{number}" for number in itertools.count(1))
-    details = {"value": value, "options": call.options | current_headers()}
+    details = {**value.fields, "options": call.options | current_headers()}
     failure = None
     with context.names.claim(call.name or names) as name, context.suspension.working(name):
         subtask = _Subtask(context, name, call.type, arguments, runner)

@@ -12,6 +12,7 @@ from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.step_requests import StepRequests
 from zenmesh.agent.attempt.stream import Recording, Stream
 from zenmesh.agent.attempt.suspension import Suspension
+from zenmesh.agent.conversion.round_trip import Encoded
 from zenmesh.agent.replay.events import Key
 from zenmesh.agent.replay.replay import Replay
 from zenmesh.agent.steps.captures.actions import ActionRecords
@@ -38,6 +39,9 @@ class TaskContext:
         self.is_request: bool = message.get("request", False)  # of another swarm, to a hosted agent
         self.is_strict = True  # the default for ordinary steps
         self.has_history: bool = message.get("has_history", False)  # if false, it may still have one
+        # None if a 0.11 node has accepted the task. Its steps then have no hints, which that node might not store.
+        self.input_hints: str | None = message.get("hints")
+        self.typed_result: Encoded | None = None  # what a typed function has returned
         self.once = OnceActions(attempt, hooks)
         self.names = StepNames(attempt.changes)
         self.suspension = Suspension(attempt, hooks.idle_s, self._may_suspend)

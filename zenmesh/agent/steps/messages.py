@@ -22,7 +22,7 @@ from typing import Any, Literal
 from zenmesh.agent.attempt.step_requests import Answer
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Runner, blocks_loop
-from zenmesh.agent.conversion.typed_json import InvalidValue, read_answer
+from zenmesh.agent.conversion.round_trip import decode_answer
 from zenmesh.agent.errors import Failed, MessageTimeout, unstored
 from zenmesh.agent.replay.events import OK
 from zenmesh.agent.replay.replay import Work
@@ -31,6 +31,7 @@ from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.questions import MAX_TIMEOUT_S, describe_type
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.watch import Watch
+from zenmesh.agent.values import InvalidValue
 from zenmesh.agent_contract import FROM_CALLER, INVALID_MESSAGE_NAME, MESSAGE_NAME, TIMER, message_step, receipt_step
 from zenmesh.codes import Code, Coded
 from zenmesh.tracing.spans import span
@@ -301,7 +302,7 @@ class _Receive:
         """Convert a message to its type. Return False after reporting that it is invalid."""
         what = f"message {self._position + 1} with the name {self._name!r}"
         try:
-            self.value = read_answer(message["value"], self._type)
+            self.value = decode_answer(message["value"], self._type, message.get("hints", ""))
         except InvalidValue as error:
             problem = str(error)[:1000]
         else:

@@ -24,7 +24,7 @@ async def run_start(context: TaskContext, call: Call, delay_s: float, runner: Ru
     names = (f"start {call.type[:64]}:{scope[:16]}:{number}" for number in itertools.count(1))
     options = call.options | current_headers() | {"detach": True, "delay_s": delay_s}
     with context.names.claim(call.name or names, is_once=True) as name, context.suspension.working(name):
-        perform = partial(_request, context, name, runner, value=value, arguments=arguments, options=options)
+        perform = partial(_request, context, name, runner, **value.fields, arguments=arguments, options=options)
         work = Work(look_up=partial(context.requests.find, name, runner), perform=perform, is_once=True)
         stored = await context.replay.run(name, runner, work)
     check_same(name, stored, "start", arguments)

@@ -52,10 +52,10 @@ def _check_size(name: str, value: object) -> None:
         )
 
 
-def load_result(name: str, value: object, result_type: Any) -> Any:
-    """Convert a step's JSON data to `result_type`."""
+def load_result(name: str, stored: Answer, result_type: Any) -> Any:
+    """Return the result in a stored step as a `result_type`."""
     try:
-        return decode(value, result_type, use=Use.STEP)
+        return decode(split_value(stored)[0], result_type, stored.get("hints", ""), Use.STEP)
     except InvalidValue as error:
         raise InvalidValue(f"the stored result of step {name!r} does not match its type: {error}") from None
 
@@ -65,14 +65,15 @@ def describe_result(
 ) -> Answer:
     """Return the fields of the `put_step` message for a function's result."""
     try:
-        _check_size(name, value := encode(result, Use.STEP, result_type).data)
+        encoded = encode(result, Use.STEP, result_type)
+        _check_size(name, encoded.data)
     except (TypeError, ValueError) as error:
         kind = InvalidValue if isinstance(error, ValueError) else TypeError
         raise kind(f"cannot store the result of step {name!r}: {error}") from None
-    fields = {"value": value, "arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
+    fields = {**encoded.fields, "arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
     if not writes:
         return fields
-    if (size := size_of(value := [value, list(writes)])) > MAX_RESULT:
+    if (size := size_of(value := [encoded.data, list(writes)])) > MAX_RESULT:
         raise Failed(
             f"the result and the writes of step {name!r} have {size:,} bytes as JSON, which exceeds the limit of"
             f" {MAX_RESULT >> 20} MiB: split the step, or write outside it"

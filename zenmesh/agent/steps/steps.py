@@ -198,7 +198,7 @@ class _Use:
             if step.happened is not None and not self._results:
                 await self._context.hooks.before_happened(step.name, self._runner)
             return self._results[0] if self._results else await _recover(step, self._runner, step.result_type, result)
-        return load_result(step.name, result, step.result_type)
+        return load_result(step.name, stored, step.result_type)
 
     def _check_arguments(self, data: str, paths: str) -> None:
         name, way_out = self._step.name, "" if self._step.once else ", or pass strict=False if they do not matter"
@@ -295,11 +295,13 @@ class _Use:
             fields = describe(
                 self._step.name, self._step.result_type, data, self._recording.values, result, self._began
             )
-            return {**fields, "captures": self._data.captures} if self._data.captures else fields
         except Exception as error:
             if self._step.once or isinstance(error, Failed):  # the action has happened, or a limit is exceeded
                 unstored(error)
             raise
+        if self._context.input_hints is None:  # every attempt must receive the same value
+            fields.pop("hints", None)
+        return {**fields, "captures": self._data.captures} if self._data.captures else fields
 
     # a repeatable step
 
