@@ -40,6 +40,7 @@ from bootstrap.daemon.systemd import notify
 from bootstrap.daemon.task_worker import TaskWorker
 from bootstrap.daemon.trace_file import open_trace
 from bootstrap.daemon.type_metrics import task_families, worker_families
+from bootstrap.daemon.upgrade import upgrade_files
 from bootstrap.home.config import Config, override
 from bootstrap.home.fleet_defaults import lift_agent_limit
 from bootstrap.home.format import home_option
@@ -157,6 +158,7 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
     allow_open_files(config)
     with ExitStack() as stack:
         stack.enter_context(home.lock())
+        upgrade_files(home)
         config = lift_agent_limit(home, config)
         trace_file = stack.enter_context(open_trace(options.trace)) if options.trace else None
         while _run_once(home, config, Reporting(trace_file, show), between):

@@ -76,8 +76,8 @@ _LABEL_RULE = "expected 1 to 64 characters from a-z A-Z 0-9 . _ -, starting with
 MAX_PROJECT = 128  # bytes of UTF-8; the name must fit into an mDNS entry
 _PROJECT_RULE = f"expected letters, digits and . _ -, starting with a letter or digit, at most {MAX_PROJECT} bytes"
 
-# These fields are written as comments unless they are set, because older versions reject them.
-_NEWER = (
+# These fields are written as comments unless they are set.
+_COMMENTED_OUT = (
     *("gossip_writes", "relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
     *("secret_file", "expect", "seed_hosts", "federation", "pools_file", "stop_timeout_s"),
     *("autopilot", "replace_voter_after_s", "expire_worker_after_s", "limits.agents_per_borrower"),
@@ -1084,7 +1084,7 @@ def render_config(values: Mapping[str, object]) -> str:
         if section != table:
             lines += [f"[{section}]", ""]
             table = section
-        unset = "# " if name in _NEWER and name not in given else ""
+        unset = "# " if name in _COMMENTED_OUT and name not in given else ""
         lines += [f"# {spec.comment}", f"{unset}{key} = {_toml(given.get(name, spec.default))}", ""]
     for pool in pools if isinstance(pools, list | tuple) else ():
         lines += ["[[agents]]", *(f"{key} = {_toml(value)}" for key, value in pool.items()), ""]

@@ -47,7 +47,7 @@ def needs_restart(home: Home, settings: Mapping[str, object]) -> bool:
     """Return True if the home's running node does not use all of `settings`. Raises ConfigError.
 
     The keys are config.toml fields, such as `limits.max_links`. A value of None is ignored. If the node left no
-    record, as in older versions, it is assumed to use config.toml, so call this before saving the settings.
+    record, it is assumed to use config.toml, so call this before saving the settings.
     """
     wanted = {name: check_field(name, value) for name, value in settings.items() if value is not None}
     if not wanted:

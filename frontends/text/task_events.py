@@ -13,7 +13,7 @@ from frontends.text.turns import commit_text, question_lines
 from wire.text import counted
 from zenmesh.codes import OF_FILES
 from zenmesh.coding.presets import PRESETS
-from zenmesh.common.old_sentences import NOTE_TAG, note_in
+from zenmesh.common.log_notes import NOTE_TAG, note_in
 
 if TYPE_CHECKING:
     from rich.text import Text

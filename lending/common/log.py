@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from lending.protocol.common.task_events import escaped as escaped
-from zenmesh.common.old_sentences import NOTE_TAG
+from zenmesh.common.log_notes import NOTE_TAG
 
 FILE_BYTES = 1024 * 1024  # at this size the log is rotated to `NAME.log.1`
 LINE_BYTES = 4096  # longer lines may be split

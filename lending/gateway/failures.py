@@ -16,9 +16,8 @@ from msgspec.structs import replace
 from lending.gateway.litellm import OF_VENDOR, unwrapped
 from lending.gateway.messages import UpstreamError
 from lending.gateway.meter import as_object
+from lending.protocol.messages.fixed_texts import KEY_REFUSED
 from wire.text import clean
-from zenmesh.codes import Code
-from zenmesh.common.old_sentences import frozen
 
 REPAIR_S = 60  # the retry delay when a person has to fix a key or an account
 LONGEST_WAIT_S = 3600
@@ -26,8 +25,7 @@ MAX_WORDS = 400  # characters of a server's error
 LARGER_CONTEXT = "increase the server's context size, and specify it with --context-window"
 
 BAD_KEY = UpstreamError(
-    # Frozen text, because borrowers receive it in an offer, which has no error code field.
-    reason=str(frozen("reason", Code.BAD_KEY)),
+    reason=KEY_REFUSED,
     retry_after_s=REPAIR_S,
     remedy="save a valid API key for this server in the key file",
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from lending.protocol.backups.borrowed import BorrowedWork
@@ -56,6 +57,7 @@ from lending.protocol.coding.directory.requesting import RequestChange, Requesti
 from lending.protocol.coding.lender.reporting import RequestReporting
 from lending.protocol.coding.lender.revisions import Revisions
 from lending.protocol.coding.lender.standby import Standby
+from lending.protocol.coding.upgrade import adopt_sent_requests, complete_reviews
 from lending.protocol.copies.deletions import Deletions
 from lending.protocol.copies.quota import DiskQuota
 from lending.protocol.copies.removals import Removals
@@ -90,6 +92,7 @@ from lending.protocol.plans.plans import Plans
 from lending.protocol.status import WorkStatus
 from lending.protocol.transfers.files import Files
 from lending.protocol.transfers.service import Transfers
+from lending.protocol.upgrade import RecordUpgrade, add_warning_codes, complete_blocks, count_hosts
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
@@ -155,9 +158,16 @@ def work_services(
     revisions = Revisions(context, parts, lending, runs)
     reporting = RequestReporting(context, direct, parts, runs, revisions)
     reviews = parts.drafts, parts.reviews.requests, parts.reviews, revisions, reporting
+    upgrade = RecordUpgrade(
+        partial(complete_blocks, context, parts.entitlement.blocks),
+        partial(count_hosts, parts.history),
+        partial(complete_reviews, parts.reviews),
+        partial(add_warning_codes, find_service(Plans, borrower.services)),
+        partial(adopt_sent_requests, find_service(SentRequests, borrower.services), borrower.store),
+    )
     # Each node tracks the others' pools itself, so they are not replicated.
     copied = [one for one in (parts.entitlement.blocks, *borrower.services) if one is not borrower.known_pools]
-    work = BorrowedWork(copied, borrower.store)
+    work = BorrowedWork([upgrade, *copied], borrower.store)  # inherited records are converted too
     copy = Copy(work.store, files)
     takeovers = Takeovers(context, direct, (*lender, *reviews), work, borrower.tasks, copy)
     extras = Extras(context, work.store, borrower.tasks)
@@ -168,7 +178,7 @@ def work_services(
     copier = Copier(context, work, files, to_lenders, may_be_replaced, handover, lags, borrower.missed)
     backups = copy, receiver, handover, lags, copier
     moving = retries, moves, arrivals, draining
-    return [takeovers, files, ledger, *lender, *reviews, *borrower.services, *moving, deletions, *backups]
+    return [takeovers, upgrade, files, ledger, *lender, *reviews, *borrower.services, *moving, deletions, *backups]
 
 
 def find_service(kind: type[Found], services: Iterable[Service]) -> Found:

@@ -59,7 +59,6 @@ class EntryInfo(msgspec.Struct):
     setup: str = ""  # identifies the setup that has run in this workspace
     made: list[bytes] = []  # the paths that the setup created and git does not ignore
     pages: list[bytes] = []  # the manifest pages of the last turn's files
-    newest_ns: int = 0  # only earlier versions use this
     changed: list[bytes] = []  # the files that the last turn changed
     state: bytes | None = None  # the root of the agent's history after the last turn
     setup_after: str = ""  # the setup's key after it finished, which differs if it edited its own lock file
@@ -67,7 +66,7 @@ class EntryInfo(msgspec.Struct):
     directories: list[bytes] = []  # the directories that the setup created and that contain no files visible to git
     result: dict[bytes, bytes] = {}  # the fingerprints of the setup's other files (`run/local_files.py`)
     of_check: dict[bytes, bytes] = {}  # the fingerprints of the ignored files that the last check created
-    owner: str = ""  # the `RunTask.owner` of the run that created the entry; earlier versions did not record it
+    owner: str = ""  # the `RunTask.owner` of the run that created the entry; empty if unknown
     times: dict[bytes, int] = {}  # when each file's content last changed here, in ns
     changes: bytes | None = None  # the root of the last turn's changes
     reads: dict[bytes, bytes] = {}  # the hashes of the files that the setup opened besides its `inputs`

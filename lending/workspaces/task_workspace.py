@@ -23,8 +23,6 @@ from zenmesh import files
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.disk import is_small
 
-_OLD_LINK = "attempt-"  # followed by NAME
-
 
 class TaskWorkspace(Workspace):
     """The files of one run of the slot `agent`. The directories may not exist."""
@@ -61,10 +59,6 @@ class TaskWorkspace(Workspace):
         return self.task, self.out, self.state
 
     @property
-    def _old_link(self) -> Path:
-        return self.side / f"{_OLD_LINK}{self.name}"
-
-    @property
     def kept(self) -> Path:  # type: ignore[override]
         return self.side / f"kept-{self.name}"
 
@@ -78,9 +72,6 @@ class TaskWorkspace(Workspace):
         for path in process.side.glob(f"{CURRENT}-*"):
             if suffix := read_current(path)[1]:
                 yield cls(process, path.name.removeprefix(f"{CURRENT}-"), suffix)
-        for link in process.side.glob(f"{_OLD_LINK}*"):
-            agent, _, suffix = link.name.removeprefix(_OLD_LINK).rpartition(".")
-            yield cls(process, agent, suffix)
 
     def role_of(self, directory: Path) -> str:
         return directory.parent.name

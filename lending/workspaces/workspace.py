@@ -109,7 +109,7 @@ class Workspace:
             self._trash.take(self.work)
             self._host.rename(self.work)
         notes = self.side / RUNNING, self.side / LEFT, self._baseline_file, self.inventory
-        for path in (*notes, Path(self._current), self._old_link, *self._discarded, self._arriving, self.kept):
+        for path in (*notes, Path(self._current), *self._discarded, self._arriving, self.kept):
             self._trash.take(path)
         self.baseline, self.has_guest = files.Baseline(), False
         self.repair()
@@ -224,17 +224,12 @@ class Workspace:
         finally:
             os.close(handle)
 
-    @property
-    def _old_link(self) -> Path:
-        """The symlink in which a node before 0.11 records the attempt."""
-        return self.side / "attempt"
-
     def keep_attempt(self, interrupted: Interrupted) -> None:
         """Move an attempt's saved state to the cache. If that fails, the next attempt starts from scratch."""
         with suppress(OSError, files.DirectoryError):
             attempt, suffix = read_current(Path(self._current))
             if not attempt or suffix != self.suffix:  # the line may name an earlier task that has moved away
-                attempt = os.readlink(self._old_link)
+                return
             self.end_attempt()
             if self.has_state and not self._next.exists():
                 interrupted.keep(self.agent, attempt, (self.state, self.out), self.owner or "", self.role_of)

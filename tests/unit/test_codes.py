@@ -1,4 +1,4 @@
-"""Codes of errors and warnings: the manual, the table of old sentences, and how a code reaches a program."""
+"""Codes of errors and warnings: the manual, and how a code reaches a program."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import cbor2
-import msgspec
 import pytest
 
 import lending.protocol.application  # noqa: F401  registers the operations of lending
@@ -19,8 +18,6 @@ from frontends.cli.failures import tell
 from frontends.cli.lending import lend_change
 from frontends.coding.cli.task_branches import make_branch
 from frontends.text.complaints import failure_report
-from lending.protocol.borrower.records.task import Task
-from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.messages.task_messages import LeaseRefusal
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
@@ -28,54 +25,11 @@ from mesh.protocol.core.sendable import sendable
 from wire import cbor
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, Serious
-from zenmesh.common.coded_rows import field_code, warning_fields, warnings_in
-from zenmesh.common.old_sentences import SENTENCES, frozen, gaps_in, recognise
+from zenmesh.common.coded_rows import warning_fields, warnings_in
+from zenmesh.common.log_notes import note_in
 from zenmesh.files import DirectoryError
 
 ROOT = Path(__file__).parents[2]
-# What version 0.6.0 wrote, word for word. No later wording belongs here.
-OLD = [
-    (
-        "error",
-        "another node took over as queen, and goes on with this task if she has a copy: ask there",
-        "queen_replaced",
-    ),
-    ("error", "its parent has ended", "parent_ended"),
-    ("error", "its batch was cancelled", "batch_cancelled"),
-    ("error", "the task reached its limit in dollars (--max-usd)", "out_of_dollars"),
-    ("error", "the task reached its limit of tokens (--max-tokens)", "out_of_tokens"),
-    ("error", "the conversation reached its limit in dollars (--conversation-usd)", "conversation_limit"),
-    ("error", "this machine has no closed sandbox: bubblewrap is not installed", "no_sandbox"),
-    ("error", "it needs 'api', which failed: its parent has ended", "dependency_failed"),
-    ("result", "the run was stopped before it finished", "cancelled"),
-    ("result", "AttributeError: 'Task' object has no attribute 'step'", "lender_too_old"),
-    ("reason", "it waits for 'api'", "waits_for_task"),
-    ("reason", "again, since coder-1 of alice: the model server refuses the lender's API key (401)", "bad_key"),
-    ("cause", "moved to carol", "moved"),
-    ("cause", "another swarm has booked its agent for this time", "agent_booked"),
-    ("note", "its directory is on the way: 40%", "fetching_files"),
-    ("problem", "it waits for the Ray cluster at auto", "agent_starting"),
-    ("problem", "it starts again with new settings", "agent_restarting"),
-    (
-        "warning",
-        "the agent of task 0123abcd left no history of the conversation: it will not remember that turn",
-        "no_history",
-    ),
-    ("warning", "your words 'stop' and 2 more did not reach the agent: the task ended first", "words_lost"),
-    ("warning", "the check passed on other files than the change has. It ran with a.py", "unchecked"),
-    ("warning", "the check may have passed on other files than the change has: run it again there", "unchecked"),
-    (
-        "warning",
-        "main has moved on to 0123abcd, which the change lacks. The check did not run on a merge of both",
-        "unchecked",
-    ),
-    ("warning", "this node admits nobody by a secret, because /etc/secret is empty", "no_secret"),
-    ("warning", "the port is not mapped: no router answers", "port_not_mapped"),
-    ("warning", "agents of type coder: /opt/node is gone", "pool_trouble"),
-    ("warning", "the pool coder names bbo, but no member has that name", "pool_names_nobody"),
-    ("log", "new files that git ignores (dist, a.log and 3 more): left out", "ignored_files"),
-    ("log", "new files of the check (out.txt): left out", "left_out"),
-]
 
 
 class Node:
@@ -100,30 +54,21 @@ def test_a_code_fits_into_a_message():
     assert max(map(len, Code)) <= 32
 
 
-def test_old_sentences_are_recognized_and_can_be_regenerated():
-    for place, sentence, code in OLD:
-        assert recognise(place, sentence) == code, sentence
-    assert {(place, code) for place, _, code in OLD} == {
-        (place, code) for place, rows in SENTENCES.items() for code, _ in rows
+def test_a_lenders_note_gets_its_code_from_its_text():
+    notes = {
+        "new files that git ignores (dist, a.log and 3 more): left out": "ignored_files",
+        "new files of the check (out.txt): left out": "left_out",
+        "the setup failed": "",
     }
-    assert frozen("error", Code.NO_SANDBOX, "a: b") == "this machine has no closed sandbox: a: b"
-    assert gaps_in("error", Code.NO_SANDBOX, "this machine has no closed sandbox: a: b") == ("a: b",)
+    assert {text: note_in(f"[zenmesh] {text}").code for text in notes} == notes
+    assert note_in("a.txt: left out") is None
 
 
-def test_a_quoted_sentence_or_one_from_another_place_is_not_recognised():
-    assert recognise("error", "exit status 1: its parent has ended") == ""
-    assert recognise("error", "moved to carol") == ""
-    assert recognise("warning", "the pool " * 50_000) == ""  # backtracking would take hours
-
-
-def test_rows_code_takes_precedence_over_its_message():
-    assert field_code({"error": "its parent has ended"}, "error") == "parent_ended"
-    assert field_code({"error": "its parent has ended", "error_code": "run_failed"}, "error") == "run_failed"
-    assert field_code({"problem": "it waits for ever", "problem_code": None}, "problem") == ""
+def test_a_row_keeps_the_codes_of_its_warnings():
     row = warning_fields([Coded(Code.DRAINING, "the port is not mapped"), "", "plain"])
     assert row == {"warnings": ["the port is not mapped", "plain"], "warning_codes": ["draining", "other"]}
     assert [one.code for one in warnings_in(row)] == ["draining", "other"]
-    assert [one.code for one in warnings_in({"warnings": row["warnings"]})] == ["port_not_mapped", "other"]
+    assert [one.code for one in warnings_in({"warnings": row["warnings"]})] == ["other", "other"]
 
 
 @pytest.mark.parametrize(
@@ -149,27 +94,12 @@ def test_command_that_extends_an_error_message_keeps_its_code():
 
 def test_lend_warns_only_of_its_own_pool(monkeypatch):
     warnings = [f"the pool {type_} names bbo, but no member has that name" for type_ in ("coder", "member")]
-    monkeypatch.setattr(lend_change, "ask", lambda home, operation: {"warnings": warnings})
+    status = {"warnings": warnings, "warning_codes": ["pool_names_nobody"] * 2}
+    monkeypatch.setattr(lend_change, "ask", lambda home, operation: status)
     assert (
         lend_change._unknown_borrower_warnings(SimpleNamespace(path=""), SimpleNamespace(type="member"))
         == warnings[1:]
     )
-
-
-def test_a_task_of_an_old_home_has_codes():
-    old = Task(id="1", number=1, key="", type="coder", input=b"", submitted_ms=0, state=TaskState.CANCELLED)
-    old.error, old.warning = OLD[0][1], next(text for _, text, code in OLD if code == "no_history")
-    fields = msgspec.to_builtins(old, builtin_types=(bytes,))[: Task.__struct_fields__.index("error_code")]
-    task = msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=Task)
-    assert task.code == "queen_replaced"
-    task.warn(Code.LENDER_WARNING, "first")
-    task.warn(Code.LENDER_WARNING, "second")
-    assert [(one.code, one) for one in task.own_warnings] == [
-        ("no_history", old.warning),
-        ("lender_warning", "second"),
-    ]
-    task.withdraw_warning(Code.NO_HISTORY)
-    assert task.own_warnings == ["second"]
 
 
 @pytest.mark.long

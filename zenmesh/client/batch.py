@@ -18,7 +18,7 @@ from zenmesh.client.session import Fields, Session, encode
 from zenmesh.client.submission import MAX_JSON, new_key
 from zenmesh.client.task import Task
 from zenmesh.codes import Code, Coded
-from zenmesh.common.coded_rows import field_code, warnings_in
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.waiting import Deadline, finishing, run_foreign
 from zenmesh.errors import Rejected, ZenmeshError
 
@@ -111,7 +111,7 @@ class Batch:
             rows = next(answers)["tasks"]
             self._ended |= {row["id"]: row for row in rows}
         row = self._ended.pop(self._pending.popleft())
-        if row["state"] == "CANCELLED" and field_code(row, "error") == Code.BATCH_CANCELLED:
+        if row["state"] == "CANCELLED" and row.get("error_code") == Code.BATCH_CANCELLED:
             self._cancel()  # cancel the tasks that were submitted after the batch was cancelled
             raise Rejected(Coded(Code.BATCH_CANCELLED, f"batch {self._key} was cancelled"))
         return Task(self._session, row)

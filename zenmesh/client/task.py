@@ -20,9 +20,9 @@ from zenmesh.client.task_messages import list_messages
 from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.client.typed_values import check_result_type, load_result
 from zenmesh.codes import OF_FILES, OF_REPLAY, Code, Coded, Serious, code_in, prefixed
-from zenmesh.common.coded_rows import field_code, warnings_in
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.consent import CONSENT, DURABLE
-from zenmesh.common.old_sentences import note_in
+from zenmesh.common.log_notes import note_in
 from zenmesh.common.option_names import reword
 from zenmesh.common.waiting import Deadline, blocking, call_back, pause
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
@@ -395,7 +395,7 @@ class Task:
 
     def _result(self, deadline: Deadline, result_type: Any) -> Any:
         info = self._wait(deadline)
-        code = field_code(info, "error")
+        code = info.get("error_code") or ""
         if info["state"] == "CANCELLED":
             message = info["error"] if info.get("cleans_up") else None
             if info.get("hosted") and info["error"]:  # the owner may have cancelled it, or refused a retry
@@ -818,10 +818,8 @@ def _follow_excludes(turn: Mapping[str, Any]) -> None:
 
 def left_out_in(log: str) -> list[Coded]:
     """Search a task's log for notices about files that the lender did not send back, and return those notices."""
-    from zenmesh.files.lender.left_behind import without_caches
-
     notes = (note for note in map(note_in, log.splitlines()) if note and note.code in OF_FILES)
-    return [Coded(note.code, printable(text)) for note in notes if (text := without_caches(note))]
+    return [Coded(note.code, printable(note)) for note in notes]
 
 
 def optional_path(directory: StrPath | None) -> Path | None:

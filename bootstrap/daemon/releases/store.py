@@ -202,7 +202,6 @@ class ReleaseStore:
     def remove_unused(self, running: Iterable[str] = ()) -> None:
         """Delete every release that is not current, and whose ID is not in `running`."""
         with suppress(OSError, ZenmeshError):
-            files.remove(self._directory.with_name("packages"))  # the copies that zenmesh 0.8 made
             if not self.exists():
                 return
             with self.locked():

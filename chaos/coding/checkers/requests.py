@@ -57,7 +57,7 @@ def disagreements(world: World, core: Sequence[Host]) -> list[str]:
             sent = services[received.borrower].find(SentRequests)
             if not (turns := sent.turns(received.id)):
                 continue
-            ours, theirs = sent.row(sent._record(turns[0]), turns), owner.find(RequestReporting).row(received)
+            ours, theirs = sent.row(sent.record_of(turns[0]), turns), owner.find(RequestReporting).row(received)
             short = received.id[:8]
             if not turns[-1].ended:  # the owner cannot know of a turn that is still waiting for an agent
                 continue

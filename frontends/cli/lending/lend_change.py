@@ -37,6 +37,7 @@ from lending.gateway.mirrors.names import mirror_problem
 from lending.gateway.private.tokens import token_problem
 from lending.protocol.effects.agent_io import Engine, Lack, Pool
 from lending.protocol.effects.check_io import CHECKER
+from lending.protocol.messages.fixed_texts import pool_names
 from lending.sandbox.images.pulling import INSTALL, missing_programs
 from lending.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from lending.sandbox.sandbox import Sandbox, wants_closed
@@ -45,8 +46,7 @@ from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.codes import Code
 from zenmesh.coding.images.registry import has_login
 from zenmesh.coding.presets import PRESETS
-from zenmesh.common.coded_rows import warnings_in
-from zenmesh.common.old_sentences import gaps_in
+from zenmesh.common.coded_rows import warning_fields, warnings_in
 from zenmesh.common.version import node_too_old
 
 LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # defaults for new closed pools
@@ -87,6 +87,8 @@ class Lent(TypedDict):
     """Whether a running node has applied the change. If false, it takes effect when the node starts."""
     warnings: list[str]
     """Human-readable warnings about the change."""
+    warning_codes: list[str]
+    """The code of each warning, in the same order."""
     trial: str | None
     """The outcome of --try; null if no trial was run."""
     lost: list[str]
@@ -213,7 +215,8 @@ def change_pool(
     ]
     if pool.model_headers:  # a proxy header may contain a second key
         table["model_headers"] = [f"{header.partition(':')[0]}: ***" for header in pool.model_headers]
-    lent = Lent(type=type_, pool=table, running=running, warnings=warnings, trial=trial, lost=lost)
+    lent = _result(type_, table, running, warnings, lost)
+    lent["trial"] = trial
     if edited_types:
         lent["code_changed"] = edited_types
     if pool.hosted:
@@ -237,8 +240,13 @@ def remove_pool(home: Home, type_: str) -> Lent:
         lost = losing(_configured(file, type_), None, members := Members(home))
         file.set_pool(type_, {})
         running = save_and_reload(home, file)
-    warnings = list(access_warnings(type_, lost, None, members))
-    return Lent(type=type_, pool=None, running=running, warnings=warnings, trial=None, lost=lost)
+    return _result(type_, None, running, list(access_warnings(type_, lost, None, members)), lost)
+
+
+def _result(type_: str, table: dict[str, Any] | None, running: bool, warnings: list[str], lost: list[str]) -> Lent:
+    told = warning_fields(warnings)
+    texts, codes = told["warnings"], told["warning_codes"]
+    return Lent(type=type_, pool=table, running=running, warnings=texts, warning_codes=codes, trial=None, lost=lost)
 
 
 def _check_not_declared(home: Home, type_: str) -> None:
@@ -473,4 +481,4 @@ def _unknown_borrower_warnings(home: Home, pool: Pool) -> list[str]:
     """
     status = ask(str(home.path), "status")
     of_all_pools = (warning for warning in warnings_in(status) if warning.code == Code.POOL_NAMES_NOBODY)
-    return [str(one) for one in of_all_pools if gaps_in("warning", Code.POOL_NAMES_NOBODY, one)[:1] == (pool.type,)]
+    return [one for one in of_all_pools if one.startswith(pool_names(pool.type))]

@@ -24,7 +24,7 @@ from frontends.text.task_states import cleanup_text, is_resting
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
 from zenmesh.codes import Code
-from zenmesh.common.coded_rows import field_code, warnings_in
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.policy import access_text, payer_text
 from zenmesh.common.version import VERSION
 from zenmesh.errors import UsageError
@@ -115,7 +115,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
 def attention(status: Result, activity: Activity) -> list[str]:
     """Return one line for each problem or pending decision, starting with those that block work."""
     # A restart finishes quickly, but an agent that is waiting for Ray may wait indefinitely.
-    unready = [row for row in activity.agents if field_code(row, "problem") != Code.AGENT_RESTARTING]
+    unready = [row for row in activity.agents if row.get("problem_code") != Code.AGENT_RESTARTING]
     problems = Counter((row["type"], row["problem"]) for row in unready if row.get("problem"))
     # Questions are listed separately.
     queued = [task for task in activity.queued if not (task.get("question") or is_resting(task))][-MAX_WAITING:]

@@ -22,7 +22,6 @@ from frontends.text.turns import commit_text
 from wire.errors import UsageError
 from zenmesh.codes import Code
 from zenmesh.common.checker import CHECKER
-from zenmesh.common.coded_rows import field_code
 from zenmesh.common.policy import access_text
 
 _ABILITIES = {"steer": "be steered mid-turn", "questions": "ask questions", "plan": "plan", "images": "view images"}
@@ -315,7 +314,7 @@ def _show_released(row: Result) -> None:
 def has_failed(agent: Result) -> bool:
     """Return True if an agent reports a problem. Starting and restarting do not count as problems."""
     passing = Code.AGENT_STARTING, Code.AGENT_RESTARTING
-    return bool(agent.get("problem")) and field_code(agent, "problem") not in passing
+    return bool(agent.get("problem")) and agent.get("problem_code") not in passing
 
 
 def _shown_state(row: Result) -> str:

@@ -22,7 +22,7 @@ from frontends.text.turns import question_lines, review_lines, review_text
 from wire.text import shortened
 from zenmesh import Task
 from zenmesh.codes import Code
-from zenmesh.common.coded_rows import field_code, warnings_in
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.keys import chosen_key, shown_key
 from zenmesh.common.times import expected_text
 
@@ -81,12 +81,12 @@ def show_failure(task: Result, with_output: bool) -> None:
         warn(f"task {short} {what}{hint}")
     if cleanup:
         warn(cleanup + cleanup_advice(task))
-    is_over_limit = field_code(task, "error") in (Code.OUT_OF_DOLLARS, Code.OUT_OF_TOKENS)
+    is_over_limit = task.get("error_code") in (Code.OUT_OF_DOLLARS, Code.OUT_OF_TOKENS)
     if is_over_limit and chosen_key(task) and not task.get("conversation") and not task.get("repo"):
         warn("to continue from its finished steps, submit it again with the same --key and input, and a higher limit")
     if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
         warn(f"its changes were kept but not applied: see `zenmesh task diff {short}`")
-        more = " --conversation-usd N" if field_code(task, "error") == Code.CONVERSATION_LIMIT else ""
+        more = " --conversation-usd N" if task.get("error_code") == Code.CONVERSATION_LIMIT else ""
         warn(f"to continue from those changes, run: zenmesh task submit --continue {short}{more} --text …")
 
 

@@ -18,7 +18,7 @@ from frontends.text.task_events import asked_title
 from lending.protocol.common.task_events import Action, escaped
 from zenmesh.codes import OF_FILES
 from zenmesh.common.consent import CONSENT
-from zenmesh.common.old_sentences import note_in
+from zenmesh.common.log_notes import note_in
 from zenmesh.common.times import expected_text
 
 if TYPE_CHECKING:

@@ -7,15 +7,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from frontends.coding.chat.talk import ChatController
 from frontends.coding.chat.transcript import Transcript
+from lending.protocol.messages.fixed_texts import FETCHING_FILES
 from zenmesh.codes import Code
-from zenmesh.common.coded_rows import field_code
-from zenmesh.common.old_sentences import gaps_in
 from zenmesh.common.times import time_text
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskInfo
 
-_PERCENT = r"(?:: (100|[0-9]{1,2})%)?"
+_FETCHING = re.compile(re.escape(FETCHING_FILES) + r"(?:: (100|[0-9]{1,2})%)?")
 
 
 class Wait(NamedTuple):
@@ -62,11 +61,10 @@ def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
             if (at_ms := turn.get("expected_ms"))
             else ""
         )
-        if field_code(turn, "reason") == Code.BAD_KEY:
+        if turn.get("reason_code") == Code.BAD_KEY:
             reason += f". If you are the lender, {BAD_KEY.remedy} (shown by `zenmesh lend {turn['type']}`)"
         return Wait(f"Waiting for an agent{expected}", since, reason)
-    gaps = gaps_in("note", Code.FETCHING_FILES, turn["note"] or "")
-    if fetching := gaps and re.fullmatch(_PERCENT, gaps[0]):
+    if fetching := _FETCHING.fullmatch(turn["note"] or ""):
         return Wait(f"Sending your files to {lender}", since, reason, int(fetching[1] or 0) / 100)
     if awaited := transcript.waits_for():
         return Wait(awaited.capitalize(), since)

@@ -33,7 +33,7 @@ from zenmesh.client.session import session_of
 from zenmesh.client.submission import as_list
 from zenmesh.codes import Code
 from zenmesh.coding.conversation.offers import coding_offers
-from zenmesh.common.coded_rows import field_code, warnings_in
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.files.trees.errors import some
 from zenmesh.plans.plan_file import PlanFile
 from zenmesh.plans.steps import works_on
@@ -268,7 +268,7 @@ def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publishe
 
 
 def _is_open(step: Result) -> bool:
-    return step["state"] == "QUEUED" and bool(step["reason"]) and field_code(step, "reason") != Code.WAITS_FOR_TASK
+    return step["state"] == "QUEUED" and bool(step["reason"]) and step.get("reason_code") != Code.WAITS_FOR_TASK
 
 
 def _news(step: Result) -> str:

@@ -62,7 +62,7 @@ from lending.workspaces.interrupted import attempt_name
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.coding.presets import PRESETS
-from zenmesh.common.old_sentences import NOTE_TAG
+from zenmesh.common.log_notes import NOTE_TAG
 from zenmesh.files.git.returned import tree_id
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.errors import UnusableChange

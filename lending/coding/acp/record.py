@@ -12,10 +12,7 @@ RECORD = ".zenmesh-conversation.json"
 
 
 class Record(msgspec.Struct):
-    """The conversation state that the adapter saves between turns.
-
-    Older adapter versions support only the first four fields, and drop the rest when they save the record.
-    """
+    """The conversation state that the adapter saves between turns."""
 
     session: str = ""
     turns: int = 0  # the number of turns that have ended

@@ -17,7 +17,8 @@ from msgspec import Struct
 from lending.protocol.backups.messages import Record
 from lending.protocol.borrower.records.live import SavedOutput
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.borrower.records.task import Effect, Task
+from lending.protocol.borrower.records.task import Effect
+from lending.protocol.borrower.records.upgrade import decode_task
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
@@ -54,7 +55,7 @@ class _Generation:
 
     def put(self, kind: int, body: bytes) -> None:
         if kind == RecordKind.TASK:
-            task = cbor.decode_as(body, Task, len(body))
+            task = decode_task(body)
             kept = self.tasks.setdefault(task.id, _OpenTask())
             kept.body, kept.keys, kept.roots = body, (task.key, task.session_key), task.roots
         elif kind == RecordKind.OUTPUT:
@@ -136,7 +137,7 @@ class Copy(Service):
         kept: list[Record] = []
         for kind, body in records:
             if kind == RecordKind.TASK:
-                if (task := cbor.decode_as(body, Task, len(body))).id in without:
+                if (task := decode_task(body)).id in without:
                     continue
                 if task.ended:
                     self._store.keep_copy(task, now)

@@ -35,6 +35,7 @@ from lending.protocol.borrower.mailbox.records import Message, message_in
 from lending.protocol.borrower.notices import TasksHandedOver
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import MAX_ATTEMPTS, Effect, Task
+from lending.protocol.borrower.records.upgrade import decode_task
 from lending.protocol.borrower.scheduling.budgets import COUNTED_TURNS
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import TaskState
@@ -55,7 +56,7 @@ NOT_IN_SESSION = "after a takeover, the session continued from an earlier state,
 TOO_LATE = "the task was cancelled at the previous queen, but its backup took over and completed it"
 
 _OUTCOME = (  # the fields of a task that come with its result
-    *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
+    *("value", "exit_status", "output", "output_files", "exact", "result_files", "log"),
     *("at", "agent", "conversation", "keeper", "checkpoint", "check", "plan", "heard", "commit", "noted"),
     *("blocked", "awaits", "comparison", "combination", "works_on", "swarms", "batch", "review", "diff", "builds_on"),
     *("awaits_code", "first_turn"),
@@ -76,7 +77,7 @@ class Extras:
         Tasks in `removed` are ignored. A task that needs a directory in `missing` is skipped, and is requested again
         on the next connection.
         """
-        tasks = [cbor.decode_as(body, Task, len(body)) for kind, body in parcel.records if kind == RecordKind.TASK]
+        tasks = [decode_task(body) for kind, body in parcel.records if kind == RecordKind.TASK]
         effects = [cbor.decode_as(body, Effect) for kind, body in parcel.records if kind == RecordKind.EFFECT]
         tasks = [task for task in tasks if task.ended and task.id not in removed and self._is_recent(task, now)]
         lost: dict[str, list[Message]] = {}

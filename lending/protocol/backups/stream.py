@@ -16,6 +16,7 @@ from lending.protocol.backups.messages import MAX_LISTED, PART, Parcel, Record, 
 from lending.protocol.backups.sessions import begin_copy, end_copy, list_sessions, session_records
 from lending.protocol.borrower.records.store import TaskStore, checksum
 from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.upgrade import decode_task
 from lending.protocol.effects.archive_io import Search
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
@@ -223,5 +224,5 @@ class Stream:
 def directories(store: TaskStore, parcel: Parcel, now: Instant) -> list[bytes]:
     """Return the directories needed by the latest version of each task in a parcel. Raises RemoteError."""
     bodies = (body for kind, body in parcel.all_records() if kind == RecordKind.TASK)
-    tasks = {task.id: task for task in (cbor.decode_as(body, Task, len(body)) for body in bodies)}
+    tasks = {task.id: task for task in (decode_task(body) for body in bodies)}
     return list(dict.fromkeys(root for task in tasks.values() if store.has_files(task, now) for root in task.roots))

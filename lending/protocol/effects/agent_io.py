@@ -419,7 +419,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     notes: tuple[str, ...] = ()  # notes on what the change omits, and on what exists only in commits
     missing: str = ""  # a note listing the files that a truncated `diff` omits
     added_tests: tuple[str, ...] = ()  # the files in `tests` that only add new tests
-    unchecked: str = ""  # how the change differs from the checked files; older versions put this in `notes`
+    unchecked: str = ""  # how the change differs from the checked files
 
 
 class SteeringMessage(msgspec.Struct, frozen=True, array_like=True):

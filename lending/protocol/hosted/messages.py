@@ -50,7 +50,7 @@ class HostedWork(Struct, frozen=True, array_like=True):
     tracestate: TraceHeader = ""
     hops: Natural = 0  # how many hosted agents the calling task is already serving
     session: User = ""
-    resets_session: bool = False  # the caller has removed the session. 0.10 also sets it for one that it lacks
+    resets_session: bool = False  # the caller has removed the session
     removals: Removals = ()  # with `resets_session`: the IDs of that removal and of earlier ones, oldest first
     superseded: Superseded = None  # the requests that it has replaced in its session; None if unknown
 
@@ -180,7 +180,7 @@ class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     may_retry: bool = False  # a new request with this key would run the task again
     stored: Natural = 0  # how many of the request's first messages the owner has
     receipts: Annotated[tuple[HostedReceipt, ...], Meta(max_length=MAX_MESSAGES)] = ()  # until they are acknowledged
-    removals: Removals | None = None  # the IDs of those that the owner has applied to the session; None from 0.10
+    removals: Removals | None = None  # the IDs of those that the owner has applied to the session; None if unknown
     blocker: HostedTurn | None = None  # the caller's other request that this one waits for in its session
     may_spend: bool = False  # the request has ended, but `usage` can still grow
     ignored_fields: Sentence = ""  # a warning about the input

@@ -38,8 +38,8 @@ class Blocked(Struct, frozen=True, array_like=True):
 
     name: str  # as in the configuration: a name or an ID
     members: tuple[Bytes16, ...] = ()  # the members when the block began; empty if it is lifted
-    node: str = ""  # the node whose configuration defined it; earlier versions stored only their own blocks
-    federation: bytes = b""  # the federation of `members`; earlier versions did not store it
+    node: str = ""  # the node whose configuration defined it
+    federation: bytes = b""  # the federation of `members`
 
 
 @operation("lent/unblock")
@@ -93,7 +93,7 @@ class Blocks(Service):
             self._write(Blocked(name), out)
         for name in kept:
             block = self._begun.get(name)
-            if block is not None and block.federation in (b"", context.federation):
+            if block is not None and block.federation == context.federation:
                 members = block.members
             elif context.admitted():
                 members = tuple(member.swarm for member in context.chain.members())
@@ -113,7 +113,7 @@ class Blocks(Service):
         return Success(result=results.Unblocked(lifted=bool(lifted)))
 
     def _inherited(self) -> list[str]:
-        return [block.name for block in self._begun.values() if block.node not in ("", self._context.me.peer)]
+        return [block.name for block in self._begun.values() if block.node != self._context.me.peer]
 
     def _names(self) -> list[str]:
         return [*self._roster.blocked, *self._inherited()]

@@ -19,6 +19,7 @@ from lending.protocol.effects.agent_io import Pool
 from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.lender.blocks import Blocks
 from lending.protocol.lender.roster import LentLease, Roster
+from lending.protocol.messages.fixed_texts import pool_names
 from lending.protocol.messages.task_messages import LeaseRequest
 from mesh.protocol.config import DEFAULT_AGENTS as DEFAULT_AGENTS
 from mesh.protocol.config import DEFAULT_DURATION_S as DEFAULT_DURATION_S
@@ -29,7 +30,6 @@ from mesh.protocol.core.names import ambiguity, near_miss, swarm_named, unique_n
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from zenmesh.codes import Code, Coded
-from zenmesh.common.old_sentences import frozen
 
 
 class Allocation(NamedTuple):
@@ -113,7 +113,7 @@ class Entitlement:
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
                 if name not in known and chain.member(swarm_named(chain, name)) is None:
                     whom = f"{name}, but {self._why_nobody(name, pool)}"
-                    yield frozen("warning", Code.POOL_NAMES_NOBODY, pool.type, whom)  # `lend` parses the type from it
+                    yield Coded(Code.POOL_NAMES_NOBODY, pool_names(pool.type) + whom)
             if "*" not in pool.lend_to:
                 continue
             for swarm in borrowers:

@@ -32,7 +32,7 @@ import msgspec
 
 from consensus.governance.actions import PreemptLease, read_directive
 from consensus.governance.state import directive_table
-from lending.protocol.coding.lender.unfinished import BOOKED, RESTARTED
+from lending.protocol.coding.lender.unfinished import RESTARTED
 from lending.protocol.commands.priorities import lease_priority
 from lending.protocol.commands.task_commands import PRIORITIES
 from lending.protocol.effects.agent_io import (
@@ -55,6 +55,7 @@ from lending.protocol.lender.notices import BookingUsed, Reconfigured
 from lending.protocol.lender.roster import Agent, LentLease, LentState, Run
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.state import LenderState
+from lending.protocol.messages.fixed_texts import BOOKED
 from lending.protocol.messages.senders import Sender, guarded
 from lending.protocol.messages.task_messages import (
     LEASE_TTL,

@@ -25,7 +25,6 @@ from mesh.protocol.core.sendable import Unsendable, sendable
 from wire.time import Instant
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, code_in
-from zenmesh.common.old_sentences import recognise
 
 UPSTREAM_PAUSE_S = 15  # unless the model server specifies a delay
 MAX_RETRY_AFTER_S = 24 * 3600
@@ -98,7 +97,7 @@ class RunOutcomes:
             turn.conversation.run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage
         )
         counted = turn.counted or self._lender.metering.has(turn.name)
-        is_booked = (turn.why_code or recognise("cause", turn.why)) == Code.AGENT_BOOKED
+        is_booked = turn.why_code == Code.AGENT_BOOKED
         result = replace(result, uncounted=not counted, trouble=is_booked)
         result = replace(result, ended_ms=self._context.wall_ms(now), written=ended.written)
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):

@@ -16,6 +16,7 @@ from lending.protocol.lender.run_instructions import (
     input_roots,
 )
 from lending.protocol.lender.state import LenderState
+from lending.protocol.messages.fixed_texts import FETCHING_FILES
 from lending.protocol.messages.saved_progress import lines_agent
 from lending.protocol.messages.task_messages import (
     Checkpoint,
@@ -27,8 +28,6 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
 from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MessageType
-from zenmesh.codes import Code
-from zenmesh.common.old_sentences import frozen
 
 OFFERED_CHECKPOINTS = 3  # per run: the borrower may still be fetching an older one
 
@@ -65,7 +64,7 @@ class ProgressReports:
         agent's work.
         """
         percent = min(map(self._lender.files.permille, input_roots(run.order)), default=0) // 10
-        note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))
+        note = f"{FETCHING_FILES}: {percent}%" if percent else str(FETCHING_FILES)
         if run.note != note:
             self.on_progress(run, RunProgress(run=run.name, permille=0, note=note), now, out)
         self._context.timers.set(("on its way", run.name), now + SECOND, partial(self.send_fetching, run))

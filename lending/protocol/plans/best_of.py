@@ -32,7 +32,7 @@ from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import MAX_BEST_OF, Id, Key, TaskState
 from lending.protocol.effects.agent_io import Command, Project
 from lending.protocol.effects.check_io import CHECKER, MeasureResult, ResultMeasured
-from lending.protocol.plans.checks import Checks
+from lending.protocol.plans.checks import NO_SANDBOX, Checks
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
@@ -41,7 +41,6 @@ from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
-from zenmesh.common.old_sentences import gaps_in
 from zenmesh.common.settings import Derived
 
 MEASURING = 4  # concurrent measurements, each for a different comparison, so that a slow result delays only its own
@@ -333,7 +332,7 @@ def _judge(comparison: Comparison, one: Candidate, checks: list[Task]) -> None:
     """
     whole, one.check = checks[0], checks[0].check
     if whole.code == Code.NO_SANDBOX:
-        comparison.no_sandbox = "".join(gaps_in("error", Code.NO_SANDBOX, whole.error)) or whole.error
+        comparison.no_sandbox = whole.error.removeprefix(NO_SANDBOX)
         one.verdict = {True: Verdict.PASSED, False: Verdict.FAILED, None: Verdict.NOT_RUN}[one.claimed]
         one.why = "the lender did not run this check" if one.claimed is None else ""
     elif whole.state is TaskState.DONE:

@@ -28,6 +28,8 @@ from wire.time import Instant
 from zenmesh.codes import Code, Coded
 from zenmesh.common.settings import Derived
 
+NO_SANDBOX = "this machine has no closed sandbox: "  # followed by the reason
+
 
 class Checks(Service):
     """Creates the tasks that run checks, and asks the runtime to start their pool."""
@@ -107,7 +109,7 @@ class Checks(Service):
         if not started.problem:
             return
         for check in checks:
-            error = Coded(Code.NO_SANDBOX, f"this machine has no closed sandbox: {started.problem}")
+            error = Coded(Code.NO_SANDBOX, NO_SANDBOX + started.problem)
             self._tasks.terminate(check, TaskState.FAILED, error, now, out)
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:

@@ -68,7 +68,7 @@ class Plan(Struct, array_like=True, kw_only=True):
     earlier_micro_usd: Natural = 0  # spent by tasks that no longer belong to its steps
     warnings: tuple[str, ...] = ()  # about the checks of its branches
     unsettled: tuple[Step, ...] = ()  # steps of earlier runs whose attempts may still report usage
-    node: str = ""  # the peer on whose machine `source` is. Earlier versions left it empty
+    node: str = ""  # the peer on whose machine `source` is; empty if unknown
 
     @property
     def open(self) -> list[Step]:

@@ -10,6 +10,7 @@ from msgspec import msgpack
 
 from lending.protocol.borrower.records.store import Archived
 from lending.protocol.borrower.records.task import Effect, Task
+from lending.protocol.borrower.records.upgrade import decode_task, upgrade_task
 from lending.protocol.effects.archive_io import Search, WriteArchive
 from lending.protocol.shared.archive_io import SharedTaskArchive
 from lending.protocol.shared.entries import ChangeKind, ChangeReader, replay_journal, restored_entry, split_snapshot
@@ -36,7 +37,7 @@ def summarize_tasks(log: LogStorage, archive: SharedTaskArchive, federation: byt
     tasks, times = dict[str, Task](), [0]
     for kind, body in replay_journal(_entries(log)):
         if kind == RecordKind.TASK:
-            task = cbor.decode_as(body, Task, len(body))
+            task = decode_task(body)
             tasks[task.id] = task
             times.append(max(task.submitted_ms, task.asked_ms, task.ended_ms, *(a.started_ms for a in task.attempts)))
         elif kind == RecordKind.EFFECT and (step := cbor.decode_as(body, Effect).step):
@@ -64,13 +65,13 @@ def newest_tasks(log: LogStorage, archive: SharedTaskArchive | None, limit: int)
     tasks = dict[str, Task]()
     for kind, body in replay_journal(_entries(log)):
         if kind == RecordKind.TASK:
-            task = cbor.decode_as(body, Task, len(body))
+            task = decode_task(body)
             tasks[task.id] = task
     heads = [task.head for write in _writes_after(log, 0) for task in write.tasks]
     with suppress(StoreError):
         heads += [] if archive is None else archive.heads(Search(), limit)
     for head in heads:
-        task = msgpack.decode(head, type=Task)
+        task = upgrade_task(msgpack.decode(head, type=Task))
         tasks[task.id] = task
     return sorted(tasks.values(), key=lambda task: -task.number)[:limit]
 
@@ -83,7 +84,7 @@ def align_log(log: LogStorage, archive: SharedTaskArchive, position: int) -> Log
     if position <= log.last:
         return log
     records = replay_journal(_entries(log))
-    ids = {cbor.decode_as(body, Task, len(body)).id for kind, body in records if kind == RecordKind.TASK}
+    ids = {decode_task(body).id for kind, body in records if kind == RecordKind.TASK}
     with suppress(StoreError):
         finished = Archived(tuple(id_ for id_ in sorted(ids) if archive.heads(Search(prefix=id_), 1)), ())
         records.append((int(RecordKind.ARCHIVED), cbor.encode_struct(finished)))

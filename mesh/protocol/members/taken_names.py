@@ -5,9 +5,10 @@ from __future__ import annotations
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import in_reach, reach
 from wire.time import Instant
-from zenmesh.common.old_sentences import RECOVER_COMMAND
 
 _RENAME = "stop this node and rerun `zenmesh up` with `--swarm NEW_NAME`"
+# A newcomer finds this command in a member's refusal, and adds its home. Do not reword it.
+RECOVER_COMMAND = "zenmesh recover --new-term --root-key FILE"
 _RECOVER = f"stop this node and run `{RECOVER_COMMAND}` with its old root key"
 
 

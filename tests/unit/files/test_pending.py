@@ -8,7 +8,6 @@ from tests.support.trees import LINES, as_git_sees, sh, write
 from zenmesh import files
 from zenmesh.files.borrower import origins, switching
 from zenmesh.files.borrower.pending import lacking, seems_applied
-from zenmesh.files.lender.left_behind import without_caches
 
 WORK = "echo theirs >> app.py; echo new > lib/new.py; mv old.py renamed.py"
 ALL = ["app.py", "lib/new.py", "renamed.py"]
@@ -155,20 +154,6 @@ def test_a_conversation_keeps_its_branch(loan):
     assert switch("git commit -qm x --allow-empty; git rebase -q --exec false HEAD~ || true") is None
     assert switching.unfinished_command(loan.directory) == "rebase"
     assert switch("git rebase --abort; git switch -q --detach; git branch -qD repair") == ("fix", "")
-
-
-@pytest.mark.parametrize(
-    ("names", "left"),
-    [
-        ("__pycache__, .pytest_cache/... and 7 more", None),
-        ("dist, src/__pycache__", "dist"),
-        (", ".join(f".{n}_cache" for n in range(8)) + " and 1 more", "…"),
-        ("dist and 2 more", "dist and 2 more"),
-    ],
-)
-def test_the_caches_that_an_old_lender_names_are_not_reported(names, left):
-    sentence = "new files that git ignores ({}): left out"
-    assert without_caches(sentence.format(names)) == (sentence.format(left) if left else "")
 
 
 @pytest.mark.long

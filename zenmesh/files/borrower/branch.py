@@ -16,7 +16,6 @@ from pathlib import Path
 
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.manifest import shown
-from zenmesh.common.old_sentences import COMMIT_OF_SENT_CHANGES, COMMIT_OF_THE_REST, REFLOG_OF_BRANCH
 from zenmesh.files.borrower.agent_history import AgentHistory, read_work
 from zenmesh.files.borrower.branch_files import BranchFiles, Changes
 from zenmesh.files.borrower.conversation import Conversation
@@ -42,8 +41,9 @@ from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
 from zenmesh.files.trees.store import Chunks
 
-USER_CHANGES_MESSAGE = COMMIT_OF_SENT_CHANGES
-LEFT = COMMIT_OF_THE_REST
+# These commit messages are recognized in users' repositories, so they must not change.
+USER_CHANGES_MESSAGE = "Add the uncommitted changes that were sent"
+LEFT = "The agent left these changes uncommitted."
 _FORMAT = "--format=%H %T %P%n%B"
 
 Describe = Callable[[str, str], str]  # returns a commit message for the change between two trees, or ""
@@ -232,7 +232,7 @@ def _reason(conversation: str) -> str:
 
     The branch belongs to the conversation only as long as this message is its newest reflog entry.
     """
-    return REFLOG_OF_BRANCH.format(conversation)
+    return f"zenmesh: conversation {conversation}"  # existing repositories contain this text
 
 
 @dataclass(frozen=True, slots=True)

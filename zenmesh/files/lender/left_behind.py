@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 
-from zenmesh.codes import Code
+from zenmesh.codes import Code, Coded
+from zenmesh.common.log_notes import IGNORED_FILES, LEFT_OUT
 from zenmesh.common.manifest import FILES, ManifestError, shown
-from zenmesh.common.old_sentences import MORE_NAMES, frozen, gaps_in
-from zenmesh.files.trees.caches import is_cache, is_disposable
+from zenmesh.files.trees.caches import is_disposable
 from zenmesh.files.trees.disk import parent_of, walk
 from zenmesh.files.trees.errors import NAMED, DirectoryError
 from zenmesh.files.trees.store import Chunks, Entries
@@ -33,26 +33,7 @@ def summary(paths: Sequence[bytes]) -> str:
         by_name.setdefault(os.path.basename(path), path + b"/..." * (path in caches))
     named = [shown(path) for path in islice(by_name.values(), _IN_SUMMARY)]
     more = f" and {len(outermost) - len(named):,} more" if len(outermost) > len(named) else ""
-    return _sentence(", ".join(named) + more)
-
-
-def without_caches(sentence: str) -> str:
-    """Remove cache directories from a message that `summary()` produced. Return "" if it lists nothing else.
-
-    This is needed because lenders on older releases list cache directories in every turn.
-    """
-    gaps = gaps_in("log", Code.IGNORED_FILES, sentence)
-    if not gaps or (found := MORE_NAMES.fullmatch(gaps[0])) is None:
-        return sentence
-    names = found[1].split(", ")
-    if len(own := [name for name in names if not is_cache(name.encode(errors="replace"))]) == len(names):
-        return sentence
-    is_cut = bool(found[2]) and len(names) == _IN_SUMMARY  # otherwise the rest only repeat these names
-    return _sentence(", ".join([*own, *["…"] * is_cut])) if own or is_cut else ""
-
-
-def _sentence(names: str) -> str:
-    return frozen("log", Code.IGNORED_FILES, names)
+    return Coded(Code.IGNORED_FILES, f"{IGNORED_FILES}{', '.join(named)}{more}){LEFT_OUT}")
 
 
 def whole_directories(paths: Sequence[bytes]) -> list[bytes]:

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from zenmesh.codes import Code, Coded, prefixed
+from zenmesh.common.log_notes import LEFT_OUT
 from zenmesh.common.manifest import ManifestError, shown
-from zenmesh.common.old_sentences import frozen
 from zenmesh.errors import WaitTimeout, ZenmeshError
 
 Tell = Callable[[str], None]  # called with one message that is safe to print
@@ -73,7 +73,7 @@ def left_out(what: str, advice: str = "") -> Coded:
 
     The message has a fixed suffix, which lets borrowers recognize such lines in a lender's log.
     """
-    return Coded(Code.LEFT_OUT, frozen("log", Code.LEFT_OUT, what) + advice)
+    return Coded(Code.LEFT_OUT, what + LEFT_OUT + advice)
 
 
 def some(names: list[str]) -> str:

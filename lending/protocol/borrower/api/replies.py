@@ -22,6 +22,7 @@ from lending.protocol.common.task_events import encode, escaped
 from lending.protocol.costs.spending import USD
 from lending.protocol.effects.agent_io import check_shown, check_warnings
 from lending.protocol.effects.archive_io import Search
+from lending.protocol.messages.fixed_texts import KEY_REFUSED, is_about_check
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.service import OnCommand
 from mesh.protocol.core.timers import Call
@@ -31,7 +32,6 @@ from wire.errors import StoreError
 from wire.time import Instant
 from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.coded_rows import warning_fields
-from zenmesh.common.old_sentences import recognise
 from zenmesh.results import (
     AgentHistory,
     AskedReview,
@@ -275,7 +275,7 @@ class Answers:
         if not (reason := "; ".join(filter(None, (waits, *again)))):
             return None
         # Derived from the text, because lenders' offers carry no codes.
-        return Coded(recognise("reason", reason), reason)
+        return Coded(Code.BAD_KEY if KEY_REFUSED in reason else "", reason)
 
 
 def output_of(task: Task) -> bytes:
@@ -378,8 +378,7 @@ def _review_row(review: Review) -> AskedReview:
 
 def _of_review(warning: str) -> Coded:
     """Add the warning code to a review warning. The project owner's node sends only the warning's text."""
-    is_of_check = recognise("warning", warning) == Code.UNCHECKED
-    return Coded(Code.UNCHECKED if is_of_check else Code.REVIEW_NOTE, escaped(warning))
+    return Coded(Code.UNCHECKED if is_about_check(warning) else Code.REVIEW_NOTE, escaped(warning))
 
 
 def _attempt_row(attempt: Attempt) -> AttemptRow:
@@ -389,7 +388,7 @@ def _attempt_row(attempt: Attempt) -> AttemptRow:
         "started_ms": attempt.started_ms,
         "ended_ms": attempt.ended_ms or None,
         "cause": attempt.cause or None,
-        "cause_code": attempt.cause_code or recognise("cause", attempt.cause) or None,
+        "cause_code": attempt.cause_code or None,
     }
     if attempt.release:
         row["release"] = attempt.release

@@ -93,7 +93,7 @@ class Submission(Service):
         self._answers = answers
         self._would_expose = would_expose
         # Returns the earlier change requests with a key, whose accepted changes a follow-up starts from.
-        self.followed_by: Callable[[str, Outbox], tuple[Proposed, ...]] = lambda key, out: ()
+        self.followed_by: Callable[[str], tuple[Proposed, ...]] = lambda key: ()
         # Assigns a new turn to a change request, given its conversation's earlier turns, oldest first.
         self.assign_request: Callable[[Task, Sequence[Task]], None] = lambda task, earlier: None
 
@@ -188,7 +188,7 @@ class Submission(Service):
         """
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data), None)
         task.asked, task.conversation = project, conversation
-        task.builds_on = self.followed_by(request_key, out) if request_key else ()
+        task.builds_on = self.followed_by(request_key) if request_key else ()
         if requester is not None:
             charge_to(task, requester, Limits(requester.budget.free.tokens, requester.budget.free.micro_usd))
             task.parent = requester.id
@@ -207,7 +207,7 @@ class Submission(Service):
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data, key=options.key), None)
         task.requested, task.works_on, task.conversation = project, True, task.id
         task.reuses_key = self._store.with_key(task.key) is not None
-        task.builds_on = self.followed_by(task.key, out)
+        task.builds_on = self.followed_by(task.key)
         if requester is not None:
             charge_to(task, requester, self._tasks.budgets.part_for_request(requester))
         self._admit(options, [task], now)

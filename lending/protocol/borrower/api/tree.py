@@ -44,7 +44,6 @@ from wire.time import Instant
 from wire.types import MIB
 from zenmesh import results
 from zenmesh.agent_contract import HISTORY, MESSAGE
-from zenmesh.common.old_sentences import names_task
 from zenmesh.results import TreeEntry
 
 # The node handles nothing else while it builds a tree.
@@ -127,9 +126,9 @@ class _Builder:
     def origin_of_failure(self, task: Task) -> Task:
         """Return the deepest subtask whose error caused the failure of `task`, or else `task` itself."""
         for subtask in self._subtasks[task.id]:
-            is_cause = (
-                subtask.id == task.failed_subtask if task.failed_subtask else names_task(task.error, subtask.id)
-            )
+            # An agent that reports no failed subtask may name it in its error.
+            is_named = f"task {subtask.id[:8]}" in task.error
+            is_cause = subtask.id == task.failed_subtask if task.failed_subtask else is_named
             if is_cause and subtask.state is TaskState.FAILED:
                 return self.origin_of_failure(subtask)
         return task

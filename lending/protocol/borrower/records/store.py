@@ -24,6 +24,7 @@ from msgspec.structs import asdict, replace
 
 from lending.protocol.borrower.records.live import Live, SavedOutput
 from lending.protocol.borrower.records.task import Effect, Line, Task
+from lending.protocol.borrower.records.upgrade import decode_task, upgrade_journal_task, upgrade_task
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import Event, Plan, Question
 from lending.protocol.config import config_of
@@ -44,7 +45,6 @@ from lending.protocol.effects.archive_io import (
 from lending.protocol.messages.task_messages import TaskOutput
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
-from mesh.protocol.core.names import swarm_named
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.core.timers import Call
@@ -163,7 +163,7 @@ class TaskStore(Service):
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         match kind:
             case RecordKind.TASK:
-                task = cbor.decode_as(body, Task, len(body))
+                task = decode_task(body)
                 _share_values(task)
                 self._tasks[task.id] = task
             case RecordKind.EFFECT:
@@ -189,8 +189,7 @@ class TaskStore(Service):
 
     def begin(self, now: Instant, out: Outbox) -> None:
         for task in sorted(self._tasks.values(), key=lambda task: task.number):
-            if not task.digest:
-                self._upgrade(task)
+            upgrade_journal_task(task, self._context)
             self._number = max(self._number, task.number)
             self._unarchived.pop(task.id, None)  # an inherited task replaces a cancelled one
             self._enter(task)
@@ -200,19 +199,6 @@ class TaskStore(Service):
 
     def stop(self, now: Instant, out: Outbox) -> None:
         self.commit(now, out)
-
-    def _upgrade(self, task: Task) -> None:
-        """Fill in the fields that are missing from a task written by an earlier version."""
-        task.describe()
-        if task.swarm is not None:
-            task.swarms = (swarm_named(self._context.chain, task.swarm),)
-        if task.run:
-            task.arrive(task.lender, task.at, task.agent, task.submitted_ms)
-        if task.state is not TaskState.RUNNING:
-            cause = (task.error or task.state.lower()) if task.ended else "no result"
-            task.leave(cause, task.ended_ms or task.submitted_ms)
-        if task.ended:
-            task.input, task.files_known = b"", False
 
     def workload(self) -> Mapping[str, int]:
         archived = self._totals.tasks
@@ -355,7 +341,7 @@ class TaskStore(Service):
         """Like `search`, but only among archived tasks."""
         for head in () if self._archive is None else self._archive.heads(search, limit):
             task = _decoded(_HEAD, head, head)
-            yield self._tasks.get(task.id, task)
+            yield self._tasks.get(task.id) or upgrade_task(task)
 
     def effect(self, task_key: str, key: str) -> Effect | None:
         if (effect := self._effects.get(task_key, {}).get(key)) is not None or self._archive is None:

@@ -23,6 +23,7 @@ from lending.protocol.common.transitions import Transitions
 from lending.protocol.costs.spending import NO_USAGE, Usage
 from lending.protocol.effects.agent_io import After, Chat, Check, Project
 from lending.protocol.effects.archive_io import STEP_PREFIX, session_key
+from lending.protocol.messages.fixed_texts import BOOKED
 from lending.protocol.messages.packed_options import pack, unpack
 from lending.protocol.messages.step_messages import StoredStep
 from lending.protocol.messages.task_messages import (
@@ -40,7 +41,6 @@ from wire import cbor
 from wire.ids import sha256
 from zenmesh.agent_contract import MESSAGE
 from zenmesh.codes import Code, Coded, code_in
-from zenmesh.common.old_sentences import recognise
 
 MAX_ATTEMPTS = 20  # the maximum number of attempts that a task records
 SUMMARY = 200  # characters
@@ -93,7 +93,7 @@ class Task(Struct, array_like=True, kw_only=True):
     want_files: bool = False
     budget_milli: Natural | None = None
     lease: Bytes16 | None = None
-    swarm: str | None = None  # earlier versions wrote this instead of `swarms`
+    swarm: str | None = None  # obsolete: see `upgrade.py`
     retries: Natural = 0  # the remaining retries
     deadline_ms: Natural | None = None
     state: TaskState = TaskState.QUEUED
@@ -127,7 +127,7 @@ class Task(Struct, array_like=True, kw_only=True):
     epoch: Natural = 0  # the epoch of the last move that a destination reported
     not_before_ms: Natural = 0
     usage: Usage = NO_USAGE
-    warning: str = ""  # earlier versions wrote this instead of `noted`
+    warning: str = ""  # obsolete
 
     # its outcome
     exit_status: int | None = None
@@ -150,8 +150,8 @@ class Task(Struct, array_like=True, kw_only=True):
 
     permille: Natural = 0  # the last progress of a task that has ended
     note: str = ""
-    files_known: bool = True  # earlier versions forgot `files` when a task ended
-    value_only: bool = False  # its lender was too old to send the exact output
+    files_known: bool = True  # false if `files` was erased when the task ended
+    value_only: bool = False  # obsolete
     max_micro_usd: Natural | None = None
     subtask_micro_usd: Natural = 0
     history: bool = False
@@ -229,7 +229,7 @@ class Task(Struct, array_like=True, kw_only=True):
     read: bool = False  # a user has seen its failure or its unanswered questions
     dismissed: bool = False  # the user has dismissed its reminder, or has removed the task that reran it
 
-    error_code: str = ""  # use `code` and `error_type` instead; empty in records from earlier versions
+    error_code: str = ""  # use `code` and `error_type` instead
     noted: tuple[TaskWarning, ...] = ()  # see `warn`
 
     packed_options: bytes = b""  # see `options`
@@ -256,7 +256,7 @@ class Task(Struct, array_like=True, kw_only=True):
     awaits_code: str = ""  # the code for `awaits`
 
     # for running it again as a new task
-    kept_input: bool = False  # earlier versions erased the input when a task ended
+    kept_input: bool = False  # it has ended, and `input` is still stored
     retries_used: Natural = 0
 
     trace_context: tuple[str, str] | None = None  # the W3C `traceparent` and `tracestate` of its submitter
@@ -299,7 +299,7 @@ class Task(Struct, array_like=True, kw_only=True):
         if not self.error:
             return ""
         general = Code.CANCELLED if self.state is TaskState.CANCELLED else Code.FAILED
-        return split_code(self.error_code)[0] or recognise("error", self.error) or general.value
+        return split_code(self.error_code)[0] or general.value
 
     @property
     def error_type(self) -> str:
@@ -313,8 +313,7 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def own_warnings(self) -> list[Coded]:
         """The warnings that `warn` has stored."""
-        old = [Coded(recognise("warning", self.warning) or Code.OTHER, self.warning)] if self.warning else []
-        return [*old, *(Coded(one.code, one.text) for one in self.noted)]
+        return [Coded(one.code, one.text) for one in self.noted]
 
     def warn(self, code: Code, text: str) -> None:
         """Store a warning, replacing any earlier warning with the same code. Does nothing if the text is empty."""
@@ -327,8 +326,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.lines = (*self.lines, Line(self.lines[-1].seq + 1 if self.lines else 1, *encode(event)))
 
     def withdraw_warning(self, code: Code) -> None:
-        self.noted = tuple(TaskWarning(one.code, str(one)) for one in self.own_warnings if one.code != code)
-        self.warning = ""
+        self.noted = tuple(one for one in self.noted if one.code != code)
 
     @property
     def is_uncertain(self) -> bool:
@@ -528,7 +526,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.set_waiting(False, wall_ms)
         if self.attempts and not self.attempts[-1].ended_ms:
             self.attempts[-1].ended_ms, self.attempts[-1].cause = wall_ms, cause[:SUMMARY]
-            self.attempts[-1].cause_code = code_in(cause)
+            self.attempts[-1].cause_code = code_in(BOOKED if cause == BOOKED else cause)
 
     def close(self, error: str, wall_ms: int) -> None:
         """Record that the task has ended, and clear the fields that are needed only for another attempt."""

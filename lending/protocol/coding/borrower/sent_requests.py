@@ -38,7 +38,6 @@ from lending.protocol.commands.review_commands import ListSentRequests
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import escaped
 from lending.protocol.costs.spending import NO_USAGE
-from lending.protocol.effects.archive_io import Search
 from lending.protocol.messages.request_messages import (
     MAX_CANCELLED,
     OPEN_STATES,
@@ -64,7 +63,6 @@ from zenmesh import results
 from zenmesh.codes import Code
 
 MAX_REQUESTS = 500  # records; the oldest of those that have left the inbox are dropped first
-ADOPTED = 500  # the newest tasks that are searched for requests that an earlier version stored
 CANCEL_AGAIN = seconds(2)  # the initial delay before a cancellation is resent; it doubles each time
 LONGEST_PAUSE = seconds(600)
 
@@ -96,7 +94,6 @@ class SentRequests(Service):
         self._tasks = tasks
         self._answers = answers
         self._requests: dict[str, SentRequest] = {}  # the oldest first
-        self._has_adopted = False
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {ListSentRequests: refusable(self._list)}
@@ -125,9 +122,8 @@ class SentRequests(Service):
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._send_cancellations(link.peer, CANCEL_AGAIN, now, out)
 
-    def followed_by(self, key: str, out: Outbox) -> tuple[Proposed, ...]:
+    def followed_by(self, key: str) -> tuple[Proposed, ...]:
         """Return the change requests with this key that are accepted or awaiting review. Raises StoreError."""
-        self._adopt(out)
         turns = (turn for one in self._requests.values() if one.key == key for turn in self.turns(one.id))
         usable = filter(_may_be_accepted, turns)
         proposed = dict.fromkeys(Proposed(turn.swarms[0], turn.change.request_id) for turn in usable)
@@ -164,7 +160,7 @@ class SentRequests(Service):
             return False
         all_turns = self.turns(task.change.request_id) or [task]
         if not (turns := [turn for turn in all_turns if turn.is_open]):
-            row = self.row(self._record(task), all_turns)
+            row = self.row(self.record_of(task), all_turns)
             raise Refused(FailureKind.REJECTED, f"request {row['id'][:8]} {_why_closed(row)}")
         for turn in turns:
             self.withdraw(turn, now, out)
@@ -175,14 +171,14 @@ class SentRequests(Service):
         """Tell the owner's node to stop working on a turn, and to withdraw the turn's change."""
         if not turn.lender or self.is_withdrawn(turn):
             return
-        request = replace(self._record(turn), owner=turn.lender)
+        request = replace(self.record_of(turn), owner=turn.lender)
         tasks = (*(request.cancel.tasks if request.cancel else ()), turn.id)[-MAX_CANCELLED:]
         self._tell_owner(request, now, out, tasks=tasks, failed=turn.state is TaskState.FAILED)
 
     def _on_dropped(self, notice: StepsDropped, now: Instant, out: Outbox) -> None:
         with suppress(StoreError):
             for turn in filter(None, map(self._store.get, notice.tasks)):
-                self._tell_owner(replace(self._record(turn), owner=turn.lender), now, out, revoked=True)
+                self._tell_owner(replace(self.record_of(turn), owner=turn.lender), now, out, revoked=True)
 
     def _tell_owner(self, request: SentRequest, now: Instant, out: Outbox, **fields: Any) -> None:
         """Update the request's REQUEST_CANCEL message with `fields`, and resend it until the owner's node confirms
@@ -228,7 +224,7 @@ class SentRequests(Service):
         """
         task = notice.task
         self._renew(task, out)
-        key = self._record(task).key
+        key = self.record_of(task).key
         with suppress(StoreError):
             if task.first_turn == task.id:
                 self._use_answered(task, out)
@@ -272,7 +268,7 @@ class SentRequests(Service):
 
         The request is marked as unread again, because the turn will produce a new outcome.
         """
-        request = self._record(turn)
+        request = self.record_of(turn)
         if (request := replace(request, used=False, owner=turn.lender or request.owner)) != self._requests.get(
             request.id
         ):
@@ -304,11 +300,10 @@ class SentRequests(Service):
                 del self._requests[request.id]
 
     def _list(self, request_id: int, asked: ListSentRequests, now: Instant, out: Outbox) -> None:
-        self._adopt(out)
         if asked.request is None:
             rows = list(self._rows(asked.all, out))
         elif (task := self._answers.find(asked.request)).change.is_request:
-            rows = [self.row(self._record(task), self.turns(task.change.request_id) or [task])]
+            rows = [self.row(self.record_of(task), self.turns(task.change.request_id) or [task])]
         else:
             raise Refused(FailureKind.USAGE, f"task {asked.request} is not a change request: see `zenmesh task show`")
         self._answers.reply(request_id, results.ChangeRequests(requests=rows), now, out)
@@ -379,17 +374,7 @@ class SentRequests(Service):
         """Return a change request's tasks, oldest first. Raises StoreError."""
         return [turn for turn in turns_of(self._store, id_) if turn.change.request_id == id_]
 
-    def _adopt(self, out: Outbox) -> None:
-        """Create records for the requests that an earlier version stored only as tasks. Raises StoreError."""
-        if not self._has_adopted:
-            turns = [task for task in self._store.search(Search(), ADOPTED) if task.change.is_request]
-            still_open = {turn.change.request_id for turn in turns if turn.is_open}
-            for turn in reversed(turns):
-                if turn.change.request_id not in self._requests and len(self._requests) < MAX_REQUESTS:
-                    self._save(replace(self._record(turn), used=turn.change.request_id not in still_open), out)
-            self._has_adopted = True
-
-    def _record(self, turn: Task) -> SentRequest:
+    def record_of(self, turn: Task) -> SentRequest:
         """Return the record of the change request that `turn` belongs to.
 
         If there is none, return a new, unsaved record.

@@ -20,11 +20,9 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
 from wire import cbor
-from zenmesh.codes import Code, code_in
-from zenmesh.common.old_sentences import frozen
+from zenmesh.codes import code_in
 
 RESTARTED = "the lender's node was restarted"
-BOOKED = frozen("cause", Code.AGENT_BOOKED)  # it reaches the borrower without its code
 
 
 class Turn(Struct, frozen=True, array_like=True, kw_only=True):

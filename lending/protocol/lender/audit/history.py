@@ -153,6 +153,9 @@ class History(Service):
     def begin(self, now: Instant, out: Outbox) -> None:
         self._forget_old(now)
 
+    def entries(self) -> list[Entry]:
+        return list(self._entries.values())
+
     def began(self, run: Run, now: Instant, out: Outbox) -> None:
         """Create the history entry for a run, if its pool has a gateway or a project."""
         if run.pool.model_api or run.pool.allow_hosts or run.pool.project:
@@ -221,7 +224,7 @@ class History(Service):
         """
         for entry in [self._entries[number] for number in self._of_swarm.get(swarm, ())]:
             if is_named(entry.task) and not entry.deleted:
-                self._write(replace(entry, counts=_counts(entry), deleted=True), out)
+                self._write(replace(entry, deleted=True), out)
 
     def shown(self, run: Run, now: Instant) -> results.LentRun:
         """Return the API row of a run that has not ended."""
@@ -328,17 +331,9 @@ def _joined(known: tuple[str, ...], more: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*known, *more)))[:MAX_NAMES]
 
 
-def _counts(entry: Entry) -> Counts:
-    """Return an entry's activity counts.
-
-    Older versions did not store the number of hosts, so for their entries it is computed from the list of hosts.
-    """
-    return replace(entry.counts, hosts=max(entry.counts.hosts, len(entry.hosts)))
-
-
 def _shown(entry: Entry, *, running: bool) -> results.LentRun:
     interrupted = not (running or entry.outcome)
-    counts = _counts(entry)
+    counts = entry.counts
     return {
         "task": entry.task,
         "borrower": entry.borrower,

@@ -12,7 +12,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from bootstrap.daemon.upgrade import upgrade_files
 from bootstrap.home.config import check_config
+from bootstrap.home.home import Home
 from lending.agents import pacing
 from lending.agents.shared import process, suspects
 from lending.agents.shared.slot import Slot
@@ -332,6 +334,8 @@ async def test_saved_progress_survives_an_upgrade_from_0_10(tmp_path: Path) -> N
     for role in ("out", "state"):
         (directory := tmp_path / f"agents/test@process-1/{role}/test-2.0a0a0a0a").mkdir(parents=True)
     (directory / "zenmesh-saved.json").write_text("7")
+    for _ in range(2):
+        upgrade_files(Home(tmp_path))
     async with working(tmp_path, pool_of()) as driver:
         assert await result_of(driver, "test-1", code, key="n") == 7
 

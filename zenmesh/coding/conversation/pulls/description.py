@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh.codes import without_label
-from zenmesh.common.old_sentences import PULL_REQUEST_MARKS
 from zenmesh.common.text import shortened
 from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.git.inert import BREAK, inert
@@ -23,7 +22,8 @@ if TYPE_CHECKING:
     from zenmesh.coding.handover.masking import Secrets
     from zenmesh.results import ModelCost, ProjectCheck, Review, Tokens
 
-BEGIN, END = PULL_REQUEST_MARKS
+# Existing pull requests contain these marks, so they must not change.
+BEGIN, END = "<!-- zenmesh replaces the text from here -->", "<!-- zenmesh replaces the text up to here -->"
 
 _MAX_TITLE = 200  # characters
 _MAX_TEXT = 30_000  # GitHub allows 65,536, and people add their own text

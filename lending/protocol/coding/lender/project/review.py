@@ -14,6 +14,7 @@ from lending.protocol.coding.lender.project.requests import Revised, Terms
 from lending.protocol.common.transitions import Transitions
 from lending.protocol.effects.agent_io import Accepted, Change, Check, check_shown
 from lending.protocol.effects.review_io import NO_ANSWER
+from lending.protocol.messages.fixed_texts import MERGE_UNCHECKED
 from lending.protocol.messages.request_messages import ReportedReview
 from lending.protocol.messages.task_messages import (
     DECIDED,
@@ -31,7 +32,6 @@ from wire.ids import sha256
 from zenmesh import results
 from zenmesh.codes import Code, Coded, coded, plain
 from zenmesh.common.coded_rows import warning_fields
-from zenmesh.common.old_sentences import recognise
 
 MAX_ANSWER = 16_000  # characters of the agent's answer that the owner reads
 FAILED = "the revision failed, so this change is awaiting review again"
@@ -176,8 +176,8 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         base = clipped(self.draft.start.branch, 255) or "the base"
         if moved == NO_ANSWER:
             return f"git timed out while checking whether {base} has new commits"
-        lacks = f"{base} has advanced to {moved[:8]}, which the change lacks"
-        return Coded(Code.UNCHECKED, f"{lacks}. The check did not run on a merge of both") if self.check else lacks
+        news = f"{base} has advanced to {moved[:8]}"
+        return Coded(Code.UNCHECKED, news + MERGE_UNCHECKED) if self.check else f"{news}, which the change lacks"
 
     def row(self, *, with_diff: bool = True, moved: str = "") -> results.Review:
         """Format the review as an API result row. If the base branch has advanced, `moved` is its new commit."""
@@ -187,7 +187,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
             self._about_base(moved or self.moved),
             self._about_withheld(named=True),
             Coded(Code.UNCHECKED, change.unchecked),
-            *(Coded(recognise("warning", note), note) for note in change.notes),
+            *change.notes,
         ]
         told = warning_fields(coded(warning, Code.REVIEW_NOTE) for warning in warnings)
         return {

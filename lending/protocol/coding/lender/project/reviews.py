@@ -134,15 +134,9 @@ class Reviews(Service):
 
     def begin(self, now: Instant, out: Outbox) -> None:
         for review in list(self._reviews.values()):
-            draft = review.draft
             if review.state is ReviewState.ACCEPTING:
                 self._make_branch(review, out)
-            if (review.is_pending or review.is_owed) and draft.requests and not self.requests.get(*draft.key):
-                adopted = ReceivedRequest(
-                    borrower=draft.borrower, id=draft.conversation, type=draft.type, task=draft.task
-                )
-                self.requests.write(replace(adopted, usage=draft.usage, updated_ms=review.since_ms), out)  # from 0.7
-            self.withdraw_cancelled(draft.key, now, out)
+            self.withdraw_cancelled(review.draft.key, now, out)
         self._drop_requests()
         self._expire(now, out)
         self._tell(self._context.me.peer, TELL_AGAIN, now, out)

@@ -43,6 +43,7 @@ def test_the_result_carries_the_state_for_another_lender():
 @pytest.mark.long
 def test_a_run_that_moves_still_saves_its_progress():
     sim, agents = lenders(beta=pool(), gamma=pool())
+    agents.takes = 300 * SECOND
     start_at(sim, "beta")
     crash_borrower(sim, 20)
     assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"

@@ -68,10 +68,10 @@ def test_a_borrower_also_gets_the_lines_from_while_it_was_offline():
     sim.world.run(SECOND)
     sim.world.crash(sim["alpha"])
     sim.world.run(SECOND)
-    tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=TURN))
+    tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=(("text", "Meanwhile."),)))
     sim.world.start(sim["alpha"])
     wait(sim, task)
-    assert [(event["kind"], event["text"]) for event in events(sim, task)] == 2 * AS_LINES
+    assert [(event["kind"], event["text"]) for event in events(sim, task)] == [*AS_LINES, ("text", "Meanwhile.")]
 
 
 @pytest.mark.long

@@ -25,7 +25,7 @@ TRACEBACK = "Traceback (most recent call last):\n  File \"billing.py\", line 3, 
 class Request:
     """A task at beta that stores a step, gets an answer, calls gamma twice, and fails with its second subtask."""
 
-    def __init__(self, is_old_worker: bool = False) -> None:
+    def __init__(self, only_names_it: bool = False) -> None:
         terms = {"mode": Mode.LINES, "model_api": "openai"}
         self.sim, self.agents = sim_of({"beta": (pool(**terms),), "gamma": (pool("billing", **terms),)})
         self.start()
@@ -36,8 +36,8 @@ class Request:
         ask(self.sim, "alpha", TaskAnswer(task=self.task["id"], text="yes"))
         self.paid = self.call("first", "")
         self.failed = self.call("second", "KeyError: 'secret'")
-        self.agents.fails = lambda run: f"the call (task {self.failed[:8]}) failed" if is_old_worker else "cannot pay"
-        self.agents.ends = lambda run: {} if is_old_worker else {"failed_subtask": self.failed}
+        self.agents.fails = lambda run: f"the call (task {self.failed[:8]}) failed" if only_names_it else "cannot pay"
+        self.agents.ends = lambda run: {} if only_names_it else {"failed_subtask": self.failed}
         wait(self.sim, self.task)
 
     def start(self) -> None:
@@ -83,8 +83,8 @@ def outline(tree) -> list[str]:
     ]
 
 
-def test_an_older_worker_names_the_failed_subtask_in_its_error() -> None:
-    failure = Request(is_old_worker=True)
+def test_an_agent_may_name_the_failed_subtask_only_in_its_error() -> None:
+    failure = Request(only_names_it=True)
     assert failure.tree()["failed_in"] == failure.failed
 
 

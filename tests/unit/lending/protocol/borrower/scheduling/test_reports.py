@@ -92,7 +92,6 @@ def test_lender_cannot_report_a_result_for_a_run_that_it_moved_away() -> None:
     ("error", "sent", "code"),
     [
         ("any words", "out_of_dollars", "out_of_dollars"),
-        ("the task reached its limit in dollars (--max-usd)", "", "out_of_dollars"),  # from an older lender
         ("any words", "queen_replaced", "run_failed"),
         ("its batch was cancelled", "", "run_failed"),
     ],
