@@ -65,9 +65,9 @@ async def test_an_error_that_a_move_causes_does_not_fail_a_turn_without_steps(tm
 
 async def test_a_refused_call_names_the_agent_type_instead_of_its_step(tmp_path: Path) -> None:
     async with working(tmp_path, helped("return task.call_sync('orders', 7)")) as driver:
-        await answer(driver, run := await driver.start("test-1"), 1)  # the history is empty
-        await answer(driver, run, 2)  # it records the call
-        await answer(driver, run, 3, error="nobody lends it")
+        driver.answers_history = True
+        run = await driver.start("test-1")
+        await answer(driver, run, 3, error="nobody lends it")  # after it has read the history, and recorded the call
         assert (await driver.ended(run)).error == "the call to 'orders' failed: nobody lends it"
 
 

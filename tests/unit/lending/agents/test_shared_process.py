@@ -464,6 +464,7 @@ async def test_the_files_of_a_task_are_removed_after_an_error_in_its_slot(tmp_pa
 @pytest.mark.long
 async def test_the_timeout_of_an_action_kills_the_process_and_neighbours_resume(tmp_path: Path) -> None:
     async with working(tmp_path, pool_of()) as driver:
+        driver.answers_history = True
         neighbour = await waiting(driver, "test-1", code := f"if task.resumed: return task.saved\n{WAIT}", key="n")
         slow = await driver.start("test-2", "await task.once_async('pay', lambda: asyncio.sleep(600))")
         await driver.heard(EffectAsked, run=slow)
