@@ -18,8 +18,9 @@ _own_packages = {"__main__"}
 def register_program(module: object) -> None:
     """Treat the package that defines an agent as its own code, even if it is installed like a library."""
     package = str(module).partition(".")[0]
-    if package != "zenmesh" and package not in sys.stdlib_module_names:
+    if package != "zenmesh" and package not in sys.stdlib_module_names and package not in _own_packages:
         _own_packages.add(package)
+        _classify_frame.cache_clear()
 
 
 def is_own_module(name: object) -> bool:
@@ -39,10 +40,15 @@ def _is_library(name: str) -> bool:
 def own_frames() -> Iterator[FrameType]:
     """Yield the program's frames in the calling thread or coroutine, innermost first."""
     frame: FrameType | None = sys._getframe(1)
-    while frame is not None and not (module := str(frame.f_globals.get("__name__"))).startswith(_BELOW_A_TASK):
-        if is_own_module(module):
+    while frame is not None and (is_own := _classify_frame(frame.f_globals.get("__name__"))) is not None:
+        if is_own:
             yield frame
         frame = frame.f_back
+
+
+@cache
+def _classify_frame(module: object) -> bool | None:
+    return None if str(module).startswith(_BELOW_A_TASK) else is_own_module(module)
 
 
 def hash_sources(codes: Iterable[CodeType]) -> str:

@@ -67,6 +67,7 @@ class Hasher:
     def __init__(self, process: ProcessObjects, own_texts: Mapping[str, str]) -> None:
         self.process = process
         self._own_texts = own_texts
+        self._searched: dict[int, bool] = {}  # by checksum: whether large data has one of the `replacements`
         self._clients: dict[int, object] = {}  # the objects of libraries that cannot be pickled
 
     @cached_property
@@ -113,7 +114,7 @@ class Hasher:
             return walk
         with suppress(ValueError, RecursionError):  # a container contains itself
             data = walk.dump(_Pickler)
-            if not (walk.has_set or len(data) < _SMALL or any(_encode(one) in data for one in self.replacements)):
+            if not (walk.has_set or len(data) < _SMALL or self._needs_replacing(data, walk.checksum)):
                 return walk
             walk = _Walk(self, value)
             walk.dump(_CarefulPickler)
@@ -121,6 +122,11 @@ class Hasher:
         walk = _Walk(self, value, has_cycle=True)
         walk.dump(_CarefulPickler)
         return walk
+
+    def _needs_replacing(self, data: bytes, checksum: int) -> bool:
+        if checksum not in self._searched:
+            self._searched[checksum] = any(_encode(one) in data for one in self.replacements)
+        return self._searched[checksum]
 
     def normalize(self, text: str) -> str:
         for old, new in self.replacements.items():

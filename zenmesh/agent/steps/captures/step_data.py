@@ -8,7 +8,7 @@ hashes from after the step, and a replay continues if its variables reach those 
 from __future__ import annotations
 
 import zlib
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
@@ -21,7 +21,7 @@ from zenmesh.agent.replay.events import CHANGED, Entry, Key
 from zenmesh.agent.replay.replay import Replay
 from zenmesh.agent.steps.captures.hashing import UNKNOWN, Digest, Hasher
 from zenmesh.agent.steps.captures.ownership import SCALARS, ProcessObjects
-from zenmesh.agent.steps.captures.variables import GlobalsFinder, Role, StepFinder, Variable, find_code
+from zenmesh.agent.steps.captures.variables import GlobalsFinder, Role, StepFinder, Variable, find_code, has_no_data
 from zenmesh.codes import Code, Coded
 
 _MAX_HASHES = 35  # fit into a step's `captures`. Any further variables share the last one
@@ -46,11 +46,15 @@ class Captures:
         self.process = ProcessObjects()
         self.globals = GlobalsFinder(self.process)
         self.agent_code: CodeType | None = None
-        self.outcomes: Counter[Key] = Counter()  # how many each step and the function have received, at any depth
+        self.outcomes: defaultdict[Key, int] = defaultdict(
+            int
+        )  # how many each step and the function have received, at any depth
         self.starts = 0
         self.latest: dict[str, Digest] = {}  # by variable: its hash when a step that uses it last started
         self.watched: dict[StepData, None] = {}  # the replayed steps whose changes other code has yet to repeat
         self._directories = directories
+        self._versions: dict[frozenset[str], str] = {}
+        self._callers: dict[int, CodeType] = {}
         self._agent_globals: dict[str, object] = {}
         replay.on_outcome = self._on_outcome
 
@@ -78,15 +82,23 @@ class Captures:
         if self.agent_code is not None:
             places.append((self.agent_code, self._agent_globals))
         for code, namespace in places:
-            self.process.add_globals(namespace)
-            self.globals.visit_frame(code, namespace)
+            if id(code) not in self._callers:
+                self._callers[id(code)] = code
+                self.process.add_globals(namespace)
+                self.globals.visit_code(code, namespace, {})
         return [code for code, _ in places]
+
+    def hash_codes(self, codes: Sequence[CodeType]) -> str:
+        if (files := frozenset(code.co_filename for code in codes)) not in self._versions:
+            self._versions[files] = _hash(hash_sources(codes))
+        return self._versions[files]
 
     def count_outcomes_outside(self, key: Key) -> int:
         return self.outcomes[()] - self.outcomes[key]
 
     def _on_outcome(self, key: Key) -> None:
-        self.outcomes.update(key[:length] for length in range(len(key) + 1))
+        for length in range(len(key) + 1):
+            self.outcomes[key[:length]] += 1
         digests: dict[int, Digest] = {}
         for data in list(self.watched):  # before this outcome lets a branch change more
             data.sample(digests)
@@ -124,7 +136,7 @@ class StepData:
         self._has_run = False
         self._expected: dict[str, Changes] = {}  # the recorded changes that this attempt has not seen, like a note's
         self._own_change = ""  # the variable that the function has evidently changed itself
-        if function is not None:
+        if function is not None and (self._replay.current_key or not has_no_data(function, args)):
             with shared.attempt.changes:
                 self._inspect(function, args, uncompared, is_tool)
         self._seen_at = self._count_events()
@@ -177,7 +189,7 @@ class StepData:
         if not self._inputs:
             return ""
         hashes = (label + digest for label, (_, digest) in self._labelled.items())
-        return "".join([self._shared.version, _hash(hash_sources(self._codes)), *hashes])
+        return "".join([self._shared.version, self._shared.hash_codes(self._codes), *hashes])
 
     @cached_property
     def _labelled(self) -> dict[str, tuple[str, str]]:
@@ -248,23 +260,26 @@ class StepData:
     def running(self) -> Iterator[Changes]:
         """Note the changes of the step's function. Yield a dictionary for those that the caller finds."""
         shared = self._shared
-        with shared.attempt.changes:
-            self._has_run = True
-            shared.watched.pop(self, None)
-            if self._seen_at != self._count_events():
+        self._has_run, outcomes = True, shared.count_outcomes_outside(self._key)
+        shared.watched.pop(self, None)
+        if self._before and self._seen_at != self._count_events():
+            with shared.attempt.changes:
                 self._before = {name: self._digest(name) for name in self._before}
                 shared.latest |= self._before
-            self._seen_at = -1, -1
-            outcomes = shared.count_outcomes_outside(self._key)
+        self._seen_at = -1, -1
         changes: Changes = {}
         try:
             yield changes
         finally:
-            with shared.attempt.changes:
-                after = {name: new for name, old in self._before.items() if (new := self._digest(name)) != old}
-                if outcomes == shared.count_outcomes_outside(self._key):
-                    self._own_change = next((one for one in after if shared.latest[one] == self._before[one]), "")
-                self._note({name: digest.short for name, digest in after.items()} | changes)
+            if self._before or changes or self._note_name in self._replay.history.changes:
+                with shared.attempt.changes:
+                    self._finish_run(changes, is_alone=outcomes == shared.count_outcomes_outside(self._key))
+
+    def _finish_run(self, changes: Changes, *, is_alone: bool) -> None:
+        after = {name: new for name, old in self._before.items() if (new := self._digest(name)) != old}
+        if is_alone:
+            self._own_change = next((one for one in after if self._shared.latest[one] == self._before[one]), "")
+        self._note({name: digest.short for name, digest in after.items()} | changes)
 
     def _read_note(self) -> dict[str, Changes]:
         if (entry := self._replay.history.changes.get(self._note_name)) is None or not entry.group:
@@ -290,11 +305,11 @@ class StepData:
             yield
             has_result = True
         finally:
-            with self._shared.attempt.changes:
-                if self._expected and not self._has_run:
+            if self._expected and not self._has_run:
+                with self._shared.attempt.changes:
                     self.sample({})
-                self._shared.watched.pop(self, None)
-            if not self._shared.attempt.is_stopping:
+                    self._shared.watched.pop(self, None)
+            if (self._own_change or self._expected) and not self._shared.attempt.is_stopping:
                 self._report(_RESULT if has_result else self._use)
 
     def _report(self, run: str) -> None:

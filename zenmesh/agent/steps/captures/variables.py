@@ -72,6 +72,7 @@ class Finder:
         self.variables: list[Variable] = []
         self.codes: list[CodeType] = []
         self._process = process
+        self._constants: set[object] = set()  # the `read` of each argument that cannot change
         self._seen: dict[object, object] = {}  # holding the objects keeps their IDs unique
 
     def visit_code(self, code: CodeType, namespace: dict[str, Any], names: Mapping[str, Variable]) -> None:
@@ -214,6 +215,8 @@ class Finder:
         return type(value) not in SCALARS and bool(self._process.find_name(value))
 
     def _add(self, variable: Variable) -> None:
+        if variable.read in self._constants:
+            return
         value = variable.read()
         if (key := (variable.name, id(value), variable.role)) not in self._seen:
             self._seen[key] = value
@@ -232,6 +235,7 @@ class StepFinder(Finder):
             _hold(f"argument {number}", one, Role.CAPTURED if id(one) in others else Role.ARGUMENT)
             for number, one in enumerate(args, 1)
         ]
+        self._constants = {one.read for one in passed if type(one.read()) in SCALARS}
         self.visit_call(_hold("the function", function, Role.CAPTURED), passed)
 
     def visit_stored(self, name: str, function: object) -> None:
@@ -244,9 +248,11 @@ class GlobalsFinder(Finder):
 
     is_inside_step = False
 
-    def visit_frame(self, code: CodeType, namespace: dict[str, Any]) -> None:
-        if self._is_new(code, ()):
-            self.visit_code(code, namespace, {})
+
+def has_no_data(function: object, args: Sequence[object]) -> bool:
+    """Recognize a step such as `time.time` without inspecting it."""
+    is_builtin = type(function) is BuiltinMethodType and type(function.__self__) is ModuleType
+    return (is_builtin or type(function) is type) and SCALARS.issuperset(map(type, args))
 
 
 def find_code(function: Any) -> FunctionType | None:
