@@ -16,6 +16,8 @@ MAX_EXTRA_S = 0.005  # for each step
 
 @dataclass
 class Customer:
+    """A row."""
+
     id: int
     name: str
     email: str
