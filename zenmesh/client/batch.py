@@ -14,7 +14,7 @@ from hashlib import sha256
 from itertools import islice
 from typing import Any
 
-from zenmesh.client.session import Fields, Session, encode
+from zenmesh.client.session import Fields, Session, encode, without_hints
 from zenmesh.client.submission import MAX_JSON, new_key
 from zenmesh.client.task import Task
 from zenmesh.codes import Code, Coded
@@ -61,12 +61,13 @@ class Batch:
         group: list[Fields] = []
         size = 0
         for position, item in enumerate(items):
-            text = encode([self._key, self._common["type"], item])
-            if group and (len(group) == GROUP or size + len(text) > MAX_JSON):
+            text = encode([self._key, self._common["type"], without_hints(item)])  # a key depends only on the JSON
+            item_size = len(text) + len(str(item.get("hints", "")))
+            if group and (len(group) == GROUP or size + item_size > MAX_JSON):
                 yield group
                 group, size = [], 0
             group.append({**item, "key": f"{sha256(text).hexdigest()[:32]}-{position}"})
-            size += len(text)
+            size += item_size
         if group:
             yield group
 

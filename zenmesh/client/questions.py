@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh.client.session import Session, without_none
 from zenmesh.common.waiting import Deadline
-from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:
     from zenmesh.results import OpenQuestion
@@ -36,13 +35,3 @@ def wait_for_question(session: Session, timeout: float | None, shared: bool | No
     while not (found := session.retry("question/list", fields, deadline)["questions"]):
         deadline.pause(_POLL_S)
     return cast("OpenQuestion", found[0])
-
-
-def json_answer(value: object, what: str = "answer") -> object:
-    """Convert a typed answer or message to JSON data. Raises UsageError."""
-    from zenmesh.agent.conversion.round_trip import Use, encode
-
-    try:
-        return encode(value, Use.SENT).data
-    except (TypeError, ValueError) as error:
-        raise UsageError(f"cannot encode the {what} as JSON: {error}") from None

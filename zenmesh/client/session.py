@@ -38,6 +38,7 @@ RECONNECT_S = 60.0
 POLL_S = 20  # maximum duration of one long poll
 _OWN_CONNECTIONS = 8  # a synchronous client starts to multiplex once it has this many long polls
 _RETRY_S = 0.2
+_UNKNOWN_HINTS = re.compile("no field 'hints'|unknown field `hints`")
 _CHECK_QUEUE_S = 1.0  # how long a call waits for another call's version check before it makes its own
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 _MAX_DIGITS = 4300  # Python's limit for parsing an integer
@@ -184,7 +185,13 @@ class Session:
 
         def send(fields: Fields) -> dict[str, Any]:
             attempt = partial(self._call_idempotent, operation, fields)
-            return self._reconnecting(attempt, deadline or Deadline(), operation)
+            try:
+                return self._reconnecting(attempt, deadline or Deadline(), operation)
+            except UsageError as error:
+                # A 0.11 node has refused the request. It may be a fleet's leader, or a task socket's borrower.
+                if not _UNKNOWN_HINTS.search(str(error)) or (plain := without_hints(fields)) == fields:
+                    raise
+            return send(plain)
 
         def submit(fields: Fields) -> dict[str, Any]:
             if fields.get("rerun", True):
@@ -343,6 +350,12 @@ class _HasSession(Protocol):
 def session_of(owner: _HasSession) -> Session:
     """Return the session of a client, task or plan. Frontends need it, but it is not part of the public API."""
     return owner._session
+
+
+def without_hints(fields: Fields) -> Fields:
+    """Return the fields of a request, or of an item in a batch, with only the JSON form of their values."""
+    kept = {name: value for name, value in fields.items() if name != "hints"}
+    return kept | ({"items": list(map(without_hints, items))} if isinstance(items := kept.get("items"), list) else {})
 
 
 def without_none(**fields: object) -> dict[str, object]:

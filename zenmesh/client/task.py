@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, overload
 
 from zenmesh.client.finding import read_input, retry
-from zenmesh.client.questions import NO_VALUE, json_answer, open_questions
+from zenmesh.client.questions import NO_VALUE, open_questions
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.stream import Stream
 from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
 from zenmesh.client.target import StrPath
 from zenmesh.client.task_messages import list_messages
 from zenmesh.client.transport import TaskSocketTransport
-from zenmesh.client.typed_values import check_result_type, load_result
+from zenmesh.client.typed_values import check_result_type, load_result, value_fields
 from zenmesh.codes import OF_FILES, OF_REPLAY, Code, Coded, Serious, code_in, prefixed
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.consent import CONSENT, DURABLE
@@ -283,7 +283,7 @@ class Task:
                 raise UsageError(f"task {self.id[:8]} has several open questions: specify `id`")
         by_field = answers and {name: as_list(one) for name, one in answers.items()}
         fields = without_none(id=id, answers=by_field, text=text, approve=approve, key=key or new_key())
-        fields |= {} if value is NO_VALUE else {"value": json_answer(value)}
+        fields |= {} if value is NO_VALUE else value_fields("value", value, "answer")
         return self._steer("task/answer", fields | without_none(user=user))
 
     def send(self, name: str, value: object = None, *, key: str | None = None) -> None:
@@ -295,7 +295,7 @@ class Task:
         Raises `Rejected` if the task has ended, has too many messages, or has a different message with this `key`.
         Raises `UsageError` if the message is too large, or if the worker is waiting for another type.
         """
-        fields = {"task": self.id, "name": name, "value": json_answer(value, "message"), "key": key or new_key()}
+        fields = {"task": self.id, "name": name, "key": key or new_key(), **value_fields("value", value, "message")}
         if (row := self._session.retry("task/send", fields))["state"] not in ENDED:  # it would lack the result
             self._update(row)
 
@@ -413,7 +413,7 @@ class Task:
                     f"the output of task {self.id[:8]} is not valid UTF-8: use the raw output to get the exact bytes",
                 )
             )
-        return load_result(self.id, value, result_type)
+        return load_result(self.id, value, info.get("result_hints") or "", result_type)
 
     def review(self, timeout: float | None = None, *, follow: bool = True) -> Task:
         """Wait until the project's owner has reviewed this task's change, and return the reviewed turn.

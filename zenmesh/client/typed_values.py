@@ -1,4 +1,4 @@
-"""Converts a task's input from a typed value, and its result to one, reporting problems as zenmesh errors."""
+"""Converts the values that a client sends, and a task's result, reporting problems as zenmesh errors."""
 
 from __future__ import annotations
 
@@ -22,14 +22,6 @@ def value_fields(field: str, value: object, what: str = "value") -> dict[str, ob
     return {field: data, "hints": hints} if hints else {field: data}
 
 
-def dump_input(value: object) -> object:
-    """Return a task's input as JSON data. Raises UsageError."""
-    try:
-        return encode(value, Use.SENT).data
-    except (TypeError, ValueError, RecursionError) as error:
-        raise UsageError(f"cannot encode the value as JSON: {error}") from None
-
-
 def check_result_type(result_type: Any) -> None:
     """Raise UsageError if results cannot be converted to this type. Call it before waiting for a task."""
     try:
@@ -38,10 +30,10 @@ def check_result_type(result_type: Any) -> None:
         raise UsageError(f"result_type: {error}") from None
 
 
-def load_result(task_id: str, value: object, result_type: Any) -> Any:
+def load_result(task_id: str, value: object, hints: str, result_type: Any) -> Any:
     """Return a task's result as an instance of `result_type`. Raises TaskFailed."""
     try:
-        return decode(value, result_type)
+        return decode(value, result_type, hints)
     except InvalidValue as error:
         problems = "".join(one if one.isprintable() else "?" for one in str(error)[:_MAX_PROBLEMS])
         message = f"the result of task {task_id[:8]} does not match result_type: {problems}"

@@ -18,6 +18,8 @@ class StepRecord(TypedDict):
     """The hash of its arguments."""
     captures: NotRequired[str]
     """The hashes of the variables that its function used."""
+    hints: NotRequired[str]
+    """What the result's JSON cannot express, such as a model's unset fields; empty if there is nothing."""
     kind: str
     """What has stored it, such as `step`, `call` or `ask`."""
     failed: bool
@@ -62,6 +64,8 @@ class TaskSteps(TypedDict):
     """The input, in base64; null if it must be read with `task/input`, and after the first page."""
     json: bool
     """Whether the input is JSON text."""
+    hints: NotRequired[str | None]
+    """The hints of the input; null for a task that was submitted to a 0.11 node, and after the first page."""
     is_request: bool
     """Whether the task is another swarm's request to a hosted agent."""
     is_uncertain: bool

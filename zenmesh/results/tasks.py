@@ -424,6 +424,8 @@ class TaskInfo(TypedDict):
     """The code of `error`; null if there is none."""
     error_type: str | None
     """The type of the agent's error, such as the name of a Python exception class; null if it reported none."""
+    result_hints: NotRequired[str | None]
+    """What the result's JSON cannot express, such as a model's unset fields, for the Python client; or null."""
     error_public: bool
     """Whether `error` is meant for an outside caller: an `InvalidInput`, or a `Failed` that the agent raised."""
     reason_code: str | None

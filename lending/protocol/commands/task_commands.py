@@ -10,6 +10,7 @@ from msgspec import Meta, Raw, Struct, field, structs
 
 from consensus.governance.actions import Priority
 from lending.protocol.common.agent_options import AgentOptions
+from lending.protocol.common.hints import Hints
 from lending.protocol.common.task_events import MAX_FIELDS, MAX_OPTIONS
 from lending.protocol.effects.agent_io import (
     MAX_AFTER,
@@ -254,6 +255,8 @@ class TaskSubmit(TaskOptions):
     submission_id: Id | None = None
     """A random hexadecimal ID, the same in each retry of this request. A retry does not rerun a task that an earlier
     attempt created."""
+    hints: Hints = ""
+    """What the JSON input cannot express, such as a model's unset fields. Only the Python client sets it."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)
@@ -272,6 +275,8 @@ class TaskItem(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Treat the file in `input_files` as JSON text instead of raw bytes."""
     key: Key | None = None
     """An idempotency key, as in `task/submit`."""
+    hints: Hints = ""
+    """The hints of the input, as in `task/submit`."""
 
 
 @operation("task/submit-many")
@@ -458,6 +463,8 @@ class TaskAnswer(ServiceOperation):
     """An idempotency key. Repeating it does not start a second turn."""
     value: bytes = b""
     """For a question from `task.ask`: the answer as JSON, instead of `answers`, `text` or `approve`."""
+    hints: Hints = ""
+    """The hints of `value`, as in `task/submit`."""
     user: User | None = None
     """For a question from `task.ask`: who is answering. For a remote client, it is the name of its grant."""
 

@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Meta
 
 from lending.protocol.common.agent_options import NO_OPTIONS, AgentOptions, Subdirectory
+from lending.protocol.common.hints import Hints
 from lending.protocol.common.streams import Written
 from lending.protocol.common.task_events import Name
 from lending.protocol.common.tracing import RunTrace
@@ -550,6 +551,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     session: str = ""  # as in `TaskOrder`
     is_request: bool = False  # the task was made for another swarm's request to a hosted agent
     session_state: bytes = b""  # as in `TaskOrder`; valid only until the agent has stored a step
+    hints: str | None = None  # as in `TaskOrder`
 
     @property
     def owner(self) -> str:
@@ -690,6 +692,12 @@ class StepResult(msgspec.Struct, frozen=True, array_like=True):
     failed: bool = False  # `value` describes a failure
     duration_ms: StepDuration = 0
     captures: StepCaptures = ""  # like `arguments`, for the other data that the step used. A 0.11 borrower drops it
+    hints: Hints = ""
+
+    @property
+    def size(self) -> int:
+        """At most `MAX_STEP_VALUE` in a stored step, so that the answer fits the message limit of a 0.11 lender."""
+        return len(self.value) + len(self.hints)
 
 
 class SubtaskRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -699,6 +707,7 @@ class SubtaskRequest(msgspec.Struct, frozen=True, array_like=True):
     arguments: StepArguments = ""  # with the step's name, identifies the subtask
     options: Annotated[bytes, Meta(max_length=MAX_CALL_OPTIONS)] = b""  # a JSON object with fields of `task/submit`
     input: Annotated[bytes, Meta(max_length=MAX_STEP_VALUE)] = b""  # JSON text
+    hints: Hints = ""
 
 
 class StepQuestion(msgspec.Struct, frozen=True, array_like=True):
@@ -964,6 +973,7 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     run: str
     value: bytes | None = None
     error: str = ""
+    hints: str = ""  # of `value`
     error_type: str = ""  # as the agent reported it
     failed_subtask: str = ""  # the subtask that caused the error
     session_state: bytes = b""  # as in `TaskResult`

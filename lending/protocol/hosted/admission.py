@@ -91,7 +91,7 @@ class Admission:
         work, me = request.work, self._context.me.swarm
         _check_work(work)
         pool = self._pool_for(peer, work, now)
-        size = len(work.input) + size_of(work.superseded)
+        size = len(work.input) + len(work.hints or "") + size_of(work.superseded)
         account = self._check_room(caller, key, pool, size, now)
         if work.session:
             self._check_sessions(caller, now)
@@ -103,6 +103,7 @@ class Admission:
             task.terms = replace(task.terms, caller=caller, request=origin, hops=work.hops + 1, is_unconfirmed=True)
             task.max_tokens, task.max_micro_usd = work.max_tokens, work.max_micro_usd
             task.duration_ms = work.deadline_s and work.deadline_s * 1000
+            task.input_hints = work.hints  # None from a 0.11 caller
 
         try:
             task = self._submission.host(_options(work, key), prepare, now, out)
@@ -226,6 +227,7 @@ def _options(work: HostedWork, key: str) -> TaskSubmit:
         key=key,
         input=b"null" if work.raw else work.input,
         data=work.input if work.raw else None,
+        hints=work.hints or "",
         user=work.user or None,
         session=work.session or None,
         schema=work.schema.hex() or None,

@@ -330,6 +330,7 @@ class HostedCalls(Service):
         head = self._tasks.sessions.head_of(task)
         is_removed = head.is_removed_for(task.terms.owner)
         superseded = read_superseded(self._store, task)
+        size = len(task.input) + len(task.input_hints or "") + size_of(superseded)
         return HostedWork(
             type=task.type,
             input=task.input,
@@ -344,7 +345,8 @@ class HostedCalls(Service):
             tracestate=tracestate,
             hops=task.terms.hops,
             session=task.terms.session,
-            superseded=superseded if len(task.input) + size_of(superseded) <= MAX_VALUE else None,
+            superseded=superseded if size <= MAX_VALUE else None,
+            hints=task.input_hints,
             resets_session=is_removed,
             removals=head.removals if is_removed else (),
         )
@@ -353,9 +355,10 @@ class HostedCalls(Service):
         """Return the stored answers that the owner does not have yet. Raises StoreError."""
         still_open, room, answers = self._mirror.open_questions(task), ANSWERS_BYTES, []
         for question in call.questions:
-            value = None if question in still_open else self._mirror.answer_to(task, question)
-            if value is not None and (room := room - len(value)) >= 0:
-                answers.append(HostedAnswer(question, value, self._mirror.answering_user(task, question)))
+            stored = None if question in still_open else self._mirror.answer_to(task, question)
+            if stored is not None and (room := room - len(stored.value) - len(stored.hints)) >= 0:
+                user = self._mirror.answering_user(task, question)
+                answers.append(HostedAnswer(question, stored.value, user, stored.hints))
         return answers
 
     def _on_change(self, task: Task, now: Instant) -> None:

@@ -57,9 +57,9 @@ class OutgoingMessages:
                 listed.append(HostedMessage(id_))
                 continue
             message = self._mailboxes.find(task, name, position)
-            if message is None or (room := room - len(name.encode()) - len(message.value)) < 0:
+            if message is None or (room := room - len(name.encode()) - len(message.value) - len(message.hints)) < 0:
                 break
-            listed.append(HostedMessage(id_, name, message.value))
+            listed.append(HostedMessage(id_, name, message.value, message.hints))
         self._sending = [one.id for one in listed]
         return tuple(listed)
 
@@ -116,9 +116,9 @@ class IncomingMessages:
                 if (place := known.get(key := f"caller:{one.id.hex()}")) is None:
                     if not self._admission.allows_message(task, now):
                         return
-                    check_message(one.name, one.value)
+                    check_message(one.name, one.value, one.hints)
                     name = FROM_CALLER + one.name
-                    place = known[key] = name, self._mailboxes.put(task, name, one.value, key, now, out)
+                    place = known[key] = name, self._mailboxes.put(task, name, one.value, one.hints, key, now, out)
                     self._admission.count(task, len(one.value))
                 self._awaited.setdefault(place[0], deque()).append((one.id, place[1]))
                 self.stored += 1

@@ -15,6 +15,7 @@ from msgspec import Meta, Struct
 from lending.protocol.borrower.sessions.records import MAX_REMOVALS
 from lending.protocol.borrower.sessions.superseded import Superseded
 from lending.protocol.common.error_types import MAX_ERROR_TYPE
+from lending.protocol.common.hints import Hints
 from lending.protocol.common.streams import StreamData
 from lending.protocol.costs.spending import NO_USAGE, MicroUsd, Tokens, Usage
 from lending.protocol.effects.agent_io import StepQuestion
@@ -53,6 +54,7 @@ class HostedWork(Struct, frozen=True, array_like=True):
     resets_session: bool = False  # the caller has removed the session
     removals: Removals = ()  # with `resets_session`: the IDs of that removal and of earlier ones, oldest first
     superseded: Superseded = None  # the requests that it has replaced in its session; None if unknown
+    hints: Hints | None = None  # as in `TaskOrder`
 
 
 class HostedAnswer(Struct, frozen=True, array_like=True):
@@ -61,6 +63,7 @@ class HostedAnswer(Struct, frozen=True, array_like=True):
     question: QuestionId
     value: Value  # JSON text
     user: User = ""  # who gave it, as the caller claims
+    hints: Hints = ""
 
 
 class HostedMessage(Struct, frozen=True, array_like=True):
@@ -69,6 +72,7 @@ class HostedMessage(Struct, frozen=True, array_like=True):
     id: Bytes16
     name: Annotated[str, Meta(max_length=100)] = ""
     value: Annotated[bytes, Meta(max_length=MAX_MESSAGE)] = b""  # JSON text
+    hints: Hints = ""
 
 
 class HostedReceipt(Struct, frozen=True, array_like=True):
@@ -108,7 +112,8 @@ class HostedRequest(Struct, frozen=True, array_like=True, kw_only=True):
     @property
     def size(self) -> int:
         values = (*(one.value for one in self.answers), *(one.id + one.value for one in self.messages))
-        return (len(self.work.input) if self.work else 0) + sum(map(len, values))
+        hints = (one.hints or "" for one in (self.work, *self.answers, *self.messages) if one is not None)
+        return (len(self.work.input) if self.work else 0) + sum(map(len, values)) + sum(map(len, hints))
 
 
 class Status(StrEnum):
@@ -183,6 +188,7 @@ class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     removals: Removals | None = None  # the IDs of those that the owner has applied to the session; None if unknown
     blocker: HostedTurn | None = None  # the caller's other request that this one waits for in its session
     may_spend: bool = False  # the request has ended, but `usage` can still grow
-    ignored_fields: Sentence = ""  # a warning about the input
+    ignored_fields: Sentence = ""  # unused; from a 0.11 owner, a warning about the input
     has_replay_warning: bool = False  # its text names the owner's steps
     blockage: Blockage | None = None
+    hints: Hints = ""  # of `value`

@@ -16,7 +16,7 @@ from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.error_types import with_type
 from lending.protocol.common.task_events import escaped
-from lending.protocol.effects.agent_io import StepQuestion
+from lending.protocol.effects.agent_io import StepQuestion, StepResult
 from lending.protocol.effects.archive_io import Search
 from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.messages import HostedReport, Status, StreamPosition
@@ -59,10 +59,10 @@ class Mirror:
         """Return the owner's IDs of the questions that are open here."""
         return [one.name.removeprefix(_QUESTION) for one in self._tasks.questions.of(task.id) if not one.is_timer]
 
-    def answer_to(self, task: Task, question: str) -> bytes | None:
+    def answer_to(self, task: Task, question: str) -> StepResult | None:
         """Return the answer that this node has stored for one of the owner's questions. Raises StoreError."""
         stored = self._steps.get(task, _QUESTION + question)
-        return None if stored is None else stored.result.value
+        return None if stored is None else stored.result
 
     def answering_user(self, task: Task, question: str) -> str:
         """Return the name that was given with that answer, or "". Raises StoreError."""
@@ -136,7 +136,7 @@ class Mirror:
             self._store.live(task).stream.complete(None, len(task.attempts) - 1, b"")
         self._attempts.follow_owner(task, TaskState.RUNNING, now, out, is_waiting=False)
         self._ask_only(task, {}, now, out)
-        task.warn(Code.FIELDS_IGNORED, escaped(report.ignored_fields))
+        task.warn(Code.LENDER_WARNING, escaped(report.ignored_fields))
         if report.has_replay_warning:
             why = f"the agent had a replay warning, which may affect the result: ask {task.at} about its task"
             task.warn(Code.LENDER_WARNING, f"{why} {report.task[:8]}")
@@ -144,6 +144,7 @@ class Mirror:
         self._tasks.release(task, task.run, now, out)
         if report.status is Status.DONE and (report.value is None or is_json(report.value)):
             task.value, task.output, task.exact = report.value, report.output, report.output is None
+            task.result_hints = report.hints
             self._tasks.end(task, TaskState.DONE, "", now, out)
         elif report.status is Status.FAILED and report.may_retry and task.retries and not task.budget.used_up:
             task.retries, task.retries_used = task.retries - 1, task.retries_used + 1

@@ -306,7 +306,9 @@ class Hosting(Service):
         if any(one.id == answer.question for one in private) or not answer.question.startswith(DURABLE):
             return False
         try:
-            operation = TaskAnswer(task=task.id, id=answer.question, value=answer.value, user=answer.user)
+            operation = TaskAnswer(
+                task=task.id, id=answer.question, value=answer.value, user=answer.user, hints=answer.hints
+            )
             return self._questions.answer(task, operation, now, out, from_caller=True)
         except Refused:
             return False

@@ -49,11 +49,9 @@ def may_rerun(task: Task) -> bool:
 
 def with_outcome(report: HostedReport, task: Task, owner: str) -> HostedReport:
     """Add the result or the error of a fully loaded task that has ended, or is being cleaned up."""
-    warnings = {one.code: str(one) for one in task.own_warnings}
-    ignored, has_replay_warning = warnings.get(Code.FIELDS_IGNORED, ""), any(map(warnings.get, OF_REPLAY))
-    report = replace(report, ignored_fields=ignored[:512], has_replay_warning=has_replay_warning)
+    report = replace(report, has_replay_warning=any(one.code in OF_REPLAY for one in task.own_warnings))
     if task.state is TaskState.DONE and not task.cleans_up and task.output_files is None:
-        return replace(report, value=task.value, output=task.output)
+        return replace(report, value=task.value, output=task.output, hints=task.result_hints)
     code, text = _error_of(task, owner)
     is_public = task.terms.shows_error or task.code == Code.INVALID_INPUT
     return replace(

@@ -2,30 +2,23 @@
 
 A pool *honors* its current schema, and each earlier one that the current one is compatible with. A task that was
 submitted for a schema runs only in a pool that honors it. A task that began under a schema may also continue in
-another pool, provided that its input fits there. Any task's input is checked for fields that the pool has removed,
-and the input of a task with a schema for all fields that the pool ignores.
+another pool, provided that its input fits there.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
-from itertools import islice
 
 from msgspec import Struct
 
-from lending.protocol.common.task_events import escaped
 from lending.protocol.effects.agent_io import Pool
 from lending.protocol.messages.task_messages import TaskOrder
-from lending.protocol.schemas import MAX_EARLIER, hash_schema, parse_schema
+from lending.protocol.schemas import MAX_EARLIER, hash_schema
 from lending.protocol.schemas.compatibility import is_compatible
-from lending.protocol.schemas.inputs import MAX_PROBLEM, input_problems
-from lending.protocol.schemas.removed_fields import RemovedFields
+from lending.protocol.schemas.inputs import input_problems
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor
-
-NAMED_FIELDS = 3  # in one warning
 
 
 class SchemaRecord(Struct, frozen=True, array_like=True):
@@ -42,8 +35,6 @@ class PublishedSchemas:
         self._current: dict[str, bytes] = {}  # empty if the agent is untyped; missing while it is unknown
         self._honored: dict[str, tuple[bytes, ...]] = {}  # hashes, the current one first
         self._history: dict[str, list[bytes]] = {}  # the newest first
-        self._removed: dict[str, RemovedFields] = {}  # if the current schema does not honor all earlier ones
-        self._undeclared: dict[str, RemovedFields] = {}  # if the agent ignores the fields that its schema lacks
 
     def restore(self, body: bytes) -> None:
         record = cbor.decode_as(body, SchemaRecord)
@@ -74,15 +65,7 @@ class PublishedSchemas:
             self._remember(type_, text)
             out.persist(RecordKind.SCHEMA, cbor.encode_struct(SchemaRecord(type_, text)))
         self._current[type_] = text
-        self._honored[type_] = honored = honored_by(text, self.history(type_))
-        self._removed.pop(type_, None)
-        self._undeclared.pop(type_, None)
-        with suppress(ValueError):  # the borrowers reject an invalid schema
-            if self.ignores_undeclared(type_) and (declared := parse_schema(text).input):
-                self._undeclared[type_] = RemovedFields(declared, [declared])
-        if text and (replaced := [one for one in self.history(type_) if hash_schema(one) not in honored]):
-            current, *earlier = (parse_schema(one).input or {} for one in (text, *replaced))
-            self._removed[type_] = RemovedFields(current, earlier)
+        self._honored[type_] = honored_by(text, self.history(type_))
         return True
 
     def current(self, type_: str) -> bytes | None:
@@ -111,28 +94,6 @@ class PublishedSchemas:
             return f"its agents of type {type_} have not reported their schema yet" if began else ""
         problems = input_problems(text, None if order.input_files else order.input, raw=order.raw)
         return f"its agents of type {type_} have a different schema: {problems[0]}" if problems else ""
-
-    def why_outdated(self, type_: str, order: TaskOrder, began: bytes | None) -> str:
-        """Return which fields of an order's input an earlier release declared and the current one lacks, or "".
-
-        An order with a schema asks for its whole input to be read, so any ignored field counts.
-        """
-        if order.raw or not self.current(type_) or (began in self.honored(type_) and not order.schema):
-            return ""
-        if order.schema and type_ in self._undeclared:
-            found, what = self._undeclared[type_].find(order.input, never_declared=True), "ignores"
-        elif type_ in self._removed:
-            found, what = self._removed[type_].find(order.input), "no longer declares"
-        else:
-            return ""
-        paths = [escaped(path[:MAX_PROBLEM]) for path in islice(found, NAMED_FIELDS + 1)]
-        fields = ", ".join(paths[:NAMED_FIELDS]) + (", …" if paths[NAMED_FIELDS:] else "")
-        return fields and f"the input has fields that the agent {what}: {fields}"
-
-    def ignores_undeclared(self, type_: str) -> bool:
-        """Return True if a pool's agent is certain to ignore the input fields that its schema lacks."""
-        text = self.current(type_)
-        return not parse_schema(text).reads_undeclared if text else False
 
 
 def honored_by(text: bytes, history: Iterable[bytes]) -> tuple[bytes, ...]:

@@ -172,7 +172,6 @@ class Run:
     preface: int = 0  # bytes of instructions for the agent that this node has put before the input
     release: str = ""  # that of its agent, once it has started
     schema: bytes | None = None  # the hash of its agent's schema. Until it starts: `began` for `why_unfit`
-    warning: str = ""  # about its input
     steps: tuple[RunningStep, ...] = ()  # as the agent has reported them at `steps_at`
     steps_at: Instant = 0
 

@@ -69,6 +69,7 @@ class RunInstructions:
             hosted=is_hosted or caller != run.borrower,
             payer="" if lent.caller is None else payer.hex() or lent.caller,
             raw=order.raw,
+            hints=order.hints,
             input_files=order.input_files,
             repo=order.repo,
             conversation=order.conversation,

@@ -68,6 +68,7 @@ class RunOutcomes:
         return replace(
             result,
             value=ended.value,
+            hints=ended.hints,
             error=str(error),
             error_code=code_in(error) or _error_code(run, ended),
             error_type=ended.error_type,
@@ -79,8 +80,7 @@ class RunOutcomes:
             files=ended.files,
             others_wait=self._wanted_back(run, now),
             exit_status=ended.exit_status,
-            warning="; ".join(filter(None, (run.warning, ended.warning)))[:512],
-            input_warning=run.warning[:512] if run.order.schema or run.order.request_key else "",
+            warning=ended.warning[:512],
             output=ended.output,
             output_files=ended.output_files,
             check=ended.check,
@@ -135,7 +135,9 @@ def fit_result(result: TaskResult) -> TaskResult:
             return sendable(MessageType.TASK_RESULT, result)[0]
         except Unsendable as error:
             why = str(error)
-    failed = replace(result, value=None, output=None, exit_status=None, error=f"the result cannot be sent: {why}")
+    failed = replace(
+        result, value=None, hints="", output=None, exit_status=None, error=f"the result cannot be sent: {why}"
+    )
     return sendable(MessageType.TASK_RESULT, failed)[0]
 
 

@@ -70,8 +70,7 @@ class Download:
 
 def start_upload(request: StepRequest) -> Upload | None:
     """Return an upload if the request's result is too large for STEP."""
-    is_large = request.result is not None and len(request.result.value) > MAX_STEP_VALUE
-    return Upload(request, request.result) if request.result and is_large else None
+    return Upload(request, request.result) if request.result and request.result.size > MAX_STEP_VALUE else None
 
 
 def start_download(request: StepRequest, answer: StepAnswer) -> Download | None:

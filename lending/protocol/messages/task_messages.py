@@ -32,6 +32,7 @@ from msgspec import Meta, Struct
 
 from lending.protocol.common.agent_options import AgentOptions, MemoryPrefix
 from lending.protocol.common.error_types import MAX_ERROR_TYPE
+from lending.protocol.common.hints import Hints
 from lending.protocol.common.streams import StreamData, Written
 from lending.protocol.common.task_events import MAX_EVENT
 from lending.protocol.common.task_events import Name as RemarkId
@@ -473,6 +474,8 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     is_resumed: bool = False  # it may no longer need the model, so it starts even if the quota is used up
     # The session's state as JSON. If set, the task has no stored steps and has superseded no other.
     session_state: Annotated[bytes, Meta(max_length=MAX_STATE_IN_ORDER)] = b""
+    # Those of `input`. None if 0.11 has accepted the task: its agent ignores unknown fields, and stores no hints.
+    hints: Hints | None = None
 
     @property
     def options(self) -> AgentOptions:
@@ -512,7 +515,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             and self.max_tokens is None
             and self.max_micro_usd is None
             and not (self.after and self.after.changes)
-            and len(self.input) + (self.after.size if self.after else 0) <= MAX_AHEAD_INPUT
+            and len(self.input) + len(self.hints or "") + (self.after.size if self.after else 0) <= MAX_AHEAD_INPUT
         )
 
 
@@ -585,7 +588,8 @@ class TaskResult(Struct, frozen=True, array_like=True):
     # The `state_digest` of the session's new state, which the run has sent as a step. Empty if it is unchanged.
     session_state: Annotated[bytes, Meta(max_length=16)] = b""
     shows_error: bool = False  # the caller of a hosted agent may read `error`
-    input_warning: Sentence = ""  # the start of `warning`, if that names fields of the input that the agent ignores
+    input_warning: Sentence = ""  # unused; from a 0.11 lender, it repeats the start of `warning`
+    hints: Hints = ""  # of `value`
 
     @property
     def is_good(self) -> bool:

@@ -49,6 +49,7 @@ NOT_FOUND = (126, 127)  # the exit statuses of a shell that cannot start a progr
 EQUIP = f"`zenmesh lend {CHECKER} --tool NAME --allow-host HOST`"
 
 _RESULT = (
+    "result_hints",
     *("type", "at", "agent", "files", "result_files", "first_turn", "checkpoint"),
     *("value", "output", "output_files", "exact", "exit_status", "log", "combination"),
 )

@@ -318,7 +318,8 @@ def _awaited(turn: Task) -> str:
 
 def _room(task: Task) -> int:
     """Return how many bytes a TASK message has left for answers and diffs."""
-    return max(0, min(MAX_TEXTS, MAX_VALUE - len(task.input) - _ROW * (len(task.after) + MAX_CONFLICTS)))
+    used = len(task.input) + len(task.input_hints or "")
+    return max(0, min(MAX_TEXTS, MAX_VALUE - used - _ROW * (len(task.after) + MAX_CONFLICTS)))
 
 
 def _beginning(data: bytes, size: int) -> str:

@@ -23,7 +23,14 @@ pytestmark = pytest.mark.processes
 
 NAMES, PATIENCE_S = ("a", "b", "c"), 90
 WORKER = """
-import asyncio, zenmesh
+import asyncio, pydantic, zenmesh
+
+class Change(pydantic.BaseModel):
+    name: str = ""
+    email: str = ""
+
+def update(task, change: Change) -> Change:
+    return task.step("copy", change.model_copy, result_type=Change)
 
 def report():
     with zenmesh.connect() as node:
@@ -70,6 +77,17 @@ def leader_and_others(mesh):
 def recipe(language, containing):
     (page,) = (one for one in documents() if one.name == "docs/reference/shared-tasks.md")
     return next(block.text for block in page.blocks() if block.language == language and containing in block.text)
+
+
+def test_unset_fields_stay_unset_through_a_follower(mesh):
+    from shared_worker import Change
+
+    leader, follower, _ = leader_and_others(mesh)
+    mesh[leader].lend("update", "shared_worker:update")
+    with zenmesh.connect(mesh.directory / follower, shared=True) as node:
+        results = [node.submit("update", Change(name="Anna")).result(PATIENCE_S, result_type=Change)]
+        results += node.map("update", [Change(name="Anna")], result_type=Change)
+    assert [one.model_dump(exclude_unset=True) for one in results] == [{"name": "Anna"}] * 2
 
 
 def test_a_key_means_one_task_on_every_machine(mesh):

@@ -125,13 +125,11 @@ def test_a_renamed_optional_field_is_never_ignored_silently(tmp_path, monkeypatc
             (tmp_path / "amounts.py").write_text(AMOUNT.format(field=field))
             billing.lend("ordinary", "amounts:refund")
             billing.lend("hosted", "amounts:refund", hosted=True)
-            results = [shop.submit(name, {field: 7, "trace": 1}).result(60) for name in ("ordinary", "hosted")]
+            results = [shop.submit(name, {field: 7}).result(60) for name in ("ordinary", "hosted")]
             assert results == [7, 7]
 
-        task = shop.submit("ordinary", {"usd": 7})
-        assert (task.result(60), "no longer declares: usd" in task.info["warnings"][0]) == (100, True)
-        for name, options in (("hosted", {}), ("ordinary", {"session": "user/42"})):
-            with pytest.raises(zenmesh.TaskFailed, match="no longer declares: usd") as failed:
+        for name, options in (("ordinary", {}), ("hosted", {}), ("ordinary", {"session": "user/42"})):
+            with pytest.raises(zenmesh.TaskFailed, match="usd: the agent has no such field") as failed:
                 shop.submit(name, {"usd": 7}, retries=3, **options).result(60)
             assert (failed.value.error_code, failed.value.error_type) == ("invalid_input", "InvalidInput")
         assert shop.submit("ordinary", {"dollars": 8}, session="user/42").result(60) == 8

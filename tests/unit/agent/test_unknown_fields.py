@@ -19,6 +19,7 @@ from pydantic import (
 )
 
 from zenmesh.agent import InvalidInput
+from zenmesh.agent.conversion.typed_json import reads_undeclared
 from zenmesh.agent.typed_function import read_input
 from zenmesh.testing import run_worker
 
@@ -137,3 +138,8 @@ def test_caller_with_a_newer_model_is_refused_only_if_it_sets_the_new_field():
 
 def test_task_that_the_previous_release_has_accepted_is_exempt():
     assert read_input({"order": "A7", "amount": 5}, None, Ticket) == Ticket(order="A7")
+
+
+@pytest.mark.parametrize(("annotation", "expected"), [(Aliased, True), (list[Renaming], True), (Ticket, False)])
+def test_schema_says_whether_the_type_reads_a_field_that_it_does_not_show(annotation, expected):
+    assert reads_undeclared(annotation) is expected

@@ -139,6 +139,7 @@ class Answers:
             "progress": 1.0 if task.state is TaskState.DONE else live.permille / 1000,
             "note": live.note,
             "result": _result(task) if results else None,
+            "result_hints": (results and task.result_hints) or None,
             "want_files": task.want_files,
             "files": _directory(task.result_files, kept),
             "error": task.error or None,

@@ -37,7 +37,7 @@ def reuse_input(store: TaskStore, known: Task, task: Task) -> None:
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return
     if is_same:
-        task.input = earlier
+        task.input, task.input_hints = earlier, known.input_hints  # hints depend on the order of properties
         task.describe()
 
 

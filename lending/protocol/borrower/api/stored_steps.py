@@ -90,6 +90,7 @@ class StoredSteps(Service):
             "superseded": superseded.decode(errors="replace") or None,
             "input": b64encode(task.input).decode() if is_first and not task.input_files else None,
             "json": not task.raw,
+            "hints": task.input_hints if is_first else None,
             "is_request": terms.request is not None,
             "is_uncertain": task.is_uncertain,
             "unavailable": why_no_input(self._store, task, now) or _why_unavailable(task, state) or None,
@@ -118,7 +119,7 @@ class StoredSteps(Service):
                 return rows, last
             if (effect := self._store.effect(task.key, order[last := place])) is not None:
                 rows.append(row := self._describe(task, effect))
-                room -= len(row["value"] or "")
+                room -= len(row["value"] or "") + len(row.get("hints", ""))
         return rows, None
 
     def _describe(self, task: Task, effect: Effect) -> results.StepRecord:
@@ -136,6 +137,7 @@ class StoredSteps(Service):
             "value": b64encode(value).decode() if value else None,
             "arguments": result.arguments,
             "captures": result.captures,
+            "hints": result.hints,
             "kind": result.kind,
             "failed": result.failed,
             "failed_in": failed_in,

@@ -103,14 +103,7 @@ class Submission(Service):
     def submit(
         self, request_id: int, operation: TaskSubmit, now: Instant, out: Outbox, parent: Task | None = None
     ) -> None:
-        item = TaskItem(
-            input=Raw(operation.input),
-            data=operation.data,
-            input_files=operation.input_files,
-            input_json=operation.input_json,
-            key=operation.key,
-        )
-        ((task, warning),) = self._accept(operation, [item], parent, now, out)
+        ((task, warning),) = self._accept(operation, [_item_of(operation)], parent, now, out)
 
         def row(then: Instant) -> results.TaskInfo:
             return self._answers.row(self._answers.fetch(task, then), then, warning=warning)
@@ -127,17 +120,16 @@ class Submission(Service):
 
     def call(self, options: TaskSubmit, parent: Task, now: Instant, out: Outbox) -> Task:
         """Queue the subtask for a `task.call`, or return the one that has its key. Raises Refused."""
-        return self._accept(options, [TaskItem(input=Raw(options.input), key=options.key)], parent, now, out)[0][0]
+        return self._accept(options, [_item_of(options)], parent, now, out)[0][0]
 
     def start(self, options: TaskSubmit, starter: Task, now: Instant, out: Outbox) -> Task:
         """Queue the task for a `task.start`, or return the one that has its key. Raises Refused."""
-        item, once = TaskItem(input=Raw(options.input), key=options.key), dataclasses.replace(options, rerun=False)
-        return self._accept(once, [item], starter, now, out, is_detached=True)[0][0]
+        once = dataclasses.replace(options, rerun=False)
+        return self._accept(once, [_item_of(options)], starter, now, out, is_detached=True)[0][0]
 
     def host(self, options: TaskSubmit, prepare: Callable[[Task], None], now: Instant, out: Outbox) -> Task:
         """Queue the task for a request to a hosted agent. `prepare` changes it before any check. Raises Refused."""
-        item = TaskItem(input=Raw(options.input), data=options.data, key=options.key)
-        return self._accept(options, [item], None, now, out, prepare=prepare)[0][0]
+        return self._accept(options, [_item_of(options)], None, now, out, prepare=prepare)[0][0]
 
     def check_new(self, task: Task, now: Instant) -> None:
         """Raise Refused unless a task that was built elsewhere can run, and fits within the node's limits."""
@@ -360,7 +352,7 @@ class Submission(Service):
             self._relate(draft, options, turn)
         after = dict.fromkeys(self._answers.find(beginning).id for beginning in options.after)
         draft.step.wait_for(list(after), merges=options.merge)
-        draft.name = options.name or ""
+        draft.name, draft.input_hints = options.name or "", ""
         _check_step(draft)
         draft.project = _project(draft, options)
         _check_complete(draft)
@@ -497,7 +489,7 @@ class Submission(Service):
         text = bytes(item.input)
         if (text != b"null") + (item.data is not None) + (item.input_files is not None) > 1:
             raise Refused(FailureKind.USAGE, "specify only one of 'input', 'data' and 'input_files'")
-        if len(text) > MAX_VALUE:
+        if len(item.data or text) + len(item.hints) > MAX_VALUE:
             raise Refused(
                 FailureKind.USAGE,
                 f"'input' exceeds the limit of {MAX_VALUE:,} bytes: send it as 'input_files' instead",
@@ -506,6 +498,7 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, "a subtask cannot have 'input_files'")
         id_ = self._context.rng.bytes(16).hex()
         task = replace(draft, id=id_, key=item.key or id_, input=text, input_files=_root(item.input_files))
+        task.input_hints = None if draft.input_hints is None else item.hints
         if item.data is not None or item.input_files is not None:
             task.input, task.raw = item.data or b"", item.data is not None or not item.input_json
         if parent is not None:
@@ -783,6 +776,17 @@ def _difference(known: Task, asked: Task) -> str:
         "a different session": known.terms.session != asked.terms.session,
     }
     return next((what for what, differs in differences.items() if differs), "")
+
+
+def _item_of(operation: TaskSubmit) -> TaskItem:
+    return TaskItem(
+        input=Raw(operation.input),
+        data=operation.data,
+        input_files=operation.input_files,
+        input_json=operation.input_json,
+        key=operation.key,
+        hints=operation.hints,
+    )
 
 
 def _check_same_work(known: Task, asked: Task) -> None:

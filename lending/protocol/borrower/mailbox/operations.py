@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from lending.protocol.commands.task_commands import Cursor, Id, Key
+from lending.protocol.common.hints import Hints
 from mesh.protocol.commands import ServiceOperation, operation, rule
 from zenmesh.agent_contract import INVALID_MESSAGE_NAME, MESSAGE_NAME
 
@@ -25,6 +26,8 @@ class TaskSend(ServiceOperation):
     """The message, as JSON."""
     key: Key | None = None
     """An idempotency key. Repeating it stores nothing, and is refused if the name or the value differs."""
+    hints: Hints = ""
+    """The hints of `value`, as in `task/submit`."""
 
 
 @operation("task/messages")

@@ -25,6 +25,7 @@ class Message(NamedTuple):
     key: str
     sent_ms: int
     order: str  # sorts all the messages of the task
+    hints: str = ""
 
 
 class Receipt(NamedTuple):
@@ -49,7 +50,8 @@ def message_in(task: Task, effect: Effect | None) -> Message | None:
         return None
     if (place := parse_message_step(effect.key.removeprefix(task.input_prefix))) is None:
         return None
-    return Message(*place, effect.step.result.value, effect.question, effect.step.at_ms, effect.step.result.arguments)
+    result = effect.step.result
+    return Message(*place, result.value, effect.question, effect.step.at_ms, result.arguments, result.hints)
 
 
 def lost_record(task: Task, message: Message, owner: str) -> Effect:

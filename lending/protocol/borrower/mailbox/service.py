@@ -117,7 +117,7 @@ class Mailboxes(Service):
         with suppress(StepLimit):
             self._steps.put(task, receipt_step(name, position), result, now, out)
 
-    def put(self, task: Task, name: str, value: bytes, key: str, now: Instant, out: Outbox) -> int:
+    def put(self, task: Task, name: str, value: bytes, hints: str, key: str, now: Instant, out: Outbox) -> int:
         """Store a checked message, unless it has a known key. Return its position. Raises Refused."""
         index = self._index(task)
         if key and (known := next((one for one in index if one.key == key), None)) is not None:
@@ -135,7 +135,7 @@ class Mailboxes(Service):
         is_forwarded_by_key = key and not self._store.is_shared  # a fleet's failover loses no message
         order = f"{len(index):09}{BY_KEY if is_forwarded_by_key else ''}"
         try:
-            self._steps.put(task, step, StepResult(value, order, "ask"), now, out, key)
+            self._steps.put(task, step, StepResult(value, order, "ask", hints=hints), now, out, key)
         except StepLimit as error:
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} cannot store the message: {error}") from None
         index.append(_Indexed(name, position, key, len(value)))
@@ -195,9 +195,9 @@ class Mailboxes(Service):
 
     def _send(self, request_id: int, operation: TaskSend, now: Instant, out: Outbox) -> None:
         task = self._answers.find(operation.task)
-        check_message(operation.name, operation.value)
+        check_message(operation.name, operation.value, operation.hints)
         self._check_type(task, operation)
-        self.put(task, operation.name, operation.value, operation.key or "", now, out)
+        self.put(task, operation.name, operation.value, operation.hints, operation.key or "", now, out)
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _list(self, request_id: int, operation: ListMessages, now: Instant, out: Outbox) -> None:
@@ -219,11 +219,11 @@ class Mailboxes(Service):
                 yield lost
 
 
-def check_message(name: str, value: bytes) -> None:
+def check_message(name: str, value: bytes, hints: str) -> None:
     """Raise Refused unless a worker could read the message."""
     if not re.match(MESSAGE_NAME, name):
         raise Refused(FailureKind.USAGE, INVALID_MESSAGE_NAME)
-    if len(value) > MAX_MESSAGE:
+    if len(value) + len(hints) > MAX_MESSAGE:
         why = f"the message exceeds the limit of {MAX_MESSAGE // KIB} KiB"
         raise Refused(FailureKind.USAGE, Coded(Code.MESSAGE_TOO_LARGE, why))
     try:

@@ -261,6 +261,7 @@ class DurableQuestions(Service):
         now: Instant,
         out: Outbox,
         answerer: Answerer | None = None,
+        hints: str = "",
     ) -> bytes | None:
         """Store the answer `value`, or a timeout if it is None. Return the outcome that is stored.
 
@@ -271,6 +272,7 @@ class DurableQuestions(Service):
         open_ms = min(max(0, self._context.wall_ms(now) - question.asked_ms), MAX_DURATION_MS)
         has_failed = value is None and not question.is_timer
         result = StepResult(value or b"null", question.arguments, "ask", failed=has_failed, duration_ms=open_ms)
+        result = result if value is None else msgspec.structs.replace(result, hints=hints)
         try:
             text, answerer = question.text[:KEPT_TEXT], None if value is None else answerer
             stored = self._steps.settle(task, question.name, result, now, out, text, answerer).result
@@ -370,7 +372,8 @@ class DurableQuestions(Service):
             self._bind(task, operation.key, id_, now, out)  # first, so that no crash can leave the key free
             swarm = self._tasks.offers.name_of(task.terms.caller) if from_caller else self._context.me.name
             answerer = Answerer(swarm, operation.user or "", from_caller)
-            stored = self._settle(found[0], None if self._is_due(found[0], now) else value, now, out, answerer)
+            timely = None if self._is_due(found[0], now) else value
+            stored = self._settle(found[0], timely, now, out, answerer, operation.hints)
             self._conclude(found[0], stored, now, out, _hash_reply(operation) if stored == value else b"")
         elif id_ is None and (task.plan or task.next_turn):
             return False

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.common.error_types import with_type
-from lending.protocol.common.task_events import escaped
 from lending.protocol.messages.task_messages import TaskResult
 from zenmesh.codes import Code, Coded
 
@@ -15,7 +14,7 @@ OF_AGENTS = (Code.INVALID_INPUT, Code.FAILED_PERMANENTLY)
 
 
 def keep_result(task: Task, result: TaskResult) -> None:
-    task.value = result.value
+    task.value, task.result_hints = result.value, result.hints
     task.exit_status = result.exit_status
     task.check = result.check
     task.heard = result.heard
@@ -27,9 +26,8 @@ def keep_result(task: Task, result: TaskResult) -> None:
         task.result_files = result.files
     if result.shows_error:
         task.terms = replace(task.terms, shows_error=True)
-    task.warn(Code.FIELDS_IGNORED, escaped(result.input_warning))
-    if rest := result.warning.removeprefix(result.input_warning).removeprefix("; "):
-        task.warn(Code.LENDER_WARNING, f"the lender reports: {rest}")
+    if result.warning:
+        task.warn(Code.LENDER_WARNING, f"the lender reports: {result.warning}")
     task.turn.keep_state(result)
 
 

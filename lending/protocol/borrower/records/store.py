@@ -20,7 +20,7 @@ from functools import lru_cache
 from typing import TypeVar
 
 from msgspec import DecodeError, Struct, msgpack
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict, astuple, replace
 
 from lending.protocol.borrower.records.live import Live, SavedOutput
 from lending.protocol.borrower.records.task import Effect, Line, Task
@@ -520,7 +520,8 @@ class TaskStore(Service):
         self._states[task.state] += 1
 
     def _note(self, task: Task, now: Instant) -> None:
-        size = len(task.input) + len(task.value or b"") + len(task.output or b"") + len(task.log) + len(task.diff)
+        size = len(task.input_hints or "") + len(task.result_hints)
+        size += len(task.input) + len(task.value or b"") + len(task.output or b"") + len(task.log) + len(task.diff)
         size += sum(len(line.text) for line in task.lines) + (task.given.size if task.given else 0)
         if self._uncount(task.id):
             self._counted[task.id] = task.state, size
@@ -730,13 +731,14 @@ def _gives_way(known: Task, copy: Task) -> bool:
 def checksum(task: Task) -> int:
     """Return a checksum of an ended task, for comparing the copies of the task on different nodes.
 
-    The checksum changes whenever the task does.
+    The checksum changes whenever the task does. It omits the hints, which never change, and which a 0.11 node drops.
     """
-    return zlib.crc32(_head(replace(task, copied=False)))
+    fields = astuple(_without_body(replace(task, copied=False)))
+    return zlib.crc32(msgpack.encode(fields[: Task.__struct_fields__.index("input_hints")]))
 
 
-def _head(task: Task) -> bytes:
-    return msgpack.encode(replace(task, value=None, output=None, log="", lines=(), diff="", input=b""))
+def _without_body(task: Task) -> Task:
+    return replace(task, value=None, output=None, log="", lines=(), diff="", input=b"")
 
 
 def _for_archive(task: Task) -> ArchivedTask:
@@ -753,7 +755,7 @@ def _for_archive(task: Task) -> ArchivedTask:
         ended_ms=task.ended_ms,
         retention=Retention.FETCHED if task.state is TaskState.CANCELLED else unfetched,
         roots=b"".join(task.roots) or None,
-        head=_head(task),
+        head=msgpack.encode(_without_body(task)),
         body=msgpack.encode(_Body(task.value, task.output, task.log, task.lines, task.diff, task.input)),
         origin=task.origin,
     )

@@ -264,6 +264,9 @@ class Task(Struct, array_like=True, kw_only=True):
     failed_subtask: str = ""  # the subtask that caused its error, if its agent has reported one
     terms: Terms = NO_TERMS  # add later settings there
 
+    input_hints: str | None = None  # as in `TaskOrder.hints`
+    result_hints: str = ""
+
     @property
     def budget(self) -> Budget:
         return Budget(self)
@@ -628,6 +631,7 @@ class Task(Struct, array_like=True, kw_only=True):
             request_key=self.terms.request.key if self.terms.request else "",
             session=self.terms.session,
             schema=bytes.fromhex(self.terms.schema),
+            hints=self.input_hints,
         )
 
 

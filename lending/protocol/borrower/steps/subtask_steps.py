@@ -35,7 +35,7 @@ from lending.protocol.borrower.steps.replay_warnings import (
 )
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.commands.task_commands import TaskState, TaskSubmit
-from lending.protocol.effects.agent_io import StepResult, SubtaskRequest
+from lending.protocol.effects.agent_io import MAX_STEP_VALUE, StepResult, SubtaskRequest
 from lending.protocol.messages.step_messages import StepAnswer, StepRequest, StoredStep
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
@@ -177,6 +177,7 @@ class SubtaskSteps:
     ) -> StoredStep:
         value = subtask.value or b"null"
         is_too_large = subtask.output_files is not None and value == b"null"
+        is_too_large |= len(value) + len(subtask.result_hints) > MAX_STEP_VALUE
         failed = subtask.state is not TaskState.DONE or is_too_large
         if failed:
             error, code = subtask.error[:MAX_ERROR], subtask.code
@@ -192,6 +193,7 @@ class SubtaskSteps:
             }
             value = msgspec.json.encode(failure, enc_hook=str)
         result = StepResult(value, call.arguments, "call", failed, max(0, subtask.ended_ms - subtask.submitted_ms))
+        result = msgspec.structs.replace(result, hints="" if failed else subtask.result_hints)
         warnings = self._repeat_warnings(task, subtask, now)
         if warnings and not failed:
             kept = StepResult(encode_warnings(warnings), kind="history")
@@ -209,10 +211,6 @@ class SubtaskSteps:
         warnings = [Coded(one.code, f"in the call to {subtask.type!r}, {one}") for one in found]
         for warning in warnings:
             add_replay_warning(task, warning.code, str(warning))
-            self._store.save(task, now)
-        for ignored in (one for one in subtask.own_warnings if one.code == Code.FIELDS_IGNORED):
-            code = Code.LENDER_WARNING if task.terms.request else Code.FIELDS_IGNORED  # a caller sees the latter
-            task.warn(code, f"in the call to {subtask.type!r} (task {subtask.id[:8]}), {ignored}")
             self._store.save(task, now)
         if all(one.code != Code.LIMIT_UNENFORCED for one in task.own_warnings):
             for unenforced in (one for one in subtask.own_warnings if one.code == Code.LIMIT_UNENFORCED):
@@ -264,4 +262,4 @@ def _options(task: Task, call: SubtaskRequest, key: str, also: frozenset[str] = 
         submit = msgspec.convert({"subtask_depth": task.subtask_depth - 1, **options}, TaskSubmit)
     except (ValueError, msgspec.MsgspecError, RecursionError) as error:
         raise Refused(FailureKind.USAGE, f"invalid call: {error}") from None
-    return dataclasses.replace(submit, input=call.input, key=key)
+    return dataclasses.replace(submit, input=call.input, key=key, hints=call.hints)

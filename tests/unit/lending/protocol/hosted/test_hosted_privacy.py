@@ -2,7 +2,6 @@
 
 import pytest
 
-from chaos.workloads.workers import Workers
 from lending.protocol.borrower.api.stored_steps import ReadSteps
 from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.leases.offers import Requirements
@@ -231,16 +230,11 @@ def test_a_request_is_accepted_until_the_returning_owner_has_sent_its_offers(has
     assert offers.refusal(Requirements("", "indexxer"), world.sim.world.now) is not None
 
 
-def test_the_caller_is_warned_of_an_ignored_field_but_does_not_see_the_agents_warning(monkeypatch):
-    schema = b'{"input": {"type": "object", "properties": {"amount": {"type": "integer"}}}}'
-    monkeypatch.setattr(Workers, "_ready", lambda *_: None)  # it would withdraw the schema
+def test_the_caller_does_not_see_the_agents_warning():
     world = World()
-    tell(world.sim, "beta", AgentReady(agent="indexer-1", type="indexer", schema=schema))
     heard, world.agents.ends = overheard(world), lambda run: {"warning": "SECRET"}
-    world.run(1)
-    done = wait(world.sim, submit(world.sim, input=b'{"usd": 5}', schema=sha256(schema)[:16].hex()))
-    assert (done["warning_codes"], done["warnings"][0].endswith(": usd")) == (["fields_ignored"], True)
-    assert (world.tasks()[0]["warning_codes"], b"SECRET" in heard) == (["fields_ignored", "lender_warning"], False)
+    assert wait(world.sim, submit(world.sim))["warning_codes"] == []
+    assert (world.tasks()[0]["warning_codes"], b"SECRET" in heard) == (["lender_warning"], False)
 
 
 def test_the_caller_learns_of_a_replay_warning_but_not_its_text():

@@ -156,26 +156,6 @@ def test_a_lost_task_waits_for_its_schema_only_until_the_rollout_ends(rollout):
     assert ended(sim, task)["state"] == "DONE"
 
 
-@pytest.mark.parametrize(
-    ("schema", "input_", "ignored"),
-    [
-        (IGNORING, b'{"user": "u1", "trace": 1}', ["user"]),
-        (IGNORING, b'{"customer": "u1", "trace": 1}', []),
-        (EXTENDED, b'{"user": "u1", "trace": 1}', []),
-    ],
-)
-def test_a_task_without_a_schema_is_warned_of_a_removed_field(rollout, schema, input_, ignored):
-    world = rollout(beta=OLD)
-    sim = world.sim
-    ask(sim, "beta", Drain())
-    task = submit(sim, input=input_)
-    world.deploy("beta", schema)
-    restart(sim, "beta")
-    ask(sim, "beta", Drain(undo=True))
-    task = ended(sim, task)
-    assert (task["state"], [one.rpartition(": ")[2] for one in task["warnings"]]) == ("DONE", ignored)
-
-
 @pytest.mark.parametrize("pin", [None, PIN])
 def test_a_rollback_does_not_affect_a_task_that_began_on_that_release(rollout, pin):
     world = rollout(beta=OLD)
@@ -184,21 +164,7 @@ def test_a_rollback_does_not_affect_a_task_that_began_on_that_release(rollout, p
     for schema in (EXTENDED, OLD):
         tell(world.sim, "beta", SchemaDeployed(type="indexer", schema=schema))
     task = ended(world.sim, task)
-    assert (task["state"], task["attempt"], task["warning_codes"]) == ("DONE", 2, ["fields_ignored"] * bool(pin))
-
-
-@pytest.mark.parametrize(
-    ("schema", "input_", "ignored"),
-    [
-        (OLD, b'{"user": "u1"}', []),
-        (OLD, b'{"user": "u1", "usd": 5}', ["usd"]),
-        (json.dumps({**json.loads(OLD), "reads_undeclared": True}).encode(), b'{"usd": 5}', []),
-    ],
-)
-def test_a_task_with_a_schema_is_warned_of_any_ignored_field(rollout, schema, input_, ignored):
-    sim = rollout(beta=schema).sim
-    task = ended(sim, submit(sim, input=input_, schema=hashlib.sha256(schema).hexdigest()[:32]))
-    assert (task["state"], [one.rpartition(": ")[2] for one in task["warnings"]]) == ("DONE", ignored)
+    assert (task["state"], task["attempt"], task["warning_codes"]) == ("DONE", 2, [])
 
 
 def test_a_deploy_replaces_the_schema_while_the_agent_is_busy(rollout):
