@@ -41,7 +41,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import trio
@@ -52,6 +52,7 @@ from lending.agents.run import durable_steps
 from lending.agents.run.run import Run
 from lending.common.log import FILE_BYTES
 from lending.protocol.common.error_types import valid_task_id, valid_type
+from lending.protocol.common.hints import Hints
 from lending.protocol.common.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from lending.protocol.effects.agent_io import (
     AgentReady,
@@ -68,6 +69,7 @@ from lending.protocol.schemas import parse_schema
 from lending.sandbox.processes import READ_BYTES, Ended, Process
 from lending.workspaces import recovery
 from wire.errors import ZenmeshError
+from zenmesh.agent_contract import MAX_HINTS
 from zenmesh.codes import Code, plain
 from zenmesh.common.structs import prepare
 
@@ -104,6 +106,7 @@ class _Line(msgspec.Struct):
     text: Any = ""
     message: Any = ""
     warning: Any = ""
+    hints: Any = None
     command: Any = ""  # only the ACP adapter sets this
     retry_after_s: Any = 0
     type: Any = ""
@@ -161,6 +164,14 @@ def _broken_answer(line: bytes) -> str:
     before = line[: found.start()].strip()
     is_its_own = before.startswith(b"{") and before.count(b"{") - before.count(b"}") == 1
     return found[1].decode() if is_its_own or not before else ""
+
+
+def _read_hints(hints: object) -> str | None:
+    """Return the hints in an agent's message, or None if they are invalid."""
+    try:
+        return cast("str", msgspec.convert("" if hints is None else hints, Hints))
+    except msgspec.ValidationError:
+        return None
 
 
 def _text(value: object) -> str:
@@ -222,6 +233,8 @@ class Dialogue:
         flags = {"cleanup": order.cleanup, "has_history": order.has_history}
         flags |= {"hosted": order.hosted, "request": order.hosted and order.is_request}
         more |= {name: True for name, is_set in flags.items() if is_set}
+        if order.hints is not None:
+            more["hints"] = order.hints
         if order.user:
             more["user"] = order.user
         if order.session:
@@ -572,10 +585,12 @@ class Dialogue:
             )
         elif len(value) <= MAX_VALUE and not is_json(value):  # nodes never decode a larger value
             run.fail("the agent's result contains a number that is out of range")
+        elif (hints := _read_hints(said.hints)) is None:
+            run.fail(f"the hints of the agent's result must be ASCII text of at most {MAX_HINTS:,} characters")
         else:
             run.is_command = bool(said.command)
             warning, state = _text(said.warning or "")[:NOTE_CHARS], run.steps.session_state
-            run.end(RunEnded(run=run.order.run, value=value, warning=warning, session_state=state))
+            run.end(RunEnded(run=run.order.run, value=value, hints=hints, warning=warning, session_state=state))
 
     def _on_error(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is not None:

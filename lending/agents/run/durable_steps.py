@@ -25,6 +25,7 @@ import msgspec
 from msgspec import Meta
 
 from lending.agents.context import is_json
+from lending.protocol.common.hints import Hints
 from lending.protocol.effects.agent_io import (
     MAX_ANSWER_SCHEMA,
     MAX_CALL_OPTIONS,
@@ -57,7 +58,7 @@ _ACTIONS: dict[str, Literal["start", "wait", "cancel"]] = {
 }
 OPS = ("get_step", "put_step", *_ACTIONS)
 # Besides `kind` and `value`.
-FIELDS = ("name", "once", "arguments", "captures", "failed", "duration_ms", "options", "question")
+FIELDS = ("name", "once", "arguments", "captures", "failed", "duration_ms", "options", "question", "hints")
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
 
@@ -81,6 +82,7 @@ class _Request(msgspec.Struct):
     kind: StepKind = "step"
     failed: bool = False
     duration_ms: StepDuration = 0
+    hints: Hints = ""
     options: dict[str, Any] = {}
     question: _Question | None = None
 
@@ -127,7 +129,7 @@ class DurableSteps:
             self._reply(waiting, error=str(error))
             return
         details = request.arguments, request.kind, request.failed, request.duration_ms, request.captures
-        result = StepResult(text, *details) if op == "put_step" else None
+        result = StepResult(text, *details, hints=request.hints) if op == "put_step" else None
         self.is_used = True
         self.has_history |= result is not None and request.name.startswith(HISTORY)
         if result is not None and request.name == SESSION_STATE:
@@ -183,7 +185,7 @@ class DurableSteps:
 def _subtask(action: Literal["start", "wait", "cancel"], request: _Request, value: bytes | None) -> SubtaskRequest:
     if len(options := msgspec.json.encode(request.options)) > MAX_CALL_OPTIONS:
         raise ValueError(f"the options of a call exceed the limit of {MAX_CALL_OPTIONS} bytes")
-    return SubtaskRequest(action, request.arguments, options, (value or b"").translate(_ONE_LINE))
+    return SubtaskRequest(action, request.arguments, options, (value or b"").translate(_ONE_LINE), request.hints)
 
 
 def _is_usable(value: bytes) -> bool:

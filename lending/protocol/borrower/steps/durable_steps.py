@@ -29,7 +29,7 @@ from lending.protocol.borrower.steps.replay_warnings import (
     call_warnings_name,
 )
 from lending.protocol.borrower.steps.step_parts import StepParts
-from lending.protocol.effects.agent_io import StepQuestion, StepResult, SubtaskRequest
+from lending.protocol.effects.agent_io import MAX_STEP_VALUE, StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.effects.archive_io import STEP_PREFIX
 from lending.protocol.messages.large_steps import PARTS_MISSING, is_part
 from lending.protocol.messages.senders import Sender, guarded
@@ -278,7 +278,9 @@ class Steps(Service):
     def _save(self, task: Task, effect: Effect, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
         tally = self._tally(task)
         is_history = effect.key.startswith(task.step_prefix + HISTORY)
-        if error := tally.check(len(result.value), is_history=is_history):
+        if result.size > MAX_STEP_VALUE:
+            raise StepLimit("a result that exceeds 1 MiB together with its hints must be sent in parts")
+        if error := tally.check(result.size, is_history=is_history):
             raise StepLimit(error)
         stored = StoredStep(result, tally.repeatable, self._context.wall_ms(now))
         task.lost = 0  # the task is making progress, so it did not cause its lost attempts
