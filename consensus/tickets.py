@@ -96,8 +96,7 @@ def make_ticket(
     grant = [federation, ticket_id, ticket_key.public, expires_ms, inviter, inviter_term, *([0] if no_vote else [])]
     sealed = cose.seal(ContentType.TICKET, cbor.encode(grant), inviter_key, federation)
     relays = relays[:MAX_RELAYS]
-    # Old nodes limit the total number of items, including items that they ignore.
-    room = 15 - len(relays) if relays else 16
+    room = 15 - len(relays) if relays else 16  # relays displace addresses, because a ticket's length is limited
     whole = _Body(sealed, seed, tuple(addresses[:room]), anchor, federation_name, relays)
     fields = to_builtins(whole, builtin_types=(bytes,))
     body = cbor.encode(fields if relays else fields[:-1])

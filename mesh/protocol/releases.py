@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from zenmesh.common.version import OLDEST_SUPPORTED, VERSION, is_supported
+from zenmesh.common.version import OLDEST_SUPPORTED, VERSION, is_supported, release_number
 
 SOFTWARE = f"zenmesh/{VERSION}"
 
@@ -32,6 +32,12 @@ def release_of(software: str) -> str:
         return "0.5 or older"
     found = _ZENMESH.match(software)
     return found[1] if found else software
+
+
+def is_current(software: str) -> bool:
+    """Whether a peer's `software` names this release or a later one."""
+    found = _ZENMESH.match(software)
+    return found is not None and release_number(found[1]) >= release_number(VERSION)
 
 
 def too_old(software: str, who: str, me: str = "this node") -> str:

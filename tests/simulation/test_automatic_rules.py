@@ -18,7 +18,8 @@ def governed(seed):
 
 
 def fleet(seed):
-    return named("founding", seed=seed)
+    """Without autopilot, a simulated fleet starts with rules 6. Its shared tasks adopt rules 7 on demand."""
+    return replace(named("shared", seed=seed), autopilot=False, rollout=(), liar=None)
 
 
 @pytest.mark.parametrize("seed", range(1, 100 if SOAK else 3))

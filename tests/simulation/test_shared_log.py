@@ -16,9 +16,13 @@ from chaos.simulator.runner import run
 from mesh.protocol.commands import Admit, Leave, Propose, Success, Vote
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.shared_log.interface import MAX_ENTRY
+from mesh.protocol.shared_log.messages import LogAck, LogAppend, LogPromise
 from mesh.protocol.shared_log.service import SharedLog
 from tests.simulation.test_fleet import OTHER, Fleet
+from wire import cbor
+from wire.frame import unpack_message
 from wire.time import SECOND
+from wire.types import MessageType
 
 
 class Values:
@@ -120,6 +124,17 @@ def test_shared_tasks_survive_faults_and_the_replacement_of_voters(seed: int) ->
 @pytest.mark.long
 def test_a_rollout_continues_after_torn_writes_make_a_voter_abstain() -> None:
     assert run(named("shared", seed=5054)).violation is None
+
+
+def test_every_replica_stores_and_sends_the_flag_that_the_previous_release_waits_for() -> None:
+    fleet = LogFleet(3, expect=3)
+    fleet.write(fleet.begin(), b"one")
+    fleet.wait(2)
+    bodies = {MessageType.LOG_PROMISE: LogPromise, MessageType.LOG_APPEND: LogAppend, MessageType.LOG_ACK: LogAck}
+    sent = (unpack_message(send.message) for _, send in fleet.sent)
+    flags = {(code, cbor.decode_as(body, bodies[code]).refuses_older) for code, body in sent if code in bodies}
+    assert flags == {(code, True) for code in bodies}
+    assert all(fleet.log(name).storage.header.refuses_older for name in fleet.hosts)
 
 
 def test_no_leader_is_named_until_a_worker_wants_one() -> None:

@@ -38,10 +38,10 @@ from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.peers.declarations import Declarations
 from mesh.protocol.peers.rate_limit import RateLimit
 from mesh.protocol.peers.relaying import carrier_of
+from mesh.protocol.releases import is_current
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import MIB
-from zenmesh.common.version import VERSION, release_number
 
 CLOCK_SAMPLES = 8
 _GRACE = 4  # after a pong, wait a period and 1/4 for the peer's ping
@@ -261,9 +261,7 @@ class Links:
         Another implementation of the protocol counts as the previous release.
         """
         link = self._links.get(peer)
-        if link is None or link.hello is None:
-            return False
-        return release_number(link.hello.software.partition("zenmesh/")[2]) < release_number(VERSION)
+        return link is not None and link.hello is not None and not is_current(link.hello.software)
 
     def of_swarm(self, swarm: SwarmId) -> Link | None:
         """Return the established link to a swarm's queen, if any."""
