@@ -8,15 +8,14 @@ visibly replaced.
 
 from __future__ import annotations
 
-import codecs
 import json
 
+from zenmesh.common.text import NOT_UTF8 as NOT_UTF8
 from zenmesh.common.text import clean as clean
 from zenmesh.common.text import counted as counted
 from zenmesh.common.text import is_text as is_text
+from zenmesh.common.text import saved_text as saved_text
 from zenmesh.common.text import shortened as shortened
-
-_MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 
 
 def escape(character: str) -> str:
@@ -27,17 +26,3 @@ def escape(character: str) -> str:
 def dump_json(value: object, *, ascii_only: bool = False) -> str:
     """Encode `value` as one line of JSON that is safe for a terminal. Unprintable characters are escaped."""
     return clean(json.dumps(value, ensure_ascii=ascii_only), escape)
-
-
-def saved_text(data: bytes) -> str:
-    """Decode a user's text file as UTF-8 or UTF-16, and convert CRLF to LF.
-
-    UTF-16 is supported because Notepad and PowerShell can save files in that encoding. A byte-order mark is optional.
-
-    Raises:
-        UnicodeDecodeError: `data` is neither UTF-8 nor UTF-16.
-    """
-    encoding = next((name for mark, name in _MARKS.items() if data.startswith(mark)), None)
-    if encoding is None:  # without a mark, assume that the text begins with an ASCII character
-        encoding = {b"\0": "utf-16-be"}.get(data[:1], "utf-16-le" if data[1:2] == b"\0" else "utf-8")
-    return data.decode(encoding).replace("\r\n", "\n")

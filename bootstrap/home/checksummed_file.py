@@ -20,7 +20,7 @@ from pathlib import Path
 
 from mesh.storage.files import disk_errors, replace_file
 from wire.errors import ConfigError
-from wire.text import saved_text
+from wire.text import NOT_UTF8, saved_text
 
 _TITLE = "zenmesh "
 _CHECK = "check"
@@ -80,7 +80,7 @@ def _as_written(raw: bytes) -> bytes:
     try:
         return saved_text(raw).rstrip("\r\n").encode() + b"\n"
     except UnicodeError:
-        return raw
+        raise ValueError(f"it {NOT_UTF8} if an editor has changed that") from None
 
 
 def to_text(data: bytes) -> str:

@@ -52,7 +52,7 @@ from mesh.protocol.members.fleet.messages import MAX_EXPECT
 from mesh.protocol.messages import Capabilities
 from mesh.protocol.peers.relay_address import MAX_RELAYS, parse_relay
 from wire.errors import ConfigError, UsageError
-from wire.text import clean, escape, saved_text
+from wire.text import NOT_UTF8, clean, escape, saved_text
 from zenmesh.codes import Code, Coded
 from zenmesh.coding.images.names import ANY, rule_of
 from zenmesh.coding.presets import PRESETS, listed
@@ -972,7 +972,7 @@ def read_fields(path: Path) -> dict[str, Any]:
         raise ConfigError(str(path), "unreadable", error.strerror or str(error)) from None
     except UnicodeDecodeError as error:
         line = 1 + error.object.count(b"\n", 0, error.start)
-        raise ConfigError(str(path), f"line {line}", f"not valid UTF-8 or UTF-16; {remedy}") from None
+        raise ConfigError(str(path), f"line {line}", f"the file {NOT_UTF8}") from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(str(path), "not TOML", f"{error}{_where(str(error), text)}; {remedy}") from None
 

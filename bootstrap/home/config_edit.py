@@ -32,7 +32,7 @@ class ConfigFile:
         self._defaults = read_defaults(path.parent)
         try:
             self._original = path.read_bytes()
-            self._text = saved_text(self._original).replace("\r\n", "\n")
+            self._text = saved_text(self._original)
             self._tables()
         except (OSError, ValueError, TypeError):
             load_config(path)  # raises a ConfigError that explains the problem
@@ -94,37 +94,46 @@ class ConfigFile:
         """
         if tomllib.loads(self._text) == tomllib.loads(saved_text(self._path.read_bytes())):
             return
-        self._write(self._text.replace("\n", "\r\n" if b"\r\n" in self._original else "\n").encode())
+        rewrite(self._path, self._text.replace("\n", "\r\n" if b"\r\n" in self._original else "\n").encode())
 
     def restore(self) -> None:
         """Restore the file's original contents."""
         if self._path.read_bytes() != self._original:
-            self._write(self._original)
+            rewrite(self._path, self._original)
 
     def _tables(self) -> list[dict[str, Any]]:
         return [{**table} for table in tomllib.loads(self._text).get("agents", [])]
 
-    def _write(self, content: bytes) -> None:
-        before = self._path.stat()
-        with disk_errors(self._path):
-            try:
-                replace_file(self._path, [content])
-            except OSError as error:
-                if error.errno not in _READ_ONLY:
-                    raise
-                rule = "edit the source that this file is generated or mounted from, then restart the node"
-                raise ConfigError(str(self._path), "read-only", rule) from None
-        self._path.chmod(before.st_mode)
-        if os.geteuid() == 0:  # the node may run as another user
-            os.chown(self._path, before.st_uid, before.st_gid)
+
+def rewrite(path: Path, content: bytes) -> None:
+    """Replace a file atomically, keeping its mode and owner. Raises ConfigError if it is read-only."""
+    before = path.stat()
+    with disk_errors(path):
+        try:
+            replace_file(path, [content])
+        except OSError as error:
+            if error.errno not in _READ_ONLY:
+                raise
+            rule = "edit the source that this file is generated or mounted from, then restart the node"
+            raise ConfigError(str(path), "read-only", rule) from None
+    path.chmod(before.st_mode)
+    if os.geteuid() == 0:  # the node may run as another user
+        os.chown(path, before.st_uid, before.st_gid)
+
+
+@contextmanager
+def locked(path: Path) -> Iterator[None]:
+    """Lock config.toml, so that only one command edits it at a time."""
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(directory)
 
 
 @contextmanager
 def editing(path: Path) -> Iterator[ConfigFile]:
-    """Open config.toml under a lock, so that only one command edits it at a time. A symlink is followed."""
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        fcntl.flock(directory, fcntl.LOCK_EX)
+    """Open config.toml under its lock. A symlink is followed."""
+    with locked(path):
         yield ConfigFile(path)
-    finally:
-        os.close(directory)

@@ -66,6 +66,7 @@ from bootstrap.home.format import (
 )
 from bootstrap.home.keyfiles import MAX_KEY_FILE, KeyName, holds_root_key, write_key
 from bootstrap.home.ownership import chown_to_node_user, chown_to_parent_owner, make_private
+from bootstrap.home.utf16_config import convert_config
 from consensus.tickets import Anchor
 from mesh.storage.files import DIRECTORY_MODE, POSIX, disk_errors, remove_temporaries, replace_file
 from mesh.storage.store import Store
@@ -185,6 +186,7 @@ class Home:
         """
         home = cls.find(path)
         make_private(home.path, home.keys)
+        convert_config(home.config_file)
         if home.format < FORMAT:
             home._migrate()
         return home

@@ -13,7 +13,7 @@ from pathlib import Path
 from consensus.secret import SIZE, Secret
 from mesh.storage.files import disk_errors, replace_file
 from wire.errors import UsageError
-from wire.text import saved_text
+from wire.text import NOT_UTF8, saved_text
 
 _MAX_FILE = 4096
 
@@ -26,7 +26,7 @@ def read_secret(path: Path) -> Secret:
     except OSError as error:
         problem = (error.strerror or str(error)).lower()
     except UnicodeDecodeError:
-        problem = "it is not a text file"
+        raise UsageError(f"cannot use the secret file {path}: it {NOT_UTF8}") from None
     except UsageError as error:
         problem = str(error)
     make = shlex.join(["zenmesh", "federation", "secret", str(path), *(["--replace"] if path.is_file() else [])])

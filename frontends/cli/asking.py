@@ -142,8 +142,8 @@ def typed_text(text: str) -> str:
     piped = getattr(sys.stdin, "buffer", None)
     try:
         given = sys.stdin.read() if piped is None else saved_text(piped.read())
-    except UnicodeError as error:
-        raise UsageError(f"standard input is not valid text ({error})") from None
+    except UnicodeError:
+        raise UsageError("standard input is not UTF-8 text: convert it, for example with `iconv -t UTF-8`") from None
     if not given.strip():
         raise UsageError("standard input is empty")
     return given

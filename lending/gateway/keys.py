@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from lending.gateway.apis import APIS
 from lending.gateway.messages import Access
 from lending.protocol.effects.agent_io import Pool
-from wire.text import saved_text
+from wire.text import NOT_UTF8, saved_text
 
 MAX_KEY_BYTES = 16 * 1024
 
@@ -68,7 +68,7 @@ def _key_in_file(path: str, api: str, url: str) -> str:
     except OSError as error:
         raise ValueError(f"{source} cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise ValueError(f"{source} is not a text file") from None
+        raise ValueError(f"{source} {NOT_UTF8}") from None
     except ValueError as error:
         raise ValueError(f"{source} {error}") from None
 

@@ -139,13 +139,10 @@ def scoped_indexes() -> dict[str, str]:
 
 
 def has_proxy() -> bool:
-    """Return True if the user has configured a proxy.
+    """Return True if the user has configured a proxy."""
+    from urllib.request import getproxies_environment  # imported lazily: it costs 2 MB, and most nodes never get here
 
-    This reimplements the lookup in `urllib.request`, because importing that module costs 2 MB.
-    """
-    # Sorted so that lowercase names take precedence.
-    variables = {name.lower(): value for name, value in sorted(os.environ.items())}
-    return any(variables.get(f"{scheme}_proxy") for scheme in ("http", "https", "all")) or bool(values_of("proxy"))
+    return bool(getproxies_environment().keys() & {"http", "https", "all"} or values_of("proxy"))
 
 
 def own_proxy(host: str) -> tuple[str, str]:

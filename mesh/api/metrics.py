@@ -1,6 +1,6 @@
 """Renders a node's metrics in the Prometheus text format (version 0.0.4), without the client library.
 
-The format is simple, and the client library would cost the daemon 3 MB of memory. A test parses this module's output
+The format is simple, and the client library would cost the daemon 4 MB of memory. A test parses this module's output
 with the library's own parser. Names follow `zenmesh_<machine>_<noun>_<unit|total>`, and `render` adds `_total` to
 counters. Peer IDs are never used as labels, because non-members could then create unlimited time series.
 """

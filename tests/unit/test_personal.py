@@ -51,7 +51,7 @@ def settings_of(home, text):
     return user_settings()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_settings_file_is_read_in_common_encodings(home, encoding):
     text = 'type = "coder"\r\n[personal]\r\nskills = ["~/mine", "beside"]\r\n'
     assert settings_of(home, text.encode(encoding)).values == {

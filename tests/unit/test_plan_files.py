@@ -17,7 +17,7 @@ GOOD = '[steps.second]\ntype = "t"\ntext = """\nÄ\n[steps.no]\n"""\nneeds = "fi
 GOOD += '[steps.first]\nswarm = "alice"\ntext = "x"\n'
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
 def test_plan_file_is_read_in_common_encodings(tmp_path, encoding, end):
     (path := tmp_path / "my plan.toml").write_bytes(GOOD.replace("\n", end).encode(encoding))

@@ -4,6 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+NOT_UTF8 = "is not UTF-8 text: save it with UTF-8 encoding"  # follows the name of a file that `saved_text` refuses
+
+
+def saved_text(data: bytes) -> str:
+    """Decode a user's text file from UTF-8, with or without a byte order mark, and convert CRLF to LF.
+
+    Raises:
+        UnicodeDecodeError: `data` is not UTF-8, or contains NUL, as other encodings that pass for UTF-8 do.
+    """
+    if (position := data.find(0)) >= 0:
+        raise UnicodeDecodeError("utf-8", data, position, position + 1, "NUL byte")
+    return data.decode("utf-8-sig").replace("\r\n", "\n")
+
 
 def clean(text: object, instead: Callable[[str], str] = lambda _: "?") -> str:
     """Return `text` as one printable line.

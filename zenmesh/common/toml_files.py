@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from zenmesh.common.command_text import BACKSLASH
+from zenmesh.common.text import NOT_UTF8, saved_text
 from zenmesh.errors import UsageError
 
 _HINTS = {  # for errors caused by pasting from a web page or a chat, and by Windows paths
@@ -29,7 +30,7 @@ def parse_toml(text: str, path: Path | str) -> dict[str, Any]:
 
 
 def read_toml_text(path: Path, max_bytes: int) -> str:
-    """Read a text file in UTF-8, or in UTF-16 with a byte order mark. Raises UsageError."""
+    """Read a text file in UTF-8. Raises UsageError."""
     return decode_text(read_start(path, max_bytes), path, max_bytes)
 
 
@@ -45,6 +46,6 @@ def decode_text(data: bytes, path: Path | str, max_bytes: int) -> str:
     if len(data) > max_bytes:
         raise UsageError(f"{path} exceeds the size limit of {max_bytes // 1024} KiB")
     try:
-        return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        return saved_text(data)
     except UnicodeError:
-        raise UsageError(f"{path} is not valid UTF-8: save it with UTF-8 encoding") from None
+        raise UsageError(f"{path} {NOT_UTF8}") from None

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from wire.errors import UsageError
-from wire.text import saved_text
+from wire.text import NOT_UTF8, saved_text
 
 if TYPE_CHECKING:
     from chaos.scenarios.scenario import Scenario
@@ -36,7 +36,7 @@ def read(file: Path, check: Callable[[Scenario, Path], object] | None = None) ->
     except OSError as error:
         raise UsageError(f"{file}: {error.strerror}") from None
     except UnicodeError:
-        raise UsageError(f"{file}: not a scenario: the file is not text") from None
+        raise UsageError(f"{file} {NOT_UTF8}") from None
     except UsageError as error:
         raise UsageError(f"{file}: {error}") from None
 

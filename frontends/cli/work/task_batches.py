@@ -26,7 +26,7 @@ from frontends.cli.work.memories import parsed
 from frontends.cli.work.task_progress import Bar
 from frontends.coding.cli.user_settings import NoSettingsOption
 from wire.errors import FailureKind
-from wire.text import saved_text
+from wire.text import NOT_UTF8, saved_text
 from zenmesh import TaskFailed, TaskOptions, UsageError
 from zenmesh.common.directories import state_directory
 
@@ -103,12 +103,9 @@ def _read_inputs(file: str, text: bool) -> dict[int, object]:
     except UnicodeDecodeError as error:
         before = error.object[: error.start].decode(error.encoding, "replace").replace("\r\n", "\n")
         number = before.count("\n") + before.count("\r") + 1
-        raise UsageError(f"line {number} of {name} is not valid UTF-8 text: save it as UTF-8") from None
+        raise UsageError(f"line {number} of {name} {NOT_UTF8}") from None
     # Concatenated files can each start with a byte-order mark.
     content = content.replace("\r", "\n").replace("\n\ufeff", "\n")
-    if "\0" in content:  # for example, UTF-16 that PowerShell's >> appended to a UTF-8 file
-        number = content.count("\n", 0, content.index("\0")) + 1
-        raise UsageError(f"line {number} of {name} contains a NUL character: use UTF-8 text with one input per line")
     # `splitlines` would also split at form feeds and Unicode separators, which can be part of an input.
     lines = enumerate(content.removesuffix("\n").split("\n") if content else (), 1)
     if text:

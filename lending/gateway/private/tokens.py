@@ -15,7 +15,7 @@ from lending.gateway.messages import PrivateIndex
 from lending.gateway.mirrors.names import mirrors_in
 from lending.gateway.own_settings import has_proxy
 from lending.gateway.private.paths import with_tokens
-from wire.text import saved_text
+from wire.text import NOT_UTF8, saved_text
 
 BUNDLE = "certificates.pem"  # beside the socket of a run
 JAVA_BUNDLE = "certificates.p12"  # the same bundle as a Java trust store; written if the lender has a proxy
@@ -71,7 +71,7 @@ class IndexToken(NamedTuple):
         except OSError as error:
             raise ValueError(f"{source} cannot be read: {error.strerror}") from None
         except UnicodeDecodeError:
-            raise ValueError(f"{source} is not a text file") from None
+            raise ValueError(f"{source} {NOT_UTF8}") from None
         if "_authToken=" in text or "://" in text or not (login := _LOGIN.fullmatch(text)):
             raise ValueError(
                 f"{source} must contain only TOKEN or USER:TOKEN, and the token must have at least {MIN_SECRET}"

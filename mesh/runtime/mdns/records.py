@@ -3,6 +3,9 @@
 The reader skips all records except PTR and TXT, and keeps no state between packets. Names are case-insensitive, so
 they are converted to lowercase. A name with more than `MAX_LABELS` labels cannot be a libp2p name, and is not read to
 its end. Compression pointers must point backwards, which guarantees that every name terminates.
+
+dnspython is not used, because its message classes would add 4 MB to the memory of every node. Tests check this module
+against it.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ def test_a_secret_is_private_and_is_replaced_only_on_request(tmp_path: Path, cap
     assert stat.S_IMODE(file.stat().st_mode) == 0o640
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_printed_secret_works_when_saved_by_shell_redirection(tmp_path: Path, capsys, encoding: str) -> None:
     assert main(["federation", "secret", "-"]) == 0
     printed = capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""Files and input as people save and pipe them: with byte-order marks, in UTF-16, with the line ends of Windows."""
+"""Files and input as people save and pipe them: with byte-order marks, and with the line ends of Windows."""
 
 from __future__ import annotations
 
@@ -10,15 +10,21 @@ from pathlib import Path
 import pytest
 
 from bootstrap.client.verify import verify
-from bootstrap.home.home import read_genesis
+from bootstrap.home.home import Home, read_genesis
+from bootstrap.home.secret_file import read_secret
 from chaos.scenarios.named import named
 from chaos.scenarios.scenario import dump
 from frontends.cli.asking import typed_text
+from lending.gateway.control import key_problem
+from lending.protocol.effects.agent_io import Pool
 from tests.support.commands import command, machine
 from tests.support.outcomes import raises
 from tests.unit.cli.test_cli_verify import Files, files  # noqa: F401  the fixture is used by its name
-from wire.errors import UsageError
+from wire.errors import ConfigError, UsageError, ZenmeshError
 from wire.text import saved_text
+from zenmesh.coding.images.devcontainer import image_in
+from zenmesh.files.git.rules import validate_ignore_file
+from zenmesh.plans.plan_file import PlanFile
 
 Save = Callable[[str], bytes]
 
@@ -26,12 +32,15 @@ SAVED: dict[str, Save] = {
     "as it was": str.encode,
     "with a mark": lambda text: codecs.BOM_UTF8 + text.encode(),
     "Windows lines": lambda text: text.replace("\n", "\r\n").encode(),
+}
+UTF16: dict[str, Save] = {
     "Notepad's Unicode": lambda text: codecs.BOM_UTF16_LE + text.replace("\n", "\r\n").encode("utf-16-le"),
     "big-endian": lambda text: codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
     "UTF-16 without a mark": lambda text: text.encode("utf-16-le"),
     "big-endian without a mark": lambda text: text.encode("utf-16-be"),
 }
 saved = pytest.mark.parametrize("save", SAVED.values(), ids=SAVED)
+in_utf16 = pytest.mark.parametrize("save", UTF16.values(), ids=UTF16)
 
 
 def save_again(path: Path, save: Save) -> None:
@@ -49,6 +58,35 @@ def test_a_configuration_is_read(tmp_path: Path, save: Save) -> None:
     before = home.config()
     save_again(home.config_file, save)
     assert home.config() == before
+
+
+@in_utf16
+def test_a_configuration_in_utf16_is_converted_when_its_home_is_opened(tmp_path: Path, save: Save) -> None:
+    home, target = machine(tmp_path, "alpha").home, tmp_path / "managed.toml"
+    text = '# Zürich\nswarm = "alpha"\nproject = "demo"\n'
+    target.write_bytes(save(text))
+    target.chmod(0o640)
+    home.config_file.unlink()
+    home.config_file.symlink_to(target)
+    with raises(ConfigError, "config.toml", "save it with UTF-8"):
+        home.config()
+    assert Home.open(home.path).config().swarm == "alpha"
+    assert (target.read_text("utf-8"), target.stat().st_mode & 0o777) == (text, 0o640)
+
+
+@in_utf16
+def test_other_files_in_utf16_are_reported_with_their_name_and_the_remedy(tmp_path: Path, save: Save) -> None:
+    (file := tmp_path / "mine").write_bytes(save("{}\n"))
+    for read in (
+        read_secret,
+        read_genesis,
+        PlanFile,
+        lambda path: image_in(path.read_bytes(), path),
+        lambda path: validate_ignore_file(path.read_bytes(), str(path)),
+    ):
+        with raises(ZenmeshError, str(file), "save it with UTF-8"):
+            read(file)
+    assert "save it with UTF-8" in key_problem(Pool(type="test", command=("true",), key_file=str(file)))
 
 
 @pytest.mark.matrix
@@ -91,8 +129,8 @@ def test_errors_about_piped_input_name_standard_input(
 
 def test_binary_input_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\xff\xff")))
-    with raises(UsageError, "standard input", "not valid text"):
+    with raises(UsageError, "standard input", "not UTF-8 text"):
         typed_text("-")
     file = tmp_path / "mine.json"
     file.write_bytes(b"\xff\xff\xff")
-    assert "is not text" in command("chaos", "replay", str(file)).error(2)
+    assert "is not UTF-8 text" in command("chaos", "replay", str(file)).error(2)

@@ -58,7 +58,7 @@ def test_rule_with_a_tag_is_rejected_with_a_fix():
         POOL_FIELDS["images"].check(["ruby:3.3"])
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_dev_container_file_is_parsed_in_common_formats(encoding):
     text = '// "image": "no"\r\n{/* a, ] */ "name": "é // \\" ,}",\r\n"image": "ruby:3.3", // "x\n"a": [1,/**/],\n}//'
     assert image_in(text.encode(encoding), "file") == "ruby:3.3"

@@ -17,7 +17,7 @@ TEXT = '# für alle\nsetup = "npm ci"\nsetup_files = ["package-lock.json"]\nchec
 FIELDS = {"setup": "npm ci", "setup_files": ["package-lock.json"], "check": "npm test"}
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
 def test_project_file_is_read_in_common_encodings(tmp_path, encoding, end):
     (tmp_path / FILE).write_bytes(TEXT.replace("\n", end).encode(encoding))

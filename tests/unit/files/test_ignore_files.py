@@ -117,8 +117,10 @@ def test_an_excluded_directory_is_refused_and_not_searched(shop, send):
         (f"mkdir {NAME}; touch {NAME}/a", "is a directory|is not a regular file"),
         (f"mkfifo {NAME}", "a named pipe"),
         (f"ln -s {NAME} {NAME}", "Too many levels of symbolic links|is not a regular file"),
-        (f"printf 'a\\0\\n\\0' > {NAME}", "UTF-16 without a byte order mark"),
-        (f"printf 'caf\\351' > {NAME}", "line 1 contains bytes that are not valid UTF-8"),
+        (f"printf 'a\\0\\n\\0' > {NAME}", "not UTF-8 text: save it"),
+        (f"printf 'caf\\351' > {NAME}", "not UTF-8 text: save it"),
+        (f"printf '\\377\\376a\\0' > {NAME}", "not UTF-8 text: save it"),
+        (f"printf 'caf\\357\\277\\275' > {NAME}", "line 1 contains a replacement character"),
         (f"printf 'a\\nb\\302\\240' > {NAME}", "line 2 contains a no-break space"),
         (f"printf '%s' 'eu\\rates' > {NAME}", "a backslash"),
         (f"printf '%s' 'eu\\*' > {NAME}", "a backslash"),
@@ -149,12 +151,26 @@ def test_invalid_ignore_file_stops_the_send(shop, script, cause):
             lent_project(shop)
 
 
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("file", "sent"), [(".gitignore", "billing"), ("billing/.gitignore", ""), (".git/info/exclude", "")]
+)
+def test_git_rules_in_utf16_stop_the_send_if_they_may_cover_an_untracked_file(shop, file, sent):
+    (shop / file).parent.mkdir(exist_ok=True)
+    (shop / file).write_bytes(b"*.log\n" + "notes.txt\r\n".encode("utf-16-le"))  # as PowerShell's >> appends
+    sh(shop, "git add -A; git commit -qm rules --allow-empty")
+    assert sent_by(files.send_repository, shop / sent)
+    write(shop, {"billing/notes.txt": "PRIVATE"})
+    with raises(files.DirectoryError, file, "save it with UTF-8"):
+        sent_by(files.send_repository, shop / sent)
+
+
 @pytest.mark.parametrize(
     "data",
     [
-        *("# ü\r\ncafé \r\n\r\n\\[id\\]".encode(encoding) for encoding in ("utf-8-sig", "utf-16", "utf-32")),
+        "# ü\r\ncafé \r\n\r\n\\[id\\]".encode("utf-8-sig"),
         "  # a\\b\u00a0\rcafe\u0301\t\r\\[id]\r".encode(),
-        b"# caf\xe9\ncaf?\n./?id]\n",
+        b"caf?\n./?id]\n",
     ],
 )
 def test_ignore_file_is_read_in_common_encodings(tmp_path, data):

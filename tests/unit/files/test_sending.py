@@ -72,7 +72,7 @@ def test_directory_send_warns_about_ignored_files_and_lists_what_is_not_sent(loa
     assert "sending .git," in loan.told[2]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_excluded_files_are_not_sent(loan, encoding):
     (loan.directory / ".zenmeshignore").write_bytes(".*\r\n*.py\r\n!app.py\r\n!util.py\r\n".encode(encoding))
     root = files.send_directory(loan.directory, loan.store, pytest.fail, ["./lib/"])

@@ -289,6 +289,13 @@ def test_the_template_comes_from_the_base(repo, path):
 
 
 @pytest.mark.long
+def test_a_template_in_another_encoding_is_named_in_the_draft(repo):
+    (repo / "pull_request_template.md").write_text("## Why", "utf-16")
+    sh(repo, "git add -A; git commit -qm template; git push -q origin main")
+    assert "pull_request_template.md is not UTF-8 text" in prepared(repo, "echo 1 >> a").draft()
+
+
+@pytest.mark.long
 def test_only_the_branch_is_pushed(repo):
     sh(repo, "git config push.followTags true; git tag -am private v1")
     publish([prepared(repo, "echo 1 >> a")])

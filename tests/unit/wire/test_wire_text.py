@@ -63,15 +63,16 @@ def test_no_line_of_a_traceback_looks_like_a_record() -> None:
 SAVED = 'name = "zürich"\nkey = 1\n'
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("ends", ["\n", "\r\n"])
 def test_text_is_read_in_common_encodings(encoding: str, ends: str) -> None:
     assert saved_text(SAVED.replace("\n", ends).encode(encoding)) == SAVED
 
 
-def test_saved_text_in_an_unknown_encoding_is_refused() -> None:
+@pytest.mark.parametrize("encoding", ["latin-1", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_saved_text_in_another_encoding_is_refused(encoding: str) -> None:
     with pytest.raises(UnicodeDecodeError):
-        saved_text("zürich".encode("latin-1"))
+        saved_text(("zürich" if encoding == "latin-1" else "zurich").encode(encoding))
 
 
 def test_only_a_count_of_one_uses_the_singular() -> None:

@@ -18,7 +18,7 @@ from zenmesh.common.manifest import MIB
 from zenmesh.files.borrower.secret_files import TOKEN, looks_secret
 from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git import git
-from zenmesh.files.git.rules import Rules, decoded
+from zenmesh.files.git.rules import Rules
 from zenmesh.files.trees.errors import as_directory_error
 
 PART = 12  # substrings of a random value are also masked if they are at least this long
@@ -134,14 +134,15 @@ class Secrets:
 
     def _add_file(self, path: Path) -> None:
         with suppress(OSError), path.open("rb") as file:
-            text = decoded(file.read(MIB))
+            # Without NUL and invalid bytes, an ASCII secret is found whatever the file's encoding.
+            text = file.read(MIB).replace(b"\0", b"").decode("utf-8-sig", "ignore")
             if looks_secret(os.fsencode(path.name), 0, bytes):
                 self._add_settings(text)
             elif "pgpass" in path.name:
                 for password in _PGPASS.findall(text):
                     for form in (password, re.sub(r"\\(.)", r"\1", password)):
                         self._add(form, f"a password from {path.name}")
-            elif "\0" not in text:
+            else:
                 self._add_keys(text, path.name)
 
     def _add_keys(self, text: str, file: str) -> None:

@@ -7,6 +7,7 @@ import re
 from typing import Any
 
 from zenmesh.coding.images.names import parse
+from zenmesh.common.text import NOT_UTF8, saved_text
 from zenmesh.errors import UsageError
 
 PLACES = (".devcontainer/devcontainer.json", ".devcontainer.json")  # in the order of the specification
@@ -29,10 +30,12 @@ def settings_in(data: bytes, path: object) -> dict[str, Any]:
     if len(data) > MAX_BYTES:
         raise UsageError(f"{path} exceeds the size limit of {MAX_BYTES // 1024} KiB")
     try:
-        text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", errors="replace")
+        text = saved_text(data)
         for pattern in (_COMMENT, _LAST_COMMA):  # replace with spaces, to preserve line numbers in errors
             text = pattern.sub(lambda found: found[1] or re.sub(r"[^\n]", " ", found[0]), text)
         settings = json.loads(text, strict=False)
+    except UnicodeError:
+        raise UsageError(f"{path} {NOT_UTF8}") from None
     except (ValueError, RecursionError) as error:
         raise UsageError(f"failed to parse {path}: {error}") from None
     if not isinstance(settings, dict):

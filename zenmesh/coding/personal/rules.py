@@ -10,6 +10,7 @@ from zenmesh.coding.personal import front_matter, tools
 from zenmesh.coding.presets import PRESETS
 from zenmesh.common.manifest import MIB
 from zenmesh.common.settings import PERSONAL_KINDS
+from zenmesh.common.text import NOT_UTF8, saved_text
 from zenmesh.files.borrower.secret_files import TOKEN, looks_secret
 
 SKILL = "SKILL.md"
@@ -98,12 +99,11 @@ def check_place(path: PurePosixPath) -> None:
 
 
 def text_of(data: bytes) -> str:
-    """Decode a UTF-8 or UTF-16 text file and normalize its line endings. Raises FileSkipped."""
+    """Decode a UTF-8 text file and normalize its line endings. Raises FileSkipped."""
     try:
-        text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        return saved_text(data).replace("\r", "\n")
     except UnicodeError:
-        raise FileSkipped("is not valid UTF-8") from None
-    return re.sub(r"\r\n?", "\n", text)
+        raise FileSkipped(NOT_UTF8) from None
 
 
 def _holds_token(data: bytes) -> bool:

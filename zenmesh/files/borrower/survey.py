@@ -11,7 +11,8 @@ from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
 
-from zenmesh.common.manifest import Checkout
+from zenmesh.common.manifest import Checkout, shown
+from zenmesh.common.text import NOT_UTF8
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.ignore_search import IgnoreSearch
 from zenmesh.files.borrower.withheld import withheld_in
@@ -127,7 +128,19 @@ class DirectoryScan:
                 file = self.place / os.fsdecode(path)
                 if os.path.realpath(file) == str(file) and file.is_file():  # git does not follow symlinks to these
                     texts.append((path.removesuffix(b".gitignore"), file.read_bytes()))
-        return replace(GitRules.of(checkout, texts, tracked), ignore_case=git.ignores_case(self.place))
+        rules = GitRules.of(checkout, texts, tracked)
+        self._check_encodings(rules)
+        return replace(rules, ignore_case=git.ignores_case(self.place))
+
+    def _check_encodings(self, rules: GitRules) -> None:
+        """Refuse untracked files that are subject to rules in UTF-16, which git accepts but silently misreads."""
+        for directory in (directory for directory, text in rules.texts if "\0" in text):
+            if any((rules.prefix + os.fsdecode(path)).startswith(directory) for path in self.known.untracked):
+                others = "" if directory else " (or .git/info/exclude, or your global ignore file)"
+                raise DirectoryError(
+                    f"git cannot apply your ignore rules, because {shown(os.fsencode(directory))}.gitignore{others}"
+                    f" {NOT_UTF8}"
+                )
 
     def _held(self, prefix: bytes, note: bool) -> tuple[str, ...]:
         """Return the untracked files that an earlier scan excluded, but that no ignore rule matches any more.

@@ -21,7 +21,6 @@ _ADDED_BY_EDITORS = re.compile(r"(?:\.(?:txt|text|rtf)|[.\s])+\Z")
 _LIKENESS = 0.9  # one letter is wrong or missing, or two are swapped
 _ESCAPE = re.compile(r"\\[ #!\[\]]")  # `\*` is an escape too, but `secrets\*` is far more often a Windows path
 _BRACES = re.compile(r"\{[^{}]*,[^{}]*\}")
-_SAVE_IT = "save the file as UTF-8"
 
 
 def is_misnamed(name: str) -> bool:
@@ -44,8 +43,6 @@ def flaw_in(text: str, directory: Path | None = None) -> str:
 
     The result is a sentence fragment that follows the file's name in a message.
     """
-    if "\0" in text:
-        return f"contains NUL bytes, so it may be UTF-16 without a byte order mark: {_SAVE_IT}"
     for number, line in enumerate(text.splitlines(), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
@@ -110,8 +107,8 @@ def _flaw_in_path(pattern: str) -> str:
 
 
 def _flaw_in_pattern(line: str) -> str:
-    if any(one == "\ufffd" or "\udc80" <= one <= "\udcff" for one in line):
-        return f"bytes that are not valid UTF-8: {_SAVE_IT}"
+    if "\ufffd" in line:
+        return "a replacement character (U+FFFD), left by a conversion from another encoding: retype the name"
     if hidden := next((one for one in line if not one.isprintable()), ""):
         name = unicodedata.name(hidden, "control character").lower()
         return f"a {name} (U+{ord(hidden):04X}): remove it, or write ? if it is part of a file name"

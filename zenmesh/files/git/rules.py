@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 import stat
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE, BOM_UTF32_BE, BOM_UTF32_LE
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -19,6 +18,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from zenmesh.common.manifest import MIB, shown
+from zenmesh.common.text import NOT_UTF8, saved_text
 from zenmesh.files.git.git_rules import GitRules
 from zenmesh.files.git.ignore_text import flaw_in, patterns_in
 from zenmesh.files.git.ignoring import never_matches, rules_of
@@ -192,17 +192,17 @@ def validate_ignore_file(data: bytes, name: str, directory: Path | None = None) 
             f"{name} exceeds the size limit of {MAX_IGNORE_BYTES // MIB} MiB: list directories instead of individual"
             " files"
         )
-    if flaw := flaw_in(text := decoded(data), directory):
+    if flaw := flaw_in(text := decode_ignore_file(data, name), directory):
         raise DirectoryError(f"{name} {flaw}")
     return text
 
 
-def decoded(data: bytes) -> str:
-    """Decode a `.zenmeshignore` from UTF-8, or from UTF-16 or UTF-32 with a byte order mark."""
-    if data.startswith((BOM_UTF32_LE, BOM_UTF32_BE)):
-        return data.decode("utf-32", "replace")
-    wide = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
-    return data.decode("utf-16", "replace") if wide else data.decode("utf-8-sig", "surrogateescape")
+def decode_ignore_file(data: bytes, name: str) -> str:
+    """Decode a `.zenmeshignore`. Raises DirectoryError, because a misread pattern would let its files be sent."""
+    try:
+        return saved_text(data)
+    except UnicodeError:
+        raise DirectoryError(f"{name} {NOT_UTF8}") from None
 
 
 def _union(first: Iterable[T], second: Iterable[T]) -> tuple[T, ...]:

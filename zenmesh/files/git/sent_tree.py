@@ -6,9 +6,9 @@ import os
 from collections.abc import Iterator
 from dataclasses import replace
 
-from zenmesh.common.manifest import Entry, Kind
+from zenmesh.common.manifest import Entry, Kind, shown
 from zenmesh.files.git.git_rules import GitRules
-from zenmesh.files.git.rules import IgnoreFile, Rules, decoded
+from zenmesh.files.git.rules import IgnoreFile, Rules, decode_ignore_file
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.paths import IGNORE_FILE, links_from
 from zenmesh.files.trees.store import Chunks, Contents, Entries, entries_of, listed, root_of
@@ -70,4 +70,5 @@ class SentTree:
         return replace(rules, git=(GitRules.of(self.checkout, texts, tracked),))
 
     def _text(self, path: bytes) -> str:
-        return decoded(blob.read()) if (blob := self.followed(path)) else ""
+        name = f"start a new conversation: the {shown(path)} that this one has sent"
+        return decode_ignore_file(blob.read(), name) if (blob := self.followed(path)) else ""

@@ -336,9 +336,7 @@ def test_a_gateway_that_dies_fails_its_runs_and_starts_again():
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize(
-    "saved", [f"\ufeff{KEY}\r\n".encode(), f"{KEY}\n".encode("utf-16"), f'export MY_API_KEY="{KEY}"\n'.encode()]
-)
+@pytest.mark.parametrize("saved", [f"\ufeff{KEY}\r\n".encode(), f'export MY_API_KEY="{KEY}"\n'.encode()])
 def test_each_run_reads_the_key_file_in_common_encodings(open_run, model, key_file, saved):
     key_file.write_text(f"{KEY}\nand more")
     problem = key_problem(Pool(type="test", command=("true",), key_file=str(key_file)))

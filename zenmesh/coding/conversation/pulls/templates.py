@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from zenmesh.common.manifest import KIB, Kind
+from zenmesh.common.manifest import KIB, Kind, shown
+from zenmesh.common.text import NOT_UTF8, saved_text
 from zenmesh.files.git import git
-from zenmesh.files.git.rules import decoded
 from zenmesh.files.git.versions import versions_in
 
 _FOLDERS = (".github/", ".gitea/", ".forgejo/", ".gitlab/merge_request_templates/", "./", "docs/")
@@ -27,5 +27,8 @@ def template_in(top: Path, commit: str) -> tuple[bytes, str]:
     chosen = list(filter(_DEFAULT.search, paths)) or named * (len(named) == 1)
     for path, blob in versions_in(top, commit, chosen).items():
         if blob.kind is not Kind.LINK and blob.size <= _MAX_BYTES:
-            return path, decoded(blob.read()).encode(errors="replace").decode().replace("\r\n", "\n").strip()
+            try:
+                return path, saved_text(blob.read()).strip()
+            except UnicodeError:  # not an error, because the base branch may belong to someone else
+                return path, f"<!-- The template {shown(path)} {NOT_UTF8} -->"
     return b"", ""
