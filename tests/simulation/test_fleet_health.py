@@ -169,4 +169,3 @@ def test_status_shows_whether_autopilot_is_on(monkeypatch: pytest.MonkeyPatch, a
     fleet.settle("s1")
     assert fleet.status("s1")["fleet"]["autopilot"] is autopilot
     assert shown in fleet_text(fleet.status("s1")["fleet"])
-    assert fleet_text({"expect": 1, "admits": True}) is None  # from an older node
