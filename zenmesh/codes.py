@@ -110,6 +110,7 @@ class Code(StrEnum):
     # replay warnings, which a worker adds to its task
     ACTION_SKIPPED = auto()
     CALL_REPLACED = auto()
+    PATH_CHANGED = "path_changed"
     STALE_ANSWER = auto()
     ORDER_CHANGED = auto()
     FAILURE_RETRIED = auto()

@@ -29,6 +29,11 @@ def dump_saved(value: object) -> str:
     return text
 
 
+def is_own_file(name: str) -> bool:
+    """Return True for a file of `Task.save`, even if that was interrupted while writing it."""
+    return name.startswith((SAVED_FILE, _COUNTS_FILE))
+
+
 class SavedState:
     """The files of `Task.save`. `owner` identifies the task, because a conversation's next turn inherits them."""
 

@@ -18,7 +18,7 @@ from zenmesh.agent.attempt.step_reports import Try
 from zenmesh.agent.cancellation import CancelHandler, CancelHandlers
 from zenmesh.agent.common.waiting import Runner, resolve_awaitable, run_blocking
 from zenmesh.agent.conversion.round_trip import Use, encode
-from zenmesh.agent.saved_state import SavedState, dump_saved
+from zenmesh.agent.saved_state import SavedState, dump_saved, is_own_file
 from zenmesh.agent.session import TaskSession
 from zenmesh.agent.steps.blocking import off_loop
 from zenmesh.agent.steps.calls import Call, run_call
@@ -99,8 +99,11 @@ class Task:
         self._create_directories: Callable[[], None] = lambda: None  # only a shared process creates them
         self._saved_state = SavedState(self._directories, self._idempotency_key)
         self._attempt = Attempt(node, self.id)
-        has_state = resumed and next(self._directories["state"].glob("*"), None) is not None
+        state_files = {path.name for path in self._directories["state"].glob("*")} if resumed else set()
+        has_state = bool(state_files)
         self._context = TaskContext(self._attempt, message, hooks or Hooks(), self._directories, has_state=has_state)
+        replay = self._context.replay
+        replay.places.has_other_state = replay.checks.has_other_state = not all(map(is_own_file, state_files))
         self._handlers = CancelHandlers(self._context)
         self.input: Any = message["input"]
         """The input, decoded from JSON. Text input is a `str`."""
@@ -122,6 +125,7 @@ class Task:
     @cached_property
     def state(self) -> Path:
         """A directory that moves with the task, and is kept for the next turn of a conversation."""
+        self._context.replay.uses_saved_state = True
         return self._use_directory("state")
 
     def _use_directory(self, role: str) -> Path:
@@ -350,7 +354,8 @@ class Task:
         name can then be used again. A retry of a failed task calls `function` again.
 
         Args:
-            name: The name of the step, 1 to 256 characters. It must be unique within the task.
+            name: The name of the step, 1 to 256 characters. A repeated name is numbered, except with `once`,
+                inside another step, in a thread, or in a task that uses saved progress.
             function: The function to run. Use `functools.partial` to pass keyword arguments.
             *args: The function's arguments. Their data must be the same in every attempt.
             once: Run `function` at most once, like `Task.once`. Otherwise, a crash before the result has been
@@ -380,7 +385,9 @@ class Task:
             raise TypeError(_NEEDS_AWAIT.format("step"))
         if timeout is not None and not once:
             raise ValueError("a blocking function cannot be cancelled, so `timeout` requires step_async or once=True")
-        step = Step(name, function, args, once, happened, timeout, result_type, retries, strict=strict)
+        step = Step(
+            name, function, args, once, happened, timeout, result_type, retries, strict=strict, may_repeat=not once
+        )
         return cast("T", run_blocking(self._step(step, blocking_runner("step"))))
 
     @overload
@@ -428,7 +435,9 @@ class Task:
         Steps can run concurrently. A plain function runs in a thread, with a copy of the caller's context variables.
         If the task is cancelled or moves, `function` is cancelled or its thread is abandoned, unless `once` is set.
         """
-        step = Step(name, function, args, once, happened, timeout, result_type, retries, strict=strict)
+        step = Step(
+            name, function, args, once, happened, timeout, result_type, retries, strict=strict, may_repeat=not once
+        )
         return await self._step(step, ASYNC_RUNNER)
 
     @overload
@@ -612,7 +621,7 @@ class Task:
             text: The question, up to 8,000 characters. It must be the same in every attempt.
             answer_type: The type of the answer, such as `bool`, a `Literal` or a pydantic model. The borrower
                 refuses an answer that does not match it.
-            name: Identifies the question within the task. It is needed only to ask the same text more than once.
+            name: Identifies the question within the task. By default, repeated questions are numbered like steps.
             timeout: How many seconds to wait, from when the question was first asked. By default there is no limit.
             to: With `"caller"`, the caller of a hosted agent or an A2A client sees and answers the question. They
                 see no other question.
@@ -620,7 +629,7 @@ class Task:
         Raises:
             AnswerTimeout: There was no answer within `timeout`. Later attempts raise it too.
             Failed: A limit was exceeded, or the answer `name` was given to a different text.
-            ValueError: An argument is invalid, or this attempt has already asked the question.
+            ValueError: An argument is invalid, or `name` is already used.
         """
         return run_blocking(ask(self._context, text, answer_type, name, timeout, to, blocking_runner("ask")))
 

@@ -37,6 +37,7 @@ from zenmesh.agent.process.failures import advice_for, ends_process
 from zenmesh.agent.saved_state import SAVED_FILE
 from zenmesh.agent.steps.step_results import split_value
 from zenmesh.agent_contract import (
+    AT_PLACE,
     CALL_RESULT_TOO_LARGE,
     HAS_HANDLERS,
     HISTORY,
@@ -449,6 +450,10 @@ class _SimulatedNode:
         if name == SUPERSEDED:
             inputs, count = to_json(list(execution.submission.superseded)), execution.tally.repeatable
             return {"value": inputs, "found": True, "index": count, "count": count}
+        if name.startswith(AT_PLACE):
+            place, count = name.removeprefix(AT_PLACE), execution.tally.repeatable
+            names = [key[1] for key, step in execution.steps.items() if step.get("place") == place and not key[0]]
+            return {"value": names, "found": True, "index": count, "count": count}
         if name == SESSION_STATE:
             self._session_state, count = message.get("value", self._session_state), execution.tally.repeatable
             return {"value": copy.deepcopy(self._session_state), "found": True, "index": count, "count": count}

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.common.waiting import Runner, Signal
 from zenmesh.agent.errors import Failed, unstored
-from zenmesh.agent_contract import SESSION_STATE, SUPERSEDED, is_reserved, page_name
+from zenmesh.agent_contract import HISTORY, SESSION_STATE, SUPERSEDED, is_reserved, page_name
 
 MAX_RESULT = 8 << 20  # bytes of JSON
 MAX_SMALL = 1 << 20  # of a call's input
@@ -53,6 +53,7 @@ class StepRequests:
         self._sent: set[str] = set()  # the steps whose results this attempt has sent
         self._inherited: int | None = None  # how many steps earlier attempts have stored
         self._found: set[str] = set()  # those that this attempt has read
+        self._indices: dict[int, bool] = {}  # their indices, and whether each is a page of the history
         self._answered: dict[str, Answer] = {}  # the lookups that the node has answered in advance
         attempt.on_stop.append(self._send_queued)
 
@@ -69,6 +70,13 @@ class StepRequests:
     def is_first_attempt(self) -> bool:
         """Whether the borrower has reported that no earlier attempt has stored anything."""
         return self._inherited == 0
+
+    @property
+    def may_have_unread_steps(self) -> bool:
+        """False if this attempt has read the newest step that earlier attempts have stored."""
+        with self._attempt.changes:
+            newest = next((one for one in reversed(range(self._inherited or 0)) if not self._indices.get(one)), None)
+            return newest is not None and newest not in self._indices
 
     @property
     def is_idle(self) -> bool:
@@ -142,6 +150,7 @@ class StepRequests:
             is_lookup = request.op != "put_step" and not request.fields.get("once")
             if is_lookup and answer.get("found") and answer["index"] < (self._inherited or 0):
                 self._found.add(request.name)
+                self._indices[answer["index"]] = request.name.startswith(HISTORY)
             request.on_answer(answer)
             self._send_queued()
 

@@ -12,6 +12,7 @@ from zenmesh.agent.common.waiting import Runner, run_blocking
 from zenmesh.agent.conversion.round_trip import Encoded, find_result_hints
 from zenmesh.agent.errors import Interrupted
 from zenmesh.agent.process.failures import ends_process
+from zenmesh.agent.replay.code_version import hash_program
 from zenmesh.agent.task import Task, blocking_runner
 
 _LAST_WRITE_S = 1.0
@@ -25,6 +26,7 @@ def call_function(task: Task, work: Callable[[Task], object]) -> object:
     replay, runner = task._context.replay, blocking_runner("step")
     replay.function_thread = threading.get_ident()
     task._context.captures.begin(work)
+    replay.store.code = hash_program(task._context.captures.agent_code)
     task._handlers.watch()
     outcome, is_final = _capture(task, partial(_start, task, work, runner))
     if not is_final:

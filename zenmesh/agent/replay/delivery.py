@@ -29,6 +29,7 @@ from zenmesh.agent.replay.events import CANCELLED, OK, SKIPPED, STARTED, Entry, 
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.idle import await_idle
 
+_RACE_PATIENCE = 6  # giving up on a concurrent step stops the task, and its branch may only be sleeping
 _THREAD_S = 0.005  # how long a thread has to react to an outcome, before another thread receives the next
 
 Rank = tuple[int, int]  # orders the outcomes that have no position
@@ -48,6 +49,10 @@ class Turn:
     is_delivering: bool = False
     may_be_nested: bool = False  # see `Entry`
     after: str = ""  # see `Entry`
+    may_be_inserted: bool = False  # it is an ordinary step that edited code may have added
+    is_inserted: bool = False  # see `Entry`
+    place: str = ""  # see `Entry`
+    is_new: bool = False  # this attempt has started it
     failures: int = 0  # how many the function had received when this began
     began: float = field(default_factory=time.monotonic)
     signal: Signal = field(default_factory=Signal)
@@ -66,14 +71,14 @@ class Turns:
         requests: StepRequests,
         store: HistoryStore,
         patience_s: float,
-        report: Callable[[str], None],
+        report: Callable[[str, bool], None],
     ) -> None:
         self.trio_task: Any = None  # the one that runs the function
         self.progress = 0  # counts the deliveries of earlier attempts' outcomes
         self._attempt = attempt
         self._requests = requests
         self._store = store
-        self.patience_s = patience_s
+        self.patience_s = self._base_patience_s = patience_s
         self._report = report
         self._idle_s: float | None = patience_s  # None once the function has been found never to wait
         self._positions: dict[Key, int] = {}  # of the recorded outcomes
@@ -99,6 +104,7 @@ class Turns:
 
     def begin(self, entries: list[Entry]) -> None:
         """Start replaying these entries."""
+        entries = [entry for entry in entries if not entry.is_inserted]
         self._recorded = OrderedDict.fromkeys(entries)
         outcomes = (entry for entry in entries if entry.kind not in (STARTED, CANCELLED) and not entry.overtakes)
         self._positions = {entry.key: position for position, entry in enumerate(outcomes)}
@@ -115,6 +121,8 @@ class Turns:
         """Find a turn's recorded outcome, once the history is loaded."""
         start, outcome = (self._store.history.ordered.get((turn.key, is_start)) for is_start in (True, False))
         turn.recorded = outcome if outcome in self._recorded else None
+        is_inside = (outer := self._open.get(turn.key[:-1])) is not None and outer.is_inserted
+        turn.is_inserted = (outcome is not None and outcome.is_inserted) or (is_inside and turn.may_be_inserted)
         if start is not None and start in self._recorded:
             del self._recorded[start]
             self._note_progress()
@@ -165,7 +173,7 @@ class Turns:
         timer = Signal()  # only the end of the attempt sets it
         await self._attempt.wait(timer, turn.runner, 0 if turn.runner.blocks else seconds + self.patience_s)
         with self._attempt.changes:
-            self._report(f"it has not cancelled step {turn.name!r}, as it did before")
+            self._report(f"it has not cancelled step {turn.name!r}, as it did before", False)
             self._check()
             self._looking.add(turn)
             self._leave(turn)
@@ -205,8 +213,9 @@ class Turns:
         with self._attempt.changes:
             self._check_position(turn)
             outcome.is_concurrent, outcome.overtakes = not self._is_alone(turn), turn.cannot_wait and bool(self._new)
-            outcome.may_be_nested = turn.may_be_nested
-            store.add(outcome, is_derivable=self._is_derivable(turn, outcome))
+            outcome.may_be_nested, outcome.is_inserted = turn.may_be_nested, turn.is_inserted
+            if not (turn.is_inserted and (turn.key, False) in store.history.ordered):
+                store.add(outcome, is_derivable=self._is_derivable(turn, outcome))
             turn.new, self._new[outcome], required = outcome, None, store.required
         await self.await_store(turn, lambda: store.stored >= required)
         await self._await(turn, lambda: self._first() is outcome)
@@ -216,7 +225,7 @@ class Turns:
     async def _await(self, turn: Turn, may_continue: Callable[[], bool]) -> None:
         """Wait until `may_continue` holds, and the rest of the function has reacted to what it has received."""
         is_settled = False
-        while not turn.cannot_wait:
+        while not (turn.cannot_wait or turn.is_inserted):
             with self._attempt.changes:
                 self._check()
                 is_ready, progress = may_continue(), self.progress
@@ -229,7 +238,9 @@ class Turns:
             is_settled = False
             waited_s = time.monotonic() - max(self._progress_at, turn.began)
             is_timed = self._recorded or turn.runner.blocks
-            seconds = max(self.patience_s - waited_s, self.patience_s / 10) if is_timed else None
+            with self._attempt.changes:
+                patience_s = self._choose_patience(turn)
+            seconds = max(patience_s - waited_s, self._base_patience_s / 10) if is_timed else None
             if not await self._attempt.wait(turn.signal, turn.runner, seconds) and progress == self.progress:
                 with self._attempt.changes:
                     self._lose_patience(turn)
@@ -246,7 +257,7 @@ class Turns:
             and self._idle_s is not None
         ):
             self._idle_s = None
-            self._report(f"it was still busy outside its steps when it received the outcome of {turn.name!r}")
+            self._report(f"it was still busy outside its steps when it received the outcome of {turn.name!r}", False)
 
     def _check(self) -> None:
         self._attempt.check_running()
@@ -263,7 +274,7 @@ class Turns:
         if (position := self._positions.pop(turn.key, None)) is None:
             return
         if position < self._furthest[0]:
-            self._report(f"it has received the outcome of {self._furthest[1]!r} before that of {turn.name!r}")
+            self._report(f"it has received the outcome of {self._furthest[1]!r} before that of {turn.name!r}", True)
             self._check()
         self._furthest = max(self._furthest, (position, turn.name))
 
@@ -294,7 +305,7 @@ class Turns:
         has_handlers = bool(self._store.history.handlers)  # a cleanup must know how far to replay
         return (
             outcome.kind == OK
-            and not (outcome.paths or outcome.causes or outcome.cancellations or has_handlers)
+            and not (outcome.paths or outcome.causes or outcome.is_inserted or outcome.cancellations or has_handlers)
             and (is_ranked or not outcome.is_concurrent)
         )
 
@@ -331,23 +342,45 @@ class Turns:
         is_awaited = self._held or any(turn.is_delivering or turn.recorded for turn in self._open.values())
         if not (is_awaited and self._recorded and next(iter(self._recorded)).key not in self._open):
             return False
+        if (added := next(filter(self._can_insert, self._open.values()), None)) is not None:
+            added.is_inserted = True
+            added.signal.set()
+            return True
         with suppress(Interrupted):  # a warning has stopped the attempt
             self._skip_recorded()
         return True
 
+    def _find_race(self) -> Entry | None:
+        """Return the next recorded outcome if the function has not asked for it, and it may have decided a race."""
+        first = next((one for one in self._recorded if one.kind != STARTED and not one.may_be_nested), None)
+        if first is None or not first.is_concurrent or first.kind == CANCELLED or first.key in self._open:
+            return None
+        return first if first.is_sleep or not first.is_lenient else None
+
+    def _can_insert(self, turn: Turn) -> bool:
+        """Return True if the function may be waiting for an added step before it starts a recorded race."""
+        is_added = turn.may_be_inserted and not (turn.recorded or turn.new or turn.is_inserted)
+        return is_added and self._is_alone(turn) and self._find_race() is not None
+
+    def _choose_patience(self, turn: Turn) -> float:
+        if self._can_insert(turn):
+            return self._base_patience_s
+        return self._base_patience_s * _RACE_PATIENCE if self._find_race() else self.patience_s
+
     def _lose_patience(self, turn: Turn) -> None:
         """Handle a step that has waited for a while, during which the replay has made no progress."""
         first = self._first()
-        if self._recorded and first is not None and first.key not in self._open:
+        if self._can_insert(turn):
+            turn.is_inserted = True
+        elif self._recorded and first is not None and first.key not in self._open:
             self._skip_recorded()
         elif turn.runner.blocks and self._requests.is_idle and (first is None or first.kind != CANCELLED):
             turn.cannot_wait = True  # the step before it belongs to an event loop that is waiting for this thread
 
     def _skip_recorded(self) -> None:
         """Stop following the history, because edited code no longer asks for its next step."""
-        first = next((one for one in self._recorded if one.kind != STARTED and not one.may_be_nested), None)
-        if first is not None and first.is_concurrent and first.kind != CANCELLED and first.key not in self._open:
-            self._report(f"it has not asked for the concurrent step {first.name!r} in time")
+        if (first := self._find_race()) is not None:
+            self._report(f"it has not asked for the concurrent step {first.name!r} in time", False)
             self._check()
         entries, self._recorded = self._recorded, OrderedDict()
         for key in dict.fromkeys(entry.key for entry in entries):

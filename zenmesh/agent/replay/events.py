@@ -27,6 +27,7 @@ CALLED = "called"  # a call or a model request has started
 ASKED = "asked"  # the function has begun to wait for an answer or a message. `causes` are the results before that
 CHANGED = "changed"  # a step has changed something that outlives it. See `captures/step_data.py`
 WARNED = "warned"
+DISPLACED = "displaced"  # an attempt has taken a path without this step: see `places.py`
 ONCE = "once"  # a call of `Task.once`: see `captures/actions.py`
 # Entries about a cancellation handler.
 REGISTERED = "registered"
@@ -65,6 +66,9 @@ class Entry:
     arguments: str = ""  # a hash of a named call's input, or those of a once-only action's data
     after: str = ""  # the step whose outcome preceded this one
     saved: str = ""  # a hash of the saved value that the function had read or written last before this step
+    place: str = ""  # of a call, a once-only action or a wait: see `places.py`
+    is_inserted: bool = False  # edited code has added the step, and receives its outcome outside the order
+    is_sleep: bool = False
     began_before: str = ""  # the first other step that failed while this one was in progress
     is_lenient: bool = False  # the step has strict=False
     is_exact: bool = False  # `retry_rules.py` applies to this failure. It is false in those of 0.11 and earlier

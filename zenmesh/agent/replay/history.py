@@ -11,6 +11,7 @@ import itertools
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from zenmesh.agent.replay.earlier_retries import judge_earlier
 from zenmesh.agent.replay.events import (
@@ -19,6 +20,7 @@ from zenmesh.agent.replay.events import (
     CALLED,
     CANCELLED,
     CHANGED,
+    DISPLACED,
     DIVERGED,
     ERROR,
     EXCLUSIVE,
@@ -63,12 +65,18 @@ class History:
         self.deferred: set[str] = set()  # the calls and once-only steps after a failure that a retry is meant to fix
         self.preceding: dict[str, list[str]] = {}  # by question or wait for a message: the results just before it
         self.answered_after: set[str] = set()  # all of those results
+        self.variables: dict[str, dict[str, Any]] = {}  # by question or wait for a message: see `variables.py`
+        self.places: dict[str, str] = {}  # `Entry.place`, by step
+        self.at_place: dict[str, list[str]] = {}  # the reverse
+        self.waits: dict[str, str] = {}  # the places of the current try's questions and waits for messages
+        self.displaced: dict[str, None] = {}
         self.changes: dict[str, Entry] = {}  # by step
         self.lasting_warnings: dict[str, str] = {}  # their codes, by text
         self.stops: dict[str, set[str]] = {}  # by `warning_id`: the warnings that have stopped a task
         self.continued: set[str] = set()  # the warnings that an attempt has continued after
         self.actions: dict[str, Entry] = {}  # the calls of `Task.once`, by key
         self.unfinished: dict[str, str] = {}  # `Entry.arguments` of the once-only steps that have no outcome
+        self.has_earlier_failures = False  # that 0.11 or an earlier release has stored
         self.is_exclusive = False  # see `EXCLUSIVE`
         self.failed_tries = 0  # of the function
         self.has_unsaved_failure = False  # a step has failed since the last `Task.save`
@@ -94,6 +102,10 @@ class History:
     def has_entries_in(self, scope: Key) -> bool:
         return scope in self._scopes
 
+    def has_started(self, key: Key) -> bool:
+        """Return True if an attempt is known to have started a step."""
+        return key in self._scopes or any(key[-1][0] in one for one in (self.once_only, self.calls, self.preceding))
+
     def needs_rules(self, end: Entry) -> bool:
         """Return True if a retry of the try that ends here does more than run its failed steps again."""
         return self._judge(self._scopes.get(end.key, []), end) != Verdict()
@@ -109,6 +121,9 @@ class History:
     def add(self, entry: Entry) -> None:
         """Apply the next entry. Unknown kinds are ignored."""
         kind, self._has_diverged = entry.kind, entry.kind == DIVERGED
+        if entry.place and self.places.get(entry.name) != entry.place:
+            self.places[entry.name] = entry.place
+            self.at_place.setdefault(entry.place, []).append(entry.name)
         if entry.times > 1:
             for number in range(entry.times):
                 self.add(replace(entry, key=next_use(entry.key, number), times=1))
@@ -140,6 +155,10 @@ class History:
         elif entry.kind == ASKED:
             self.preceding[entry.name] = entry.causes
             self.answered_after.update(entry.causes)
+            self.variables[entry.name] = entry.traces or {}
+            self.waits |= {entry.name: entry.place} if entry.place else {}
+        elif entry.kind == DISPLACED:
+            self.displaced[entry.name] = None
         elif entry.kind == CHANGED:
             self.changes[entry.name] = entry
         elif entry.kind == EXCLUSIVE:
@@ -190,6 +209,7 @@ class History:
             self.paths[entry.name] = entry.paths
         if entry.is_failure:
             self.has_unsaved_failure = True
+            self.has_earlier_failures |= not entry.is_exact
             self._unfollowed.append(entry)
         self.ordered[key, is_start] = entry
         self._enter(entry)
@@ -219,6 +239,7 @@ class History:
             self._note_forgotten(entries, verdict, end)
         if not scope:
             self.call_arguments.clear()
+            self.waits.clear()
         if not scope and end.kind != RESUMED:
             self.failed_tries += 1
             self.completed_earlier |= self.started.keys() & _expected_again(entries, end)

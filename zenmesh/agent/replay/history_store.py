@@ -28,6 +28,9 @@ class HistoryStore:
 
     def __init__(self, requests: StepRequests, task_id: str, on_change: Callable[[], None]) -> None:
         self.history = History()
+        self.code = ""  # identifies the program's source
+        self.is_edited = False  # other code has written a page
+        self.has_advanced = False  # this attempt has written an entry that has a position
         self.is_loaded = False
         self.is_read_only = False
         self.was_cancelled = False  # the task's key belongs to a task whose cancellation handlers were started
@@ -90,6 +93,7 @@ class HistoryStore:
 
     def _require_all(self) -> None:
         entries, self._optional = self._optional, []
+        self.has_advanced |= bool(entries)
         self._require(entries)
 
     def _require(self, entries: list[Entry]) -> None:
@@ -145,6 +149,7 @@ class HistoryStore:
     def _apply_page(self, page: dict[str, Any], previous_owner: str | None) -> None:
         if previous_owner not in (None, page["task"]):
             self.history.change_task()
+        self.is_edited |= page.get("code") != self.code
         for entry in map(Entry.from_json, page["entries"]):
             if entry.times > _MAX_TIMES:
                 raise ValueError("an entry is repeated too often")
@@ -171,7 +176,7 @@ class HistoryStore:
             entries.append(data)
             self._unwritten.popleft()
         self._is_writing = True
-        self._write({"task": self._task_id, "entries": entries})
+        self._write({"task": self._task_id, "code": self.code, "entries": entries})
 
     def _write(self, page: dict[str, Any]) -> None:
         name = page_name(self._next_page)

@@ -12,6 +12,8 @@ from zenmesh.agent.replay import events
 from zenmesh.agent.replay.events import CALL_GROUP, Entry, Key, Scope, scope_of
 from zenmesh.agent.replay.history import History
 from zenmesh.agent.replay.history_store import HistoryStore
+from zenmesh.agent.replay.places import Place
+from zenmesh.agent.replay.variables import Variables
 from zenmesh.agent.replay.warnings import Warnings
 from zenmesh.codes import Code, Coded
 
@@ -27,6 +29,8 @@ class PathChecks:
         self.skipped: list[str] = []  # the once-only steps that this attempt has been found to skip
         self.asked: set[str] = set()
         self.last = ""  # the step whose outcome the function has received last
+        self.has_other_state = False  # see `Places`
+        self.variables = Variables()
         self._store = store
         self._warnings = warnings
         self._unasked: set[str] = set()  # the started once-only steps that this attempt has not asked for
@@ -62,10 +66,17 @@ class PathChecks:
         self._unasked = {name for name, key in self._history.started.items() if not (is_cleanup and key[1:])}
         self._has_state = has_state
         if has_state:
-            self._expect_calls(self._history.calls_by_save.get(self._saved, ()) if self._saved else ())
+            self._expect_after_save(self._saved)
         else:
             self._unasked_earlier = set(self._history.completed_earlier)
             self._expect_calls(self._history.calls.values())
+
+    def _expect_after_save(self, digest: str) -> None:
+        """A resumed attempt must repeat the calls and once-only steps that have followed its saved value."""
+        recorded = self._history
+        self._expect_calls(recorded.calls_by_save.get(digest, ()) if digest else ())
+        names = () if not digest or self.has_other_state else recorded.once_only - self.asked
+        self._unasked_earlier = {one for one in names if Place.parse(recorded.places.get(one, "")).saved == digest}
 
     def _expect_calls(self, calls: Iterable[Entry]) -> None:
         self._calls = {}
@@ -76,9 +87,9 @@ class PathChecks:
     # what the function does
 
     def note_saved(self, digest: str) -> None:
-        """The function has read or saved a value. A resumed attempt must repeat the calls that have followed it."""
+        """The function has read or saved a value."""
         if digest != self._saved and self._has_state:
-            self._expect_calls(self._history.calls_by_save.get(digest, ()))
+            self._expect_after_save(digest)
         self._saved = digest
         self._resumed_from = self._resumed_from or digest
 
@@ -164,7 +175,7 @@ class PathChecks:
             code = Code.CALL_REPLACED if replaced in self._history.calls else Code.ACTION_SKIPPED
             self._warn(code, f"{text}. {_DECIDE_IN_STEPS}")
 
-    def record_call(self, key: Key, group: str, arguments: str, handling: list[str]) -> None:
+    def record_call(self, key: Key, group: str, arguments: str, handling: list[str], place: str) -> None:
         """Check and record a call that is about to start."""
         if key[-1][0] in self._history.calls:
             if self._history.call_arguments.get(key, "") not in ("", arguments):  # it starts a second subtask
@@ -177,6 +188,7 @@ class PathChecks:
             self._extended.add(group)
             after, saved = self.last, self._saved
             entry = Entry(events.CALLED, key, handling, group=group, arguments=arguments, after=after, saved=saved)
+            entry.place = place
             self._store.note(entry)
 
     def check_number(self, name: str) -> None:
@@ -206,41 +218,59 @@ class PathChecks:
 
     # questions and messages
 
-    def record_wait(self, key: Key) -> None:
-        """Record the results that the function has received before it waits for an answer or a message."""
-        if key[-1][0] not in self._history.preceding and (names := self._list_fresh(key)):
-            self._store.note(Entry(events.ASKED, key, names))
+    def record_wait(self, key: Key, place: str) -> None:
+        """Record the results and the variables that the function has before it waits for an answer or a message."""
+        if key[-1][0] not in self._history.preceding and not self._warnings.has_stopped:
+            variables = self.variables.describe()
+            self._store.note(Entry(events.ASKED, key, self._list_fresh(key), traces=variables, place=place))
             for length in range(len(key)):
                 self._fresh.pop(scope_of(key)[:length], None)
 
     def check_answer(self, key: Key, what: str) -> None:
         """Report an answer that follows other results than it did originally."""
-        self._expected.update(set(self._history.preceding.get(key[-1][0], ())) - self._received)
+        recorded, name = self._history, key[-1][0]
+        skipped, added = set(recorded.preceding.get(name, ())) - self._received, self._list_fresh(key)
+        variables = {} if self._has_state else recorded.variables.get(name, {})
+        is_repair = added and skipped and skipped <= recorded.changes.keys()  # new steps return what those changed
+        if is_repair and variables and not self.variables.find_changed(variables, None):
+            return
+        self._expected |= skipped
         if cancelled := self._expected & self._cancelled:
-            self.report_order(f"it has cancelled step {min(cancelled)!r}, whose result it received before")
-        elif self._expected and self._list_fresh(key):
+            self.report_order(f"it has cancelled step {min(cancelled)!r}, whose result it received before", True)
+        elif self._expected and added:
             text = (
                 f"{what} is being used without step {min(self._expected)!r}, which preceded it, and after a new step"
                 f" instead, so it may refer to other data. {_DECIDE_IN_STEPS}, and do not rename steps"
             )
             self._warn(Code.STALE_ANSWER, text)
+        elif skipped or (added and self._store.is_edited):
+            steps = {*skipped, *added}
+            if variable := self.variables.find_changed(variables, steps if self._store.is_edited else None):
+                text = (
+                    f"{what} refers to another value of {variable!r}, because this attempt has"
+                    f" {'skipped' if skipped else 'added'} step {min(steps)!r}. Keep the steps before a question the"
+                    " same, or pass strict=False to that step if the answer does not depend on it"
+                )
+                self._warn(Code.STALE_ANSWER, text)
 
     def _list_fresh(self, key: Key) -> list[str]:
         return [name for length in range(len(key)) for name in self._fresh.get(scope_of(key)[:length], ())]
 
     # the rest
 
-    def report_order(self, problem: str) -> None:
+    def report_order(self, problem: str, has_happened: bool = False) -> None:
+        """If the function has already continued in another order, and that is stored, a retry cannot undo it."""
         text = (
             f"the function may have taken a different path: {problem}. Only steps, their timeouts and named sleeps"
             " may decide a race, so put slow work in a step"
         )
-        self._warn(Code.ORDER_CHANGED, text, is_lasting=True)
+        self._warn(Code.ORDER_CHANGED, text, is_lasting=has_happened and self._store.has_advanced)
 
     def check_result(self) -> None:
         """Check the path of a function that has returned."""
         self.check_actions()
-        self._report_earlier_actions()
+        if not self._has_state:  # the function may have saved its progress before the action
+            self._report_earlier_actions()
         for group, names in self._calls.get((), {}).items():
             if names and group in self._extended:
                 self._report_call(group, next(iter(names)), is_lasting=True)

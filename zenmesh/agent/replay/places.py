@@ -8,16 +8,15 @@ If the function does not ask for one of those, it has left its path. Edited code
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable
 from typing import NamedTuple
 
 from zenmesh.agent.attempt.step_requests import StepRequests
 from zenmesh.agent.common.waiting import Runner
-from zenmesh.agent.replay.events import DISPLACED, SAVED_AGAIN, Entry, Key
+from zenmesh.agent.replay.events import DISPLACED, Entry, Key
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.warnings import Warnings
-from zenmesh.agent_contract import AT_PLACE
+from zenmesh.agent_contract import AT_PLACE, is_reserved
 from zenmesh.codes import Code, Coded
 
 _DECIDE = 'Decide in a step, as in `if task.step("choose", choose):`'
@@ -43,13 +42,13 @@ class Places:
     """The places of one attempt. `attempt.changes` guards it. `asked` is that of `PathChecks`."""
 
     def __init__(self, store: HistoryStore, warnings: Warnings, asked: set[str], *, has_state: bool) -> None:
+        self.has_other_state = False  # the function keeps its progress in files of its own too
         self._store = store
         self._warnings = warnings
         self._asked = asked
         self._has_state = has_state
         self._saved = ""
         self._resumed_from = ""
-        self._values: set[str] = set()  # the saved values so far
         self._after = _hash(None)
         self._is_after_new = False  # the preceding outcome is new, so nothing can be stored after it
         self._has_moved_on = False  # from the saved value that the attempt has resumed from
@@ -63,18 +62,11 @@ class Places:
         """Whether the attempt has resumed from a saved value, and has not saved another."""
         return self._has_state and bool(self._saved) and self._saved == self._resumed_from
 
-    def note_saved(self, digest: str, *, is_new: bool, when_loaded: Callable[[Callable[[], None]], None]) -> None:
+    def note_saved(self, digest: str) -> None:
         """The function has saved a value, or has read it."""
-        if is_new and digest in self._values:  # a resumed attempt cannot tell which of those saves it follows
-            when_loaded(lambda: self._note_saved_again(digest))
         if digest != self._saved:
             self._saved, self._after = digest, _hash(None)
             self._resumed_from = self._resumed_from or digest
-            self._values.add(digest)
-
-    def _note_saved_again(self, digest: str) -> None:
-        if digest not in self._store.history.saved_again:
-            self._store.note(Entry(SAVED_AGAIN, saved=digest))
 
     def note_outcome(self, key: Key, recorded: str, *, is_failure: bool, is_new: bool) -> None:
         """The function has received an outcome. `recorded` is the place with which its step is stored."""
@@ -84,7 +76,7 @@ class Places:
 
     async def find_stored(self, place: Place, requests: StepRequests, runner: Runner) -> list[str]:
         """Return the steps that earlier attempts have started at a place."""
-        if self._has_state and (not place.saved or place.saved in self._store.history.saved_again):
+        if self._has_state and (self.has_other_state or not place.saved):  # it has skipped unknown steps
             return []
         names = list(self._store.history.at_place.get(str(place), ()))
         if requests.may_have_unread_steps and not self._is_after_new:
@@ -103,18 +95,20 @@ class Places:
                 return name
         return None
 
-    def check_new_step(self, name: str, stored: list[str]) -> None:
+    def check_new_step(self, name: str, stored: list[str], *, advises_leniency: bool = False) -> None:
         """Report a step that is about to start, although the function has not reached a recorded one."""
-        lenient = f"If the path does not depend on {name!r}, pass strict=False to it"
+        advice = _DECIDE + f". If the path does not depend on {name!r}, pass strict=False to it" * advises_leniency
         if (question := self.find_missed_question()) is not None:
-            text = f"step {name!r} would start before {question!r}, which an earlier attempt reached without it"
+            text = (
+                f"{name!r} would start before {_describe_wait(question)}, which an earlier attempt reached without it"
+            )
             remedy = Remedy("run the new step, and apply the answer to whatever it produces", "Correct the code")
-            self._warnings.issue(Coded(Code.STALE_ANSWER, f"{text}. {_DECIDE}. {lenient}"), remedy=remedy)
+            self._warnings.issue(Coded(Code.STALE_ANSWER, f"{text}. {advice}"), remedy=remedy)
         elif (displaced := self.find_displaced(stored)) is not None:
             if displaced not in self._store.history.displaced:  # an edit would otherwise end the check
                 self._store.note(Entry(DISPLACED, ((displaced, 0),)))
-            text = f"{_describe_displaced(displaced)}. It would start {name!r} instead. {_DECIDE}. {lenient}"
-            remedy = Remedy(_RUN_ANYWAY, f"Add strict=False, or make the code reach {displaced!r} first")
+            text = f"{_describe_displaced(displaced)}. It would start {name!r} instead. {advice}"
+            remedy = Remedy(_RUN_ANYWAY, f"Make the code reach {displaced!r} before any new strict step")
             self._warnings.issue(Coded(Code.PATH_CHANGED, text), remedy=remedy)
 
     def check_found(self, name: str, recorded: str, *, is_numbered: bool) -> None:
@@ -133,6 +127,10 @@ class Places:
             )
             remedy = Remedy("use the earlier outcome, without running the step", "Correct the code")
             self._warnings.issue(Coded(Code.OUTCOME_CHANGED, text), remedy=remedy)
+
+
+def _describe_wait(name: str) -> str:
+    return f"the wait for the message {name.split(':', 4)[-1]!r}" if is_reserved(name) else f"the question {name!r}"
 
 
 def _describe_displaced(name: str) -> str:

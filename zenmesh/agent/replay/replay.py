@@ -29,6 +29,7 @@ from zenmesh.agent.replay.history import History
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.idle import current_trio_task
 from zenmesh.agent.replay.path_checks import PathChecks
+from zenmesh.agent.replay.places import Place, Places
 from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.warnings import Warnings
 from zenmesh.codes import Code, Coded, code_in
@@ -53,6 +54,10 @@ class Work:
     is_once: bool = False
     is_question: bool = False
     is_strict: bool = True  # otherwise, the path does not depend on it
+    is_ordinary: bool = False  # a step that may run again
+    is_sleep: bool = False
+    is_numbered: bool = False  # its name counts the identical ones before it
+    place: str = ""  # `Replay.run` sets it, for the step to store with its result. See `places.py`
     answer: str = ""  # describes the answer or the message that it waits for
     group: str = ""  # see `Entry`
     paths: str = ""  # see `Entry`
@@ -86,20 +91,25 @@ class Replay:
         self.function_thread = 0  # the thread that runs a synchronous function
         self.outcomes = 0  # how many the function has received, outside of steps
         self.on_outcome: Callable[[Key], None] = lambda key: None  # called with the lock, before the function reacts
-        self.polling = 0  # how many calls are in `_await_replaced_call`
+        self.uses_saved_state = False
+        self.polling = 0  # how many calls are in `_await_other_branches`
         self.causes = FailureCauses()
         self.store = HistoryStore(requests, attempt.task_id, self._on_store_changed)
         self.warnings = Warnings(attempt, requests, self.store, self.when_loaded)
         self.checks = PathChecks(self.store, self.warnings)
+        self.places = Places(self.store, self.warnings, self.checks.asked, has_state=has_state)
         self.turns = Turns(attempt, requests, self.store, patience_s, self.checks.report_order)
         self._attempt = attempt
+        self._requests = requests
         self._has_state = has_state  # the attempt has started from saved state
         # `attempt.changes` guards the fields below.
         self._uses: Counter[tuple[Key, str]] = Counter()
         self._when_loaded: list[Callable[[], None]] | None = []
         self._has_new_error = False
         self._failures: list[Key] = []  # those that the function has received
-        self._polls_left = patience_s / _POLL_S  # see `_await_replaced_call`
+        self._kept: list[str] = []  # those of them that an earlier try had stored
+        self._has_new_work = False
+        self._polls_left = patience_s / _POLL_S  # see `_await_other_branches`
 
     @property
     def history(self) -> History:
@@ -145,13 +155,22 @@ class Replay:
         store, attempt = self.store, self._attempt
         await runner.wait(attempt.changes, lambda: store.is_loaded or store.error or attempt.is_interrupted)
 
-    async def prepare_action(self, key: str, runner: Runner, record: Callable[[], None]) -> None:
+    async def prepare_action(self, key: str, runner: Runner, record: Callable[[str], None]) -> None:
         """Before `Task.once`, store the failures that have led to it, so that no later attempt forgets them."""
         await self.await_loaded(runner)  # the history may have a warning
+        is_outermost = not (self.current_key or self._is_thread(runner)) and self.store.is_loaded
+        place = str(self.places.current) if is_outermost and not self.turns.count_open() else ""
+        is_new = key not in self.history.actions and not self.is_cleanup
+        self.checks.asked.add(key)
+        stored = await self._find_displaced(place, runner) if place and is_new else None
         with self._attempt.changes:
             if self.store.is_loaded:
-                record()
-            self.checks.asked.add(key)
+                record(place)
+            if stored is not None:
+                self.places.check_new_step(key, stored)
+                self._check_stopped()
+            if is_outermost:
+                self.places.note_outcome(((key, 0),), "", is_failure=False, is_new=is_new)
             if self.history.has_unfollowed_failure and not self.is_cleanup:
                 self.store.add(Entry(events.ACTED, (*self.current_key, (key, 0)), self._list_handled()))
         await runner.wait(self._attempt.changes, lambda: self.store.flush() or self._attempt.is_stopping)
@@ -167,6 +186,8 @@ class Replay:
             turn = Turn(own, runner, blocks_loop(runner), partial(self._is_around, own))
             self._uses[key, name] += 1
             turn.after, turn.failures = self.checks.last, len(self._failures)
+            if work.is_strict and not (key or self._is_in_thread(turn)):  # threads start in any order
+                turn.place = str(self.places.current)
         with setting(_SCOPE, _Scope(self, turn.key, handling)):
             if self.is_closed:
                 work.check(stored := await work.look_up() or await work.perform())
@@ -209,6 +230,8 @@ class Replay:
                         raise
         except BaseException as error:
             self._failures.append(turn.key)
+            if turn.place:
+                self.places.note_outcome(turn.key, "", is_failure=True, is_new=turn.is_new)
             if not self._attempt.is_stopping and any(map(is_cancellation, unwrap_group(error))):
                 self._record_cancellation(turn, work, error)
             raise
@@ -224,18 +247,28 @@ class Replay:
         return next((key[-1][0] for key in self._failures[turn.failures :] if key[: len(turn.key)] != turn.key), "")
 
     def _is_in_thread(self, turn: Turn) -> bool:
-        return turn.runner.blocks and not turn.cannot_wait and threading.get_ident() != self.function_thread
+        return not turn.cannot_wait and turn.runner.blocks and threading.get_ident() != self.function_thread
+
+    def _is_thread(self, runner: Runner) -> bool:
+        return runner.blocks and not blocks_loop(runner) and threading.get_ident() != self.function_thread
+
+    def may_number(self, runner: Runner) -> bool:
+        """Return True if every attempt counts the steps of the current code in the same way."""
+        return not (self.current_key or self._is_thread(runner) or self._has_state or self.uses_saved_state)
 
     def _attach(self, turn: Turn, work: Work) -> None:
         self.checks.note_asked(turn.key, work.group)
         work.on_start(turn.key)
+        turn.may_be_inserted = work.is_ordinary and (self.store.is_edited or not work.is_strict)
         self.turns.attach(turn)
 
     async def _replay_failure(self, turn: Turn, work: Work, start: Entry | None) -> None:
         """Raise the exception that this use of the step has raised before, if there is one."""
         kept = self.history.kept_failure(turn.key)
-        if (failure := turn.recorded or (kept and kept[1])) is None or not failure.is_failure:
+        inserted = self.history.ordered.get((turn.key, False)) if turn.is_inserted else None
+        if (failure := turn.recorded or inserted or (kept and kept[1])) is None or not failure.is_failure:
             return
+        self._kept += [turn.name] if kept and failure.kind == events.ERROR else []
         self._add_start(start, is_derivable=True)
         if failure.kind == events.CANCELLED:
             work.restore_traces(failure.traces or {})
@@ -258,10 +291,12 @@ class Replay:
     async def _obtain(self, turn: Turn, work: Work, start: Entry | None, handling: list[str]) -> Answer:
         """Return the step's stored result, or perform the step."""
         index, outside, cancellations = None, sys.exc_info()[1], count_cancellations()
+        recorded_place = ""
         try:
             if (stored := await work.look_up()) is not None:
                 index = stored.get("index", 0)
                 self._note_found(turn, start)
+                recorded_place = stored.get("place") or self.history.places.get(turn.name, "")
             else:
                 await self._begin(turn, work, start, handling)
                 stored = await work.perform()
@@ -280,10 +315,14 @@ class Replay:
             raise
         entry = Entry(events.OK, turn.key, paths=work.paths, cancellations=count_cancellations() - cancellations)
         entry.is_answer, entry.is_lenient = work.is_question, not work.is_strict
+        entry.is_sleep = work.is_sleep
         if self._failures:  # for `retry_rules.py`
             entry.causes, entry.after, entry.began_before = handling, turn.after, self._find_overlap(turn)
         await self._deliver(turn, entry, index)
         with self._attempt.changes:
+            if turn.place:
+                self.places.check_found(turn.name, recorded_place, is_numbered=work.is_numbered)
+                self.places.note_outcome(turn.key, recorded_place, is_failure=False, is_new=turn.is_new)
             if work.answer:
                 self.checks.check_answer(turn.key, work.answer)
             elif work.is_strict:
@@ -316,33 +355,55 @@ class Replay:
         if self.is_cleanup and (start is None or is_new):  # otherwise, it only finds out what has happened
             await self.park(turn.runner)
         if work.group or start is not None:
-            await self._await_replaced_call(turn, work.group)
+            find = partial(checks.find_replaced, turn.key, work.group)
+            await self._await_other_branches(
+                turn.runner, lambda: find() or checks.find_other_action(turn.key, work.group)
+            )
+        is_known = turn.recorded or self.history.has_started(turn.key)
+        stored = await self._find_displaced(turn.place, turn.runner) if turn.place and not is_known else None
         with self._attempt.changes:
+            turn.is_new = self._has_new_work = True
+            if turn.place:
+                is_alone = self.turns.count_open() == 1
+                work.place = turn.place if is_alone else str(Place.parse(turn.place)._replace(after=""))
             checks.check_rerun(turn.key)
             if start is not None and is_new:
                 checks.check_actions()
                 checks.check_new_action(turn.name)
             if (work.group or start is not None) and not self._is_in_thread(turn):  # threads start in any order
                 checks.check_other_action(turn.key, work.group)
+            if stored is not None and not (work.group and checks.find_replaced(turn.key, work.group)):
+                self.places.check_new_step(turn.name, stored, advises_leniency=work.is_ordinary)
             if work.group and not turn.may_be_nested:
-                checks.record_call(turn.key, work.group, work.arguments, handling)
+                checks.record_call(turn.key, work.group, work.arguments, handling, work.place)
             if work.answer:
-                checks.record_wait(turn.key)
+                checks.record_wait(turn.key, work.place)
             self._attempt.check()
+            if start is not None:
+                start.place = work.place
             self._add_start(start, is_derivable=False)
             required = self.store.required
         if start is not None or work.group or work.answer:
             await self.turns.await_store(turn, lambda: self.store.stored >= required)
 
-    async def _await_replaced_call(self, turn: Turn, group: str) -> None:
-        """Before a call or an action is reported as replaced, give another coroutine the time to ask for it."""
-        while self._polls_left > 0 and not turn.runner.blocks:
+    async def _find_displaced(self, place: str, runner: Runner) -> list[str]:
+        """Return the stored steps at the place of a new one, once the function has had the time to ask for them."""
+        places = self.places
+        stored = await places.find_stored(Place.parse(place), self._requests, runner)
+        await self._await_other_branches(
+            runner, lambda: places.find_missed_question() or places.find_displaced(stored)
+        )
+        return stored
+
+    async def _await_other_branches(self, runner: Runner, find_missing: Callable[[], object]) -> None:
+        """Before a step is reported as skipped, give another coroutine the time to ask for it."""
+        while self._polls_left > 0 and not runner.blocks:
             with self._attempt.changes:
-                if not (self.checks.find_replaced(turn.key, group) or self.checks.find_other_action(turn.key, group)):
+                if not find_missing():
                     return
             self.polling += 1
             try:
-                await self._attempt.wait(Signal(), turn.runner, _POLL_S)
+                await self._attempt.wait(Signal(), runner, _POLL_S)
             finally:
                 self.polling -= 1
             self._polls_left -= 1
@@ -431,7 +492,9 @@ class Replay:
 
         digest = hashlib.sha256(text.encode()).hexdigest()[:16]
         with self._attempt.changes:
+            self.uses_saved_state = True
             self.checks.note_saved(digest)
+            self.places.note_saved(digest)
 
     def check_result(self) -> None:
         """Check the path of a function that has returned."""
@@ -452,12 +515,21 @@ class Replay:
             # A framework may have replaced `Interrupted` with an exception of its own.
             was_interrupted = attempt.is_unwinding or any(isinstance(one, Interrupted) for one in leaves)
             if self.warnings.has_stopped:
-                self.store.add(Entry(events.DIVERGED))
+                self.store.note(Entry(events.DIVERGED))  # without the derivable entries of the wrong path
             elif not attempt.is_dismissed or (attempt.is_failed_by_node and not was_interrupted):
-                self.store.add(self._describe_end(events.FAILED, (), error, None))
+                self.store.add(entry := self._describe_end(events.FAILED, (), error, None))
+                if self._kept and not (self._has_new_work or entry.raised or entry.is_final):
+                    self._explain_kept_failure(self._kept[-1])
             elif attempt.is_failed_by_node and self._has_new_error:
                 # A lender stops a task whose model is failing, and that error must not end the retry.
                 self.store.add(Entry(events.STOPPED, is_exact=True))
+
+    def _explain_kept_failure(self, name: str) -> None:
+        text = (
+            f"the retry has replayed the failure of step {name!r}, because the function had continued after it. To"
+            " run that step again, raise its error, or an ExceptionGroup of the errors of a batch, and retry twice"
+        )
+        self.warnings.foresee(Coded(Code.FAILURE_RETRIED, text))
 
     def warn(self, warning: str, *, is_lasting: bool = False, remedy: Remedy | None = None) -> None:
         """Add a warning to the task. See `Warnings.issue`."""

@@ -7,7 +7,7 @@ reached the question after other steps than before, and its answer may then refe
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from zenmesh.agent.common.program import own_frames
@@ -21,6 +21,8 @@ class Variables:
 
     def __init__(self) -> None:
         self.hash_value: Callable[[str, object], str] = lambda name, value: ""  # "" leaves a variable out
+        self.differs: Callable[[str, str, object], bool] = lambda earlier, current, value: False
+        self.prepare: Callable[[], object] = lambda: None  # lets `hash_value` see the globals of the caller
         self._results: deque[tuple[str, object]] = deque(maxlen=_MAX_RESULTS)
 
     def note_result(self, step: str, value: object) -> None:
@@ -28,24 +30,28 @@ class Variables:
 
     def describe(self) -> dict[str, Any]:
         """Return the hashes of the caller's variables, and for those that hold a step's result, that step."""
-        hashes: dict[str, str] = {}
-        steps, results = {}, {id(value): step for step, value in list(self._results)}
-        for frame in own_frames():
-            for name, value in list(frame.f_locals.items()):
-                key = f"{frame.f_code.co_name}.{name}"
-                if len(hashes) < _MAX_VARIABLES and key not in hashes and (digest := self.hash_value(name, value)):
-                    hashes[key] = digest
-                    steps |= {key: results[id(value)]} if id(value) in results else {}
-        return {"hashes": hashes, "steps": steps} if hashes else {}
+        found = list(self._read())
+        steps = {key: step for key, _, _, step in found if step}
+        return {"hashes": {key: digest for key, _, digest, _ in found}, "steps": steps} if found else {}
 
     def find_changed(self, earlier: dict[str, Any], steps: Collection[str] | None) -> str | None:
         """Return a variable that differs from its `earlier` description.
 
         With `steps`, only a variable counts that holds the result of one of them, or did so earlier.
         """
-        current = self.describe() if earlier else {}
-        for key, digest in current.get("hashes", {}).items():
-            is_relevant = steps is None or earlier["steps"].get(key) in steps or current["steps"].get(key) in steps
-            if is_relevant and earlier["hashes"].get(key, digest) != digest:
-                return str(key).rpartition(".")[2]
+        for key, value, digest, step in self._read() if earlier else ():
+            is_relevant = steps is None or step in steps or earlier["steps"].get(key) in steps
+            if is_relevant and self.differs(earlier["hashes"].get(key, digest), digest, value):
+                return key.rpartition(".")[2]
         return None
+
+    def _read(self) -> Iterator[tuple[str, object, str, str]]:
+        """Yield each variable's name, its value, its hash, and the step whose result it is."""
+        results = {id(value): step for step, value in list(self._results) if value is not None}
+        values: dict[str, object] = {}
+        self.prepare()
+        for frame in own_frames():
+            values = {f"{frame.f_code.co_name}.{name}": value for name, value in frame.f_locals.items()} | values
+        for key, value in list(values.items())[-_MAX_VARIABLES:]:
+            if digest := self.hash_value(key.rpartition(".")[2], value):
+                yield key, value, digest, results.get(id(value), "")

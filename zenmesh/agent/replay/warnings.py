@@ -53,8 +53,7 @@ class Warnings:
 
     def is_accepted(self, text: str) -> bool:
         """Return True if a person has accepted this warning, or an earlier attempt has continued after it."""
-        continued = self._store.history.continued
-        return _shorten(text) in self._store.accepted or _problem_in(text) in map(_problem_in, continued)
+        return _problem_in(text) in map(_problem_in, self._store.accepted | self._store.history.continued)
 
     def issue(self, warning: Coded, *, is_lasting: bool = False, remedy: Remedy | None = None) -> None:
         """Report a warning. If it stops the attempt, the caller must call `Attempt.check` before it acts.
@@ -73,7 +72,7 @@ class Warnings:
         """Report a mistake that has done no harm yet, but would stop a replay. The test tools fail on it."""
         text = _shorten(warning)
         with self._attempt.changes:
-            if text in self.foreseen or len(self.foreseen) >= MAX_WARNINGS or self._attempt.is_stopping:
+            if text in self.foreseen or len(self.foreseen) >= MAX_WARNINGS or self._attempt.is_interrupted:
                 return
             self.foreseen[text] = warning = Coded(warning.code, text)
             self._show(warning)

@@ -12,10 +12,12 @@ from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.attempt.step_requests import StepRequests
 from zenmesh.agent.attempt.stream import Recording, Stream
 from zenmesh.agent.attempt.suspension import Suspension
+from zenmesh.agent.common.waiting import Runner
 from zenmesh.agent.conversion.round_trip import Encoded
 from zenmesh.agent.replay.events import Key
 from zenmesh.agent.replay.replay import Replay
 from zenmesh.agent.steps.captures.actions import ActionRecords
+from zenmesh.agent.steps.captures.ownership import is_credential
 from zenmesh.agent.steps.captures.step_data import Captures
 from zenmesh.agent.steps.name_claims import StepNames
 from zenmesh.agent.steps.once import OnceActions
@@ -49,9 +51,25 @@ class TaskContext:
         self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised
         self.has_unordered_result = False  # the function has received a result that its history lacks
         self.captures = Captures(attempt, self.replay, directories)
+        variables = self.replay.checks.variables
+        variables.prepare, variables.hash_value = self.captures.inspect_caller, self._hash_variable
+        variables.differs = lambda *compared: self.captures.hasher.differs(*compared)
         self.actions = ActionRecords(self.replay, has_state=has_state)
         self.show_session_state: Callable[[], str] = str
         self.state_uses: Counter[Key] = Counter()  # how often each step has used `session.state`; () is the function
+
+    def number_name(self, name: str, runner: Runner, arguments: str | None = None) -> str:
+        """Return the name for an ordinary step or an unnamed question. See `StepNames.number`."""
+        replay = self.replay
+        if not replay.may_number(runner):
+            return name
+        numbered = self.names.number(name, None if replay.history.has_earlier_failures else arguments)
+        if numbered != name:
+            replay.when_loaded(replay.store.exclude_previous_release)
+        return numbered
+
+    def _hash_variable(self, name: str, value: object) -> str:
+        return "" if is_credential(name) else self.captures.hasher.digest(value).stored
 
     def _may_suspend(self) -> bool:
         return not self.once.in_progress and self.replay.is_stored()

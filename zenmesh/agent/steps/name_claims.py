@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Changes
+
+_MAX_STEM = 240  # characters of a name before its number
 
 
 class StepNames:
@@ -15,8 +18,30 @@ class StepNames:
     def __init__(self, changes: Changes) -> None:
         self._changes = changes  # guards the fields below
         self._names: set[str] = set()
+        self._counts: dict[str, int] = {}  # by the name of ordinary steps or questions: the latest number
+        self._failed: dict[str, str] = {}  # the arguments of the failed steps that contain no others
+        self._enclosing: set[str] = set()
         self._nested: dict[str, set[str]] = {}  # by unfinished step: the steps that have finished inside it
         self._generated: dict[str, list[str]] = {}  # by step in progress: those of them that had generated names
+
+    def number(self, name: str, arguments: str | None) -> str:
+        """Return `name` for its first use, and `name (2)` and so on for later ones.
+
+        After a failure, a step is another try of the same one, unless it has other `arguments`.
+        """
+        with self._changes:
+            if name in self._names and name not in self._counts:  # a once-only or an inner step has it
+                return name
+            for count in itertools.count(self._counts.get(name, 1)):
+                free = name if count == 1 else f"{name[:_MAX_STEM]} ({count})"
+                if free not in self._names and (arguments is None or self._failed.get(free, arguments) == arguments):
+                    break
+            self._counts[name] = count
+            return free
+
+    def note_failure(self, name: str, arguments: str) -> None:
+        if name not in self._enclosing:  # otherwise, the next try needs the results inside it
+            self._failed[name] = arguments
 
     @contextmanager
     def claim(self, names: str | Iterator[str], message: str = "", *, is_once: bool = False) -> Iterator[str]:
@@ -31,10 +56,12 @@ class StepNames:
             if name in self._names:
                 raise ValueError(
                     message
-                    or f"the step name {name!r} is already used in this task: give each step its own name, for"
-                    " example by appending the loop index"
+                    or f"the step name {name!r} is already used in this task: give each step its own name, as in"
+                    f' `f"{name} {{number}}"`. Only ordinary steps are numbered, and not inside a step, in a thread'
+                    " or with saved progress"
                 )
             self._names.add(name)
+            self._enclosing.update(ENCLOSING_STEPS.get())
             self._names -= self._nested.pop(name, set())
         try:
             yield name

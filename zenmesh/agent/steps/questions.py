@@ -41,7 +41,9 @@ async def ask(
     _check(text, name, limit)
     if to not in (None, "caller"):
         raise ValueError(f'`to` must be "caller" or None, not {to!r}')
-    name = name or f"{' '.join(text.split())[:60]} ({_hash([*_identity(text, to), *ENCLOSING_STEPS.get()])})"
+    if name is None:
+        default = f"{' '.join(text.split())[:60]} ({_hash([*_identity(text, to), *ENCLOSING_STEPS.get()])})"
+        name = context.number_name(default, runner)
     question = _Question(context, name, text, answer_type, limit, to, runner)
     work = Work(look_up=question.look_up, perform=question.ask, check=question.check, is_question=True)
     work.answer = f"the answer to {name!r}"

@@ -26,6 +26,7 @@ async def run_start(context: TaskContext, call: Call, delay_s: float, runner: Ru
     with context.names.claim(call.name or names, is_once=True) as name, context.suspension.working(name):
         perform = partial(_request, context, name, runner, **value.fields, arguments=arguments, options=options)
         work = Work(look_up=partial(context.requests.find, name, runner), perform=perform, is_once=True)
+        work.is_numbered = call.name is None
         stored = await context.replay.run(name, runner, work)
     check_same(name, stored, "start", arguments)
     return str(stored["value"])

@@ -62,6 +62,7 @@ class Step(NamedTuple):
     group: str = ""  # describes the steps that can take each other's place, such as the requests to one model
     tool: object = None  # for an adapter's step, the program's function that it calls
     strict: bool | None = None  # `run_step` replaces None with the agent's default
+    may_repeat: bool = False  # a repeated name is numbered
 
 
 async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
@@ -79,6 +80,8 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
     is_strict = step.once or (context.is_strict if step.strict is None else step.strict)
     step = step._replace(result_type=result_type_of(step.function, step.result_type), strict=is_strict)
     fingerprint = fingerprint_arguments(step.args, context.directories)
+    if step.may_repeat:
+        step = step._replace(name=context.number_name(step.name, runner, fingerprint.data if is_strict else None))
     for value in fingerprint.opaque:
         context.hooks.note_opaque_argument(step.name, value)
     data, delay_s = _inspect_data(context, step, fingerprint), 0.0
@@ -88,11 +91,14 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
             stored = await use.run()
             break
         except Exception as error:
+            context.names.note_failure(step.name, fingerprint.data)
             is_retryable = all(map(_is_retryable, unwrap_group(error)))
             if retry >= step.retries or not (is_retryable and context.replay.causes.is_failure_of(error, step.name)):
                 raise
             delay_s = _backoff_s(retry, error)
-    return await use.load(stored)
+    result = await use.load(stored)
+    context.replay.checks.variables.note_result(step.name, result)
+    return result
 
 
 def _inspect_data(context: TaskContext, step: Step, fingerprint: Fingerprint) -> StepData:
@@ -144,6 +150,7 @@ class _Use:
             look_up=self._look_up_action if step.once else self._look_up,
             perform=self._perform,
             is_once=step.once,
+            is_ordinary=not step.once,
             is_strict=bool(step.strict),
             group=step.group if step.strict else "",
             describe_traces=self._describe_traces,
@@ -301,7 +308,8 @@ class _Use:
             raise
         if self._context.input_hints is None:  # every attempt must receive the same value
             fields.pop("hints", None)
-        return {**fields, "captures": self._data.captures} if self._data.captures else fields
+        hashes = {"captures": self._data.captures, "place": self._work.place}
+        return {**fields, **{name: text for name, text in hashes.items() if text}}
 
     # a repeatable step
 

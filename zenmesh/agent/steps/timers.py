@@ -26,7 +26,9 @@ async def sleep_durably(context: TaskContext, name: str, seconds: float, runner:
     async def look_up() -> Answer | None:
         return await context.requests.find(_timer_name(context), runner)
 
-    work = Work(look_up=look_up, perform=lambda: wait_durably(context, seconds, runner), is_strict=False)
+    work = Work(
+        look_up=look_up, perform=lambda: wait_durably(context, seconds, runner), is_strict=False, is_sleep=True
+    )
     with context.names.claim(name), context.suspension.working(name):
         await context.replay.run(name, runner, work)
 

@@ -19,7 +19,7 @@ class ActionRecords:
         self._has_state = has_state
         self._unasked: dict[str, Entry] | None = None  # those that earlier attempts have recorded, by key
 
-    def begin(self, key: str, data: StepData) -> None:
+    def begin(self, key: str, data: StepData, place: str) -> None:
         """Compare a call with its record, or record it. Requires the lock and the history."""
         replay, checks = self._replay, self._replay.checks
         if self._unasked is None:
@@ -38,7 +38,7 @@ class ActionRecords:
             )
             replay.stop(Coded(Code.ACTION_SKIPPED, text))
             del self._unasked[replaced.name]
-        entry.arguments = data.captures
+        entry.arguments, entry.place = data.captures, place
         if replay.history.has_unsaved_failure:  # a retry may not see that failure, and then takes another path
             entry.group = str(replay.history.failed_tries)
         replay.store.note(entry)
