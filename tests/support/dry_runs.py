@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import itertools
 import json
 from collections.abc import Callable
 from dataclasses import replace
@@ -11,6 +12,7 @@ from unittest import mock
 
 from zenmesh.agent import Agent
 from zenmesh.agent.dry_run.run import TaskReplay, dry_run
+from zenmesh.agent.process import conclusion
 from zenmesh.testing import attempts
 from zenmesh.testing.reused_loop import reused_loop
 
@@ -20,6 +22,12 @@ class RealAttempt(NamedTuple):
     warnings_before: set[str]  # those that preceded it
     warnings: set[str]
     error: Exception | None
+
+
+def edit_before_each_attempt(monkeypatch) -> None:
+    """Make each attempt look like a new release, although the test's source has not changed."""
+    releases = itertools.count()
+    monkeypatch.setattr(conclusion, "hash_program", lambda function: str(next(releases)))
 
 
 def suspend(worker: Agent, times: int = 1, **options: object) -> attempts.Execution | None:

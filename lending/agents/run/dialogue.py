@@ -120,6 +120,7 @@ class _Line(msgspec.Struct):
     once: Any = None
     arguments: Any = None
     captures: Any = None
+    place: Any = None
     failed: Any = None
     duration_ms: Any = None
     options: Any = None

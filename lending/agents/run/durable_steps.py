@@ -58,7 +58,7 @@ _ACTIONS: dict[str, Literal["start", "wait", "cancel"]] = {
 }
 OPS = ("get_step", "put_step", *_ACTIONS)
 # Besides `kind` and `value`.
-FIELDS = ("name", "once", "arguments", "captures", "failed", "duration_ms", "options", "question", "hints")
+FIELDS = ("name", "once", "arguments", "captures", "failed", "duration_ms", "options", "question", "hints", "place")
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
 
@@ -83,6 +83,7 @@ class _Request(msgspec.Struct):
     failed: bool = False
     duration_ms: StepDuration = 0
     hints: Hints = ""
+    place: StepArguments = ""
     options: dict[str, Any] = {}
     question: _Question | None = None
 
@@ -129,7 +130,7 @@ class DurableSteps:
             self._reply(waiting, error=str(error))
             return
         details = request.arguments, request.kind, request.failed, request.duration_ms, request.captures
-        result = StepResult(text, *details, hints=request.hints) if op == "put_step" else None
+        result = StepResult(text, *details, hints=request.hints, place=request.place) if op == "put_step" else None
         self.is_used = True
         self.has_history |= result is not None and request.name.startswith(HISTORY)
         if result is not None and request.name == SESSION_STATE:

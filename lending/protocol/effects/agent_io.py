@@ -693,6 +693,7 @@ class StepResult(msgspec.Struct, frozen=True, array_like=True):
     duration_ms: StepDuration = 0
     captures: StepCaptures = ""  # like `arguments`, for the other data that the step used. A 0.11 borrower drops it
     hints: Hints = ""
+    place: StepArguments = ""  # where the agent asked for the step. A later attempt can find it by that
 
     @property
     def size(self) -> int:

@@ -23,6 +23,7 @@ from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Answerer, Effect, Task
 from lending.protocol.borrower.steps.missed_grants import MissedGrants
+from lending.protocol.borrower.steps.places import StepPlaces
 from lending.protocol.borrower.steps.replay_warnings import (
     add_encoded_warnings,
     add_reported_warning,
@@ -43,7 +44,17 @@ from wire.errors import CorruptLog, StoreError, ZenmeshError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
-from zenmesh.agent_contract import HAS_HANDLERS, HISTORY, MESSAGE, SESSION_STATE, SUPERSEDED, TIMER, WARNING, Tally
+from zenmesh.agent_contract import (
+    AT_PLACE,
+    HAS_HANDLERS,
+    HISTORY,
+    MESSAGE,
+    SESSION_STATE,
+    SUPERSEDED,
+    TIMER,
+    WARNING,
+    Tally,
+)
 
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
 
@@ -68,6 +79,7 @@ class Steps(Service):
         self._store = store
         self._missed = missed
         self._parts = StepParts(store)
+        self._places = StepPlaces(store)
         self._tallies: dict[tuple[str, str], Tally] = {}  # by task ID and run
         # Opens the question for a step that has no result, or withdraws it. It raises StepLimit.
         self.on_question: Callable[[Task, str, StepQuestion | None, Instant, Outbox], None] = lambda *_: None
@@ -196,6 +208,9 @@ class Steps(Service):
             self._store.save_stream(task)
         if request.name in (SESSION_STATE, SUPERSEDED):
             return self.on_session_state(task, request, self._tally(task).repeatable, now, out)
+        if request.name.startswith(AT_PLACE):
+            names, count = self._places.find(task, request.name.removeprefix(AT_PLACE)), self._tally(task).repeatable
+            return StepAnswer(request.run, request.number, StoredStep(names, count, 0), count)
         if request.name.startswith(WARNING) and request.result and add_reported_warning(task, request.result.value):
             self._store.save(task, now)
             self._store.commit(now, out)

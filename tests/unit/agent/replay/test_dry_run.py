@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from tests.support.dry_runs import check_agreement, deploy, predict, suspend
+from tests.support.dry_runs import check_agreement, deploy, edit_before_each_attempt, predict, suspend
 from tests.support.generated_workers import (
     ANY_LOOP,
     ASYNCIO,
@@ -24,6 +24,11 @@ from tests.unit.agent.replay.test_generated_replays import seeds
 from zenmesh.agent import UnknownOutcome, agent
 from zenmesh.agent.steps.captures.actions import ActionRecords
 from zenmesh.testing import attempts
+
+
+@pytest.fixture(autouse=True)
+def new_releases(monkeypatch) -> None:
+    edit_before_each_attempt(monkeypatch)
 
 
 def edit(program: list, rng: random.Random) -> list:

@@ -15,6 +15,7 @@ from types import ModuleType
 import anyio
 import pytest
 
+from tests.support.dry_runs import edit_before_each_attempt
 from tests.support.processes import patiently
 from zenmesh import StreamRestart, TaskCancelled, TaskFailed
 from zenmesh.agent import Failed, InvalidInput, Task, UnknownOutcome, agent, cancellation
@@ -321,7 +322,8 @@ def test_a_named_sleep_races_against_a_question(services, answers, reminders) ->
 
 
 @pytest.mark.parametrize("edit", ["add", "remove"])
-def test_code_can_be_edited_while_a_task_waits(services, edit) -> None:
+def test_code_can_be_edited_while_a_task_waits(services, edit, monkeypatch) -> None:
+    edit_before_each_attempt(monkeypatch)
     releases = itertools.count()
 
     async def worker(task: Task) -> str:

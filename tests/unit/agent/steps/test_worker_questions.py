@@ -132,9 +132,8 @@ def test_an_answer_is_not_applied_to_a_changed_question() -> None:
         run_worker(lambda task: task.ask(f"Refund ${next(amounts)}?", name="approval"), answers=["yes"])
 
 
-def test_asking_the_same_text_twice_requires_a_name() -> None:
-    with pytest.raises(ValueError, match="`name`"):
-        run_worker(lambda task: [task.ask("Again?") for _ in range(2)], answers=["a", "b"])
+def test_the_same_text_can_be_asked_twice() -> None:
+    assert run_worker(lambda task: [task.ask("Again?") for _ in range(2)], answers=["a", "b"]).result == ["a", "b"]
     run = run_worker(lambda task: [task.ask("Again?", name=f"round {n}") for n in range(2)], answers=["a", "b"])
     assert run.result == ["a", "b"]
 

@@ -150,15 +150,14 @@ def test_an_action_does_not_start_if_its_result_type_cannot_be_stored() -> None:
     assert run_for(Revealed).result == "Revealed"
 
 
-def test_an_exception_is_not_stored_and_frees_the_name() -> None:
+def test_an_exception_frees_the_name() -> None:
     def worker(task: Task) -> object:
         with pytest.raises(ZeroDivisionError):
             task.step("a", lambda: 1 / 0)
         task.step("a", lambda: 1)
         return task.step("a", lambda: 2)
 
-    run = run_worker(worker, allow=ValueError)
-    assert (run.steps, "already used" in str(run.error)) == ({"a": 1}, True)
+    assert run_worker(worker).steps == {"a": 1, "a (2)": 2}
 
 
 def test_different_arguments_under_a_stored_name_fail_the_task() -> None:
@@ -447,8 +446,8 @@ def test_a_retried_step_reuses_the_steps_that_finished_inside_it() -> None:
 def test_a_question_that_timed_out_cannot_be_asked_again_under_its_name() -> None:
     def worker(task: Task) -> None:
         with pytest.raises(TimeoutError):
-            task.ask("Refund?", timeout=1)
-        task.ask("Refund?", timeout=1)
+            task.ask("Refund?", name="refund", timeout=1)
+        task.ask("Refund?", name="refund", timeout=1)
 
     with pytest.raises(ValueError, match="different `name`"):
         run_worker(worker, answers=[TimeoutError])

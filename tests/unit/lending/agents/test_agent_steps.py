@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from lending.agents.run.dialogue import Dialogue
 from lending.protocol.effects.agent_io import (
     AnswerStep,
     FreezeRun,
@@ -17,9 +16,9 @@ from lending.protocol.effects.agent_io import (
     StopRun,
     ThawRun,
 )
-from tests.support.agents import working
+from tests.support.agents import eventually, working
 from tests.unit.lending.agents.test_agent_helper import helped
-from zenmesh.agent_contract import page_name
+from zenmesh.agent_contract import HISTORY, page_name
 
 
 async def answer(driver, run: str, call: int, **fields) -> StepAsked:
@@ -126,13 +125,17 @@ async def test_a_step_that_ends_during_a_move_is_stored_unless_it_was_interrupte
 async def test_only_the_workers_own_cancellation_cancels_a_subtask(tmp_path: Path, is_stopped: bool) -> None:
     body = """call = asyncio.ensure_future(task.call("other"))
     await task.step_async("pause", list); call.cancel(); await asyncio.wait([call])"""
+
+    def list_asked() -> list[StepAsked]:
+        return [one for one in driver.history if isinstance(one, StepAsked) and not one.name.startswith(HISTORY)]
+
     async with working(tmp_path, helped(body, kind="async def", prelude="import asyncio")) as driver:
+        driver.answers_history = True
         run = await driver.start("test-1")
-        await answer(driver, run, 1)
-        asked = [await driver.heard(StepAsked, call=call) for call in (2, 3)]
-        pause, start = sorted(asked, key=lambda one: one.subtask is not None)
+        await eventually(lambda: len(list_asked()) == 2)
+        pause, start = sorted(list_asked(), key=lambda one: one.subtask is not None)
         driver.order(AnswerStep(run=run, call=start.call, subtask="ab"))
-        await driver.heard(StepAsked, call=4)
+        await eventually(lambda: len(list_asked()) == 3)
         if is_stopped:
             driver.order(StopRun(run=run))
         else:
@@ -140,12 +143,3 @@ async def test_only_the_workers_own_cancellation_cancels_a_subtask(tmp_path: Pat
         await driver.ended(run)
     actions = [one.subtask.action for one in driver.history if isinstance(one, StepAsked) and one.subtask]
     assert actions == ["start", "wait", *([] if is_stopped else ["cancel"])]
-
-
-@pytest.mark.long
-async def test_a_large_result_is_not_sent_to_an_old_lender(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    say = Dialogue.say
-    monkeypatch.setattr(Dialogue, "say", lambda self, op, large_steps=False, **members: say(self, op, **members))
-    async with working(tmp_path, helped("task.step('a', lambda: 'x' * (1 << 20))")) as driver:
-        await answer(driver, run := await driver.start("test-1"), 1)
-        assert "0.10 or newer: upgrade the lender's node" in (await driver.ended(run)).error

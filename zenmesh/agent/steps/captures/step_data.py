@@ -18,6 +18,7 @@ from types import CodeType
 from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.common.program import hash_sources, own_frames, register_program
 from zenmesh.agent.replay.events import CHANGED, Entry, Key
+from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.replay import Replay
 from zenmesh.agent.steps.captures.hashing import UNKNOWN, Digest, Hasher
 from zenmesh.agent.steps.captures.ownership import SCALARS, ProcessObjects
@@ -318,7 +319,8 @@ class StepData:
             self._replay.warnings.foresee(Coded(Code.CHANGE_LOST, f"{problem}. {self._advise(self._own_change)}"))
         elif not self._has_run and (lost := [*self._expected.get(run, ()), *self._expected.get(_ANY, ())]):
             problem = f"step {self._name!r} changed {lost[0].strip()}, and this replay has skipped it"
-            self._replay.stop(Coded(Code.CHANGE_LOST, f"{problem}. {self._advise(lost[0])}"))
+            remedy = Remedy("continue without the step's change") if self._is_once else None  # it cannot run again
+            self._replay.stop(Coded(Code.CHANGE_LOST, f"{problem}. {self._advise(lost[0])}"), remedy=remedy)
 
     def _advise(self, name: str) -> str:
         line = f"{self._show(name)} = task.step({self._name!r}, ...{', once=True' * self._is_once})"
