@@ -63,7 +63,10 @@ class _Access:
         return [*self.saver.list(config, **options)]
 
     async def step(self, label: str, identity: object, body: Callable[[], Awaitable[Any]]) -> Any:
-        return await run_numbered(self.task, f"checkpoints:{label}", identity, body, is_async=self.is_async)
+        # Many programs generate a thread ID in each attempt. That changes these steps' names, but not the path.
+        strict = False if label in ("read", "check", "write") else None
+        name = f"checkpoints:{label}"
+        return await run_numbered(self.task, name, identity, body, is_async=self.is_async, strict=strict)
 
 
 @dataclass

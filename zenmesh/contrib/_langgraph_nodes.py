@@ -59,5 +59,5 @@ def _follow(node: Any) -> Iterator[None]:
             raise
     has_tools = node.config["configurable"]["checkpoint_ns"] in attempt_local(task, note_tool_call, set[object])
     is_repeatable = node.name == START or node.config["metadata"].get("zenmesh", {}).get("repeatable")
-    if not is_repeatable and not has_tools and len(task._context.names._names) == steps:
+    if not (is_repeatable or has_tools or responses) and len(task._context.names._names) == steps:
         note_unstored_node(node.config, node.name)

@@ -20,7 +20,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, NoReturn
 
-from zenmesh.codes import Code
+from zenmesh.codes import Code, Coded
 from zenmesh.contrib._objects import Encoder, Unstorable, is_open
 from zenmesh.contrib._snapshots import Snapshot, apply_changes, are_same
 from zenmesh.contrib._steps import refuse, warn
@@ -28,6 +28,7 @@ from zenmesh.contrib._unrestored import watch_unrestored
 
 PATIENCE_S = 0.5  # how long a call waits for others; they may be waiting for it, or for a person
 _RESTORE_S = 0.1  # how long it waits for calls whose changes a replay may be about to restore
+_MARK_CLIENTS = "If it is a client or a long-lived service, mark its class with `zenmesh.contrib.not_stored`"
 
 _ENCLOSING_CALL: ContextVar[ToolCall | None] = ContextVar("zenmesh_tool_call", default=None)
 
@@ -230,7 +231,6 @@ class SharedState:
 def restore_changes(current: Snapshot, record: dict[str, Any], tool: str) -> None:
     """Repeat the changes in a tool's record, and report those that are lost."""
     lost, changes = [*record.get("lost", ())], record["changes"]
-    advice = "If it is a client or a long-lived service, mark its class with `zenmesh.contrib.not_stored`"
     try:
         for value in (one for one in current.opaque if is_open(type(one))):  # 0.10 stored the process's objects too
             path = [Encoder().encode(key) for key in current.paths[id(value)]]
@@ -240,21 +240,25 @@ def restore_changes(current: Snapshot, record: dict[str, Any], tool: str) -> Non
     except Unstorable as error:
         refuse(
             f"the task cannot resume, because a change that the tool {tool!r} made cannot be restored: {error}."
-            f" Keep only the task's own data in a tool's context. {advice}"
+            f" Keep only the task's own data in a tool's context. {_MARK_CLIENTS}"
         )
     for name in lost:
-        warn(
-            Code.TOOL_CHANGE_LOST,
-            f"the tool {tool!r} changed {name}, which a replay does not restore. Keep the task's data in its `deps`"
-            " or `context`, in a dict, a pydantic model or a class from the tool's own package, and create that"
-            f" object in the agent's function. {advice}",
-        )
+        warn(Code.TOOL_CHANGE_LOST, describe_lost_change(tool, name))
     for change in undone:
         warn(
             Code.TOOL_CHANGE_LOST,
             f"a replay has repeated a change of the tool {tool!r} to {'.'.join(map(str, change['path']))}, which"
-            f" has outlived an earlier attempt. Create that object in the agent's function. {advice}",
+            f" has outlived an earlier attempt. Create that object in the agent's function. {_MARK_CLIENTS}",
         )
+
+
+def describe_lost_change(tool: str, name: str) -> Coded:
+    return Coded(
+        Code.TOOL_CHANGE_LOST,
+        f"the tool {tool!r} changed {name}, which a replay does not restore. Keep the task's data in its `deps` or"
+        " `context`, in a dict, a pydantic model or a class from the tool's own package, and create that object in"
+        f" the agent's function. {_MARK_CLIENTS}",
+    )
 
 
 def _are_peers(one: ToolCall, other: ToolCall) -> bool:

@@ -29,6 +29,7 @@ from zenmesh.agent.common.waiting import run_blocking
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.errors import unstored
 from zenmesh.agent.replay.events import STARTED, Entry
+from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.step_results import split_value
 from zenmesh.agent.steps.steps import Step
@@ -54,6 +55,13 @@ _TIME_OF_DAY = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:\.\d+)?)?")
 _MAX_TIMES = 8  # in one fingerprint
 _MAX_VARIABLES = 24  # version 0.10 stored only one hash of the others
 _CLOCK_ERROR_S = 120  # how far a time in the instructions may lag behind the clock that it was read from
+
+_REMEDIES = {
+    Code.TOOL_RESULT_REUSED: Remedy("give the model the earlier result, without running the tool", "Add that option"),
+    Code.TOOL_CHANGE_LOST: Remedy("continue without the tool's change"),
+    Code.NOT_DURABLE: Remedy("run that code again in each attempt", "Correct the code"),
+    Code.RUNS_AMBIGUOUS: Remedy("match the runs by their order"),
+}
 
 _LOCALS = "_adapter_locals"  # an attribute of the task, because the values may refer to the task
 
@@ -203,10 +211,9 @@ def refuse(message: str) -> NoReturn:
 
 
 def warn(code: Code, message: str) -> None:
-    """Report that a replay may be inexact. With `on_warning="fail"`, this fails the task."""
+    """Stop the task, because a replay may be inexact. With `on_warning="warn"`, this only adds a warning."""
     if (task := CURRENT_TASK.get()) is not None:
-        task._context.replay.warn(Coded(code, message))
-        task._context.replay._check_stopped()
+        task._context.replay.stop(Coded(code, message), remedy=_REMEDIES.get(code))
 
 
 def hash_variables(variables: Mapping[str, object], context: Sequence[object] = ()) -> list[str]:
@@ -346,21 +353,23 @@ async def run_step(
     return record["result"]
 
 
-async def run_numbered(task: Task, label: str, identity: object, body: Body, *, is_async: bool) -> Any:
+async def run_numbered(
+    task: Task, label: str, identity: object, body: Body, *, is_async: bool, strict: bool | None = None
+) -> Any:
     """Run `body` as a step, and number equal calls in the order in which they start. Blocks unless `is_async`."""
     prefix = name_step(label, (identity, ENCLOSING_STEPS.get()))
     with task._context.names.claim(f"{prefix}#{number}" for number in itertools.count(1)) as claimed:
         try:
-            return await _step(task, ":".join(claimed.rsplit("#", 1)), body, is_async=is_async)
+            return await _step(task, ":".join(claimed.rsplit("#", 1)), body, is_async=is_async, strict=strict)
         except Paused as error:
             paused = error  # the number stays reserved, so that a replay pauses here too
     raise paused
 
 
-async def _step(task: Task, name: str, body: Body, *, is_async: bool) -> Any:
+async def _step(task: Task, name: str, body: Body, *, is_async: bool, strict: bool | None = None) -> Any:
     if is_async:
-        return await task.step_async(name, body, result_type=Any)
-    return task.step(name, lambda: run_blocking(body()), result_type=Any)  # type: ignore[arg-type]
+        return await task.step_async(name, body, result_type=Any, strict=strict)
+    return task.step(name, lambda: run_blocking(body()), result_type=Any, strict=strict)  # type: ignore[arg-type]
 
 
 def note_format(task: Task, record: Record) -> None:

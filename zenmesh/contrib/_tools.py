@@ -23,7 +23,7 @@ from zenmesh.agent.task import ASYNC_RUNNER
 from zenmesh.codes import Code, Coded
 from zenmesh.contrib._closures import collect_variables, read_closure
 from zenmesh.contrib._objects import Unstorable, read_contents, register_package
-from zenmesh.contrib._shared_state import SharedState, restore_changes
+from zenmesh.contrib._shared_state import SharedState, describe_lost_change, restore_changes
 from zenmesh.contrib._snapshots import Snapshot, apply_changes
 from zenmesh.contrib._steps import (
     Body,
@@ -294,6 +294,8 @@ async def _run(
             record = {"result": result, **fields()}
             if changes := state.finish(tracked):
                 record["state"] = changes
+            for lost in changes.get("lost", ()):
+                task._context.replay.warnings.foresee(describe_lost_change(call.tool, lost))
             if call.usage and (usage := call.usage.dump()):
                 record["usage"] = usage
             return record
@@ -311,7 +313,7 @@ async def _run(
             return {"result": result, **fields(), **({"state": changes} if changes else {})}
 
         try:
-            step = Step(name, perform, (), happened=recover if happened else None, **options)
+            step = Step(name, perform, (), happened=recover if happened else None, tool=call.function, **options)
             record: Record = await task._step(step, ASYNC_RUNNER)
         except Exception as error:
             if hasattr(

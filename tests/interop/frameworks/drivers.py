@@ -27,6 +27,7 @@ from openai.types.responses import ResponseFunctionToolCall, ResponseOutputMessa
 from pydantic_ai.models.function import FunctionModel
 
 from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.contrib import not_stored
 from zenmesh.contrib.langgraph import call_model, durable_tools
 from zenmesh.contrib.openai_agents import DurableModel, durable_tool
 from zenmesh.contrib.pydantic_ai import ZenmeshDurability
@@ -36,6 +37,11 @@ agents.set_tracing_disabled(True)
 
 def script(*turns: list[tuple[str, dict[str, object]]], note: str = "") -> str:
     return json.dumps({"turns": turns, "note": note})
+
+
+@not_stored
+class Storage(list):
+    """Stands for a database, which steps may read and change."""
 
 
 @dataclass
@@ -174,7 +180,7 @@ class PydanticAI:
         return pydantic_ai.Tool(delegate)
 
     def create_memory(self):
-        return []
+        return Storage()
 
     async def read_prompts(self, memory):
         return [part.content for message in memory for part in message.parts if part.part_kind == "user-prompt"]

@@ -1,14 +1,20 @@
-"""Wherever an adapter has to guess, or cannot restore a change, the task fails or has a warning."""
+"""Wherever an adapter has to guess, or cannot restore a change, the task stops.
+
+With `on_warning="warn"`, a test also sees what the task would have done next.
+"""
 
 from __future__ import annotations
 
+import array
 import asyncio
 import importlib
 import inspect
+import io
 import itertools
 import sys
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from types import SimpleNamespace
 
 import agents
@@ -111,6 +117,7 @@ async def add(context) -> str:
 
 
 async def fill_and_ask(framework, create):
+    @agent(on_warning="warn")
     async def worker(task):
         await framework.run(ADD, [Tool(add)], cart := create())
         await task.ask_async("Order?")
@@ -122,6 +129,7 @@ async def fill_and_ask(framework, create):
 async def test_a_replay_does_not_fill_the_outbox_of_the_process_again(framework):
     PROCESS.outbox, sent = Cart(), []
 
+    @agent(on_warning="warn")
     async def worker(task):
         await framework.run(ADD, [Tool(add)], PROCESS.outbox)
         sent.extend(PROCESS.outbox.items)
@@ -152,6 +160,7 @@ async def test_the_counters_of_a_client_may_differ_after_a_reload(framework):
         context["client"].requests += 1
         return context["name"]
 
+    @agent(on_warning="warn")
     async def worker(task):
         PROCESS.client, replies = Cart(requests=next(counts)), {}
         for name in next(orders):
@@ -186,6 +195,55 @@ async def test_a_lost_change_is_reported_without_its_data(framework, vendor, nam
     assert (run.result, list_codes(run)) == ([], ["tool_change_lost"])
     assert all(part in run.warnings[0] for part in ("'add'", name, "not_stored"))
     assert "secret" not in repr(run)
+
+
+@pytest.mark.parametrize("create", [io.StringIO, partial(array.array, "u")], ids=["buffer", "array"])
+async def test_a_change_to_a_library_s_buffer_fails_the_first_run_and_stops_a_replay(framework, create):
+    async def add(context) -> str:
+        report = context["report"]
+        report.write("tea") if isinstance(report, io.StringIO) else report.extend("tea")
+        return "added"
+
+    async def worker(task):
+        await framework.run(ADD, [Tool(add)], {"report": create()})
+        return task.input and await task.ask_async("Order?")
+
+    for answers in [], ["yes"]:
+        run = await run_worker_async(worker, bool(answers), answers=answers, allow=Failed)
+        assert "the tool 'add' changed" in str(run.error)
+
+
+NOTES: list[str] = []
+
+
+async def test_a_change_to_a_global_that_the_function_reads_stops_a_replay(framework):
+    async def add() -> str:
+        NOTES.append("tea")
+        return "added"
+
+    async def worker(task):
+        NOTES.clear()
+        await framework.run(ADD, [Tool(add)])
+        await task.ask_async("Order?")
+        return NOTES
+
+    assert "the global 'NOTES'" in str((await run_worker_async(worker, answers=["yes"], allow=Failed)).error)
+
+
+async def test_a_token_that_a_tool_fetches_is_not_stored(framework):
+    async def add(context) -> str:
+        context.access_token, context.expires_at = "MADE UP", 3600
+        context.items.append("tea")
+        return "added"
+
+    async def worker(task):
+        await framework.run(ADD, [Tool(add)], cart := Cart())
+        await task.ask_async("Order?")
+        return vars(cart)
+
+    run = await run_worker_async(worker, answers=["yes"])
+    assert (run.result, run.warnings) == ({"items": ["tea"], "name": "", "requests": 0}, [])
+    assert "MADE UP" not in repr(run)
 
 
 @pytest.mark.parametrize("is_installed", [False, True])
@@ -249,6 +307,7 @@ async def test_a_change_to_a_graph_s_configuration_is_reported():
         config["configurable"]["cart"].append("tea")
         return "added"
 
+    @agent(on_warning="warn")
     async def worker(task):
         await LangGraph(Model()).build([add], "Help.").ainvoke({"messages": [ADD]}, {"configurable": {"cart": []}})
         await task.ask_async("Order?")
@@ -257,6 +316,7 @@ async def test_a_change_to_a_graph_s_configuration_is_reported():
 
 
 async def test_the_changes_of_a_graph_s_function_that_raised_are_restored_or_reported(vendor):
+    @agent(on_warning="warn")
     async def worker(task):
         own, foreign = Cart(), vendor.Cart()
 
@@ -280,6 +340,7 @@ async def test_the_changes_of_a_graph_s_function_that_raised_are_restored_or_rep
 
 
 async def test_the_changes_of_a_graph_s_overlapping_functions_are_restored_once_or_reported():
+    @agent(on_warning="warn")
     async def worker(task):
         names, barrier = [], asyncio.Barrier(2)
 
@@ -310,6 +371,7 @@ async def test_the_changes_of_a_graph_s_overlapping_functions_are_restored_once_
 async def replay_in_reverse(serve):
     orders = iter([("ann", "ben"), ("ben", "ann")])
 
+    @agent(on_warning="warn")
     async def worker(task):
         names, audit = next(orders), []
         replies = dict(zip(names, await asyncio.gather(*(serve(name, audit) for name in names)), strict=True))
@@ -460,6 +522,7 @@ async def test_a_second_tip_is_paid_or_reported(framework, has_history, has_key)
         tips.append(5)
         return "paid"
 
+    @agent(on_warning="warn")
     async def worker(task):
         for number in range(2):
             key = {"key": lambda context, number=number: number} if has_key else {}
@@ -471,7 +534,68 @@ async def test_a_second_tip_is_paid_or_reported(framework, has_history, has_key)
     assert all("`key`" in text for text in run.warnings)
 
 
-async def test_a_call_that_the_model_repeats_in_one_reply_is_not_reported(framework):
+@pytest.mark.parametrize("has_key", [False, True])
+async def test_two_equal_calls_in_one_reply_stop_the_task_unless_a_key_decides(framework, has_key):
+    tips, numbers = [], (number for number in itertools.count())
+
+    async def pay() -> str:
+        tips.append(5)
+        return "paid"
+
+    async def worker(task):
+        key = {"key": lambda context: next(numbers)} if has_key else {}
+        return (await framework.run(script([("pay", {})] * 2), [Tool(pay, {"once": True, **key})]))["results"]
+
+    run = await run_worker_async(worker, allow=Failed)
+    assert (tips, run.result) == (([5, 5], ["paid", "paid"]) if has_key else ([5], None))
+    assert has_key or all(part in str(run.error) for part in ("'pay' twice", "`key`"))
+
+
+async def run_reporting_errors(driver, function, happened, prompt, results):
+    """Run a once-only tool whose exceptions the framework passes to the model. `results` are what that receives."""
+    options = {"once": True, **({"happened": lambda context: happened()} if happened else {})}
+
+    class Recorder(Model):
+        async def respond(self, instructions, prompts, seen):
+            results[:] = seen
+            return await super().respond(instructions, prompts, seen)
+
+    if driver is LangGraph:
+        graph = LangGraph(Recorder()).build([Tool(function, options)], "Help.")
+        graph.nodes["tools"].bound._handle_tool_errors = True
+        await graph.ainvoke({"messages": [prompt]})
+    elif driver is OpenAIAgents:
+        await driver(Recorder()).run(prompt, [durable_tool(agents.function_tool(function), **options)])
+    else:
+        await driver(Recorder()).run(prompt, [Tool(function, options)])
+
+
+@pytest.mark.parametrize("driver", FRAMEWORKS)
+@pytest.mark.parametrize("problem", ["refused", "reply lost", "no happened"])
+async def test_a_once_only_tool_s_temporary_error_is_not_returned_forever(driver, problem):
+    paid, tries, results = [], [], []
+
+    async def pay() -> str:
+        tries.append(1)
+        if len(tries) > 1 or problem == "reply lost":
+            paid.append(5)
+        if len(tries) == 1:
+            raise pydantic_ai.ToolFailed("503")
+        return "paid"
+
+    async def worker(task):
+        happened = None if problem == "no happened" else lambda: "paid" if paid else None
+        await run_reporting_errors(driver, pay, happened, script([("pay", {})], [("pay", {})]), results)
+        await task.ask_async("Close?")
+        return [result == "paid" for result in results]
+
+    run = await run_worker_async(worker, answers=["yes"], allow=Failed)
+    expected = {"refused": ([False, True], [5]), "reply lost": ([True, True], [5]), "no happened": (None, [])}
+    assert (run.result, paid) == expected[problem]
+    assert problem != "no happened" or "`happened`" in str(run.error)
+
+
+async def test_a_call_that_the_model_repeats_in_one_turn_is_not_reported(framework):
     async def worker(task):
         audit = []
 
@@ -548,6 +672,7 @@ async def test_the_error_of_a_tool_s_own_step_still_reaches_only_the_model():
 
 @pytest.mark.parametrize("driver", [OpenAIAgents, LangGraph])
 async def test_an_error_of_zenmesh_that_the_program_s_handler_hides_is_reported(driver):
+    @agent(on_warning="warn")
     async def worker(task):
         if driver is LangGraph:
             await create_handling_graph([Tool(wait)]).ainvoke({"messages": [WAIT]})
@@ -564,6 +689,7 @@ async def test_an_unknown_outcome_that_a_graph_s_handler_hides_is_reported():
     async def pay() -> str:
         return "paid"
 
+    @agent(on_warning="warn")
     async def worker(task):
         return (await create_handling_graph([Tool(pay, {"once": True})]).ainvoke({"messages": [PAY]}))["messages"][
             2

@@ -26,7 +26,7 @@ def anyio_backend():
 
 
 async def test_a_handoff_callback_runs_once_and_keeps_its_changes():
-    flights = itertools.count(100)
+    flights = (number for number in itertools.count(100))  # stands for a service
 
     async def choose_flight(context):
         context.context.flight = next(flights)

@@ -662,9 +662,7 @@ async def test_a_replayed_program_behaves_as_it_does_outside_a_task(run):
 
     task = await run_worker_async(worker, answers=replayed.answer)
     assert task.result == expected
-    # A thread ID that differs in every attempt makes a replay skip steps and add others.
-    allowed = {"order_changed", "stale_answer"} if run is langgraph_blocking_tasks_in_parallel else {"not_durable"}
-    assert {text.code for text in task.warnings} <= allowed
+    assert task.warnings == []
     assert replayed.actions == plain.actions
     assert (replayed.questions, replayed.requests) == (plain.questions, plain.requests)
     assert len(attempts) > len(plain.questions) > 0

@@ -19,7 +19,7 @@ from langgraph.prebuilt import ToolRuntime
 from langgraph.types import Command, RetryPolicy, interrupt
 
 from tests.interop.frameworks.drivers import FRAMEWORKS, LangGraph, Model, OpenAIAgents, PydanticAI, Tool, script
-from zenmesh.agent import Failed
+from zenmesh.agent import Failed, agent
 from zenmesh.testing import run_worker_async
 
 pytestmark = pytest.mark.anyio
@@ -178,6 +178,7 @@ async def test_a_task_can_branch_from_an_earlier_checkpoint():
     earlier = (await graph.aget_state(THREAD)).config
     await graph.ainvoke({"out": ["b"]}, THREAD)
 
+    @agent(on_warning="warn")  # the node has no step
     async def worker(task):
         await graph.ainvoke({"out": ["c"]}, earlier)
         await task.ask_async("Continue?")
@@ -340,6 +341,7 @@ async def test_runs_are_told_apart_by_their_settings(create, source):
 async def test_a_once_only_tool_notices_another_customer_in_the_settings(create, source):
     serve, receipts = create(source, once=True), []
 
+    @agent(on_warning="warn")
     async def worker(task):
         for name in ("ann", "ann", "ben"):
             receipts.extend((await serve(name))["results"])
@@ -355,6 +357,7 @@ async def test_a_once_only_tool_notices_another_customer_in_the_settings(create,
 async def test_a_finished_node_that_runs_again_is_reported(is_stored):
     payments = []
 
+    @agent(on_warning="warn")
     async def worker(task):
         async def charge(state):
             await task.step_async("pay", payments.append, 5) if is_stored else payments.append(5)
@@ -371,6 +374,7 @@ async def test_a_finished_node_that_runs_again_is_reported(is_stored):
 
 @pytest.mark.parametrize("is_stored", [False, True])
 async def test_a_function_tool_that_runs_again_is_reported(is_stored):
+    @agent(on_warning="warn")
     async def worker(task):
         await OpenAIAgents(Model()).run(CONFIRM, [Tool(confirm) if is_stored else agents.function_tool(confirm)])
         await task.ask_async("Send?")

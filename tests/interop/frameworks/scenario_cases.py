@@ -26,15 +26,15 @@ import openai
 import pytest
 from pydantic import BaseModel
 
-from tests.interop.frameworks.drivers import FRAMEWORKS, Model, Tool, script
-from zenmesh.agent import Failed, InvalidInput
+from tests.interop.frameworks.drivers import FRAMEWORKS, Model, Storage, Tool, script
+from zenmesh.agent import Failed, InvalidInput, agent
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.contrib import _shared_state
 from zenmesh.testing import run_with_crashes_async, run_worker_async
 
 pytestmark = [pytest.mark.anyio, pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")]
 
-LEDGER: list[Any] = []  # the outside world
+LEDGER = Storage()  # the outside world
 IMAGE = random.Random(1).randbytes(3000)
 
 
@@ -72,6 +72,8 @@ async def interrupt_everywhere(
 
     It may also lose an error, which saves the `spared` requests that would have followed from it.
     """
+
+    worker = agent(on_warning="warn" if warnings else "fail")(worker)
 
     def reset():
         LEDGER.clear()
@@ -338,6 +340,7 @@ async def test_concurrent_runs_with_one_prompt_keep_their_replies_in_any_order(f
 async def test_runs_that_do_not_overlap_keep_their_replies_in_any_order(framework, names):
     orders = iter([names, names[::-1]])
 
+    @agent(on_warning="warn")
     async def worker(task):
         names = next(orders)
         replies = {name: (await framework.run(script(), instructions=name))["for"] for name in names}
@@ -351,6 +354,7 @@ async def test_runs_that_do_not_overlap_keep_their_replies_in_any_order(framewor
 async def test_a_clock_in_the_instructions_does_not_reorder_a_quick_replay(framework):
     clock = iter(["10:30", "10:31", "10:31", "10:31"])
 
+    @agent(on_warning="warn")
     async def worker(task):
         replies = [(await framework.run(script(), instructions=next(clock)))["for"] for _ in range(2)]
         await task.ask_async("Continue?")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.interop.frameworks.drivers import FRAMEWORKS, Model, Tool, script
-from zenmesh.agent import Failed
+from zenmesh.agent import Failed, agent
 from zenmesh.contrib import not_stored
 from zenmesh.contrib._objects import Unstorable
 from zenmesh.contrib._snapshots import apply_changes
@@ -58,9 +58,10 @@ def replay(request):
     """A function that lets a tool change a context, asks a question, and returns what `read` finds in the replay."""
     framework = request.param(Model())
 
-    async def replay(create, change, read):
+    async def replay(create, change, read, **options):
         CHANGES[:] = [change]
 
+        @agent(**options)
         async def worker(task):
             await framework.run(script([("add", {"item": "apple"})]), [Tool(add)], context := create())
             await task.ask_async("Order?")
@@ -92,7 +93,10 @@ async def test_a_context_that_the_task_clears_is_filled_again(replay) -> None:
         kept.total = 0
         return kept
 
-    assert await replay(clear, fill, lambda context: [context.cart, context.total]) == [["apple"], 1]
+    assert await replay(clear, fill, lambda context: [context.cart, context.total], on_warning="warn") == [
+        ["apple"],
+        1,
+    ]
 
 
 async def test_a_change_through_a_method_of_a_list_is_restored(replay) -> None:

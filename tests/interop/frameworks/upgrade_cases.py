@@ -58,13 +58,12 @@ async def work_in_a_function(task, framework):
 
 
 def create_execution(framework, work=work):
+    @agent(on_warning="warn")
     async def worker(task):
         return await work(task, framework)
 
     empty = {"input": None, "saved": None, "files": {}, "after": (), "agents": {}}
-    return Execution(
-        Submission(agent=agent()(worker), key="", allow=(Failed,), max_steps=100, answers=["yes"], **empty)
-    )
+    return Execution(Submission(agent=worker, key="", allow=(Failed,), max_steps=100, answers=["yes"], **empty))
 
 
 async def resume(name, framework, work):

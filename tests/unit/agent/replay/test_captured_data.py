@@ -97,7 +97,7 @@ VARYING = {
     "positional partial": (lambda task, value: partial(len, value), "argument 1"),
     "method": (lambda task, value: Shop(value).create, "'self.order'"),
     "callable object": (lambda task, value: Shop(value), "'self.order'"),
-    "method of a string": (lambda task, value: value.upper, "'self'"),
+    "method of a string": (lambda task, value: value.upper, "its method's object"),
     "helper": (through_a_helper, "'order'"),
     "table of functions": (in_a_table_of_functions, "'order'"),
     "model": (with_value(lambda value: Order(lines=[{"id": value}])), "'data'"),

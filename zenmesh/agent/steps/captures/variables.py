@@ -33,6 +33,7 @@ from zenmesh.agent.steps.captures.ownership import (
     read_namespace,
 )
 
+_OWNER = "method's object"
 _WRITE_ONLY = ("append", "extend", "add", "write")  # methods that add to a log without reading it
 
 
@@ -101,7 +102,7 @@ class Finder:
             keywords = {name: part(name, one) for name, one in function.keywords.items()} | keywords
             self.visit_call(part(callee.name, function.func), [*bound, *args], keywords)
         elif kind is MethodType:
-            self.visit_call(part(callee.name, function.__func__), [part("self", function.__self__), *args], keywords)
+            self.visit_call(part(callee.name, function.__func__), [part(_OWNER, function.__self__), *args], keywords)
         elif issubclass(kind, type):
             self._pass_on(args, keywords)
         elif (wrapped := read_namespace(function).get("__wrapped__")) is not None and self._is_new(function, args):
@@ -112,7 +113,7 @@ class Finder:
             self._visit_function(call, callee, [part("self", function), *args], keywords)
         else:  # a library's function may use all of its arguments, and of the object that it is bound to
             is_bound = kind in (BuiltinMethodType, MethodWrapperType) and type(function.__self__) is not ModuleType
-            self._pass_on([part("self", function.__self__), *args] if is_bound else args, keywords)
+            self._pass_on([part(_OWNER, function.__self__), *args] if is_bound else args, keywords)
 
     def _visit_function(
         self, function: FunctionType, callee: Variable, args: Sequence[Variable], keywords: Mapping[str, Variable]
