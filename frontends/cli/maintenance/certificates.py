@@ -42,7 +42,7 @@ def renew(
 
     until_ms = clock.wall_ms() + int(between("--expires", expires, "1m", "365d") * 1000)
     row = reissue(home, root_key, lambda row, _: backups_of(row), until_ms)
-    result = {name: row[name] for name in ("swarm", "term", "state", "expires_ms", "height")}
+    result = {name: row[name] for name in ("swarm", "term", "state", "expires_ms", "height", "backups")}
     print_result(result, as_json, lambda result: _show(result, until_ms))
 
 

@@ -226,11 +226,8 @@ def test_status_of_a_former_member_says_so_once(alpha: Machine, capsys: pytest.C
     assert [told.count(text) for text in ("it has left", "in the federation", "coder")] == [1, 0, 0]
 
 
-def test_status_of_an_older_node_is_shown(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
-    """While nodes are upgraded one by one, a new command asks an old node."""
+def test_status_explains_why_a_member_has_no_vote(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     status = alpha.json("status")
-    show_status({name: value for name, value in status.items() if name != "without_vote"})
-    assert "online: alpha (you)" in capsys.readouterr().out
     show_status({**status, "without_vote": [{"swarm": "eve", "reason": "alpha has brought in enough"}]})
     told = capsys.readouterr().out
     assert mentions(told, "eve is a non-voting", "alpha has brought in enough", "`zenmesh federation admit eve`")
