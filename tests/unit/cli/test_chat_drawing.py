@@ -142,7 +142,9 @@ def waiting(transcript: Transcript, **fields: object) -> str:
 
 
 def test_a_wait_for_a_valid_key_says_where_the_key_is() -> None:
-    shown = waiting(Transcript(), state="QUEUED", type="coder", reason=f"alice: {BAD_KEY.reason}")
+    shown = waiting(
+        Transcript(), state="QUEUED", type="coder", reason=f"alice: {BAD_KEY.reason}", reason_code="bad_key"
+    )
     assert "key file (shown by `zenmesh lend coder`)" in " ".join(shown.split())
 
 

@@ -125,7 +125,9 @@ def test_a_ray_pool_is_ok_only_if_its_agents_are(
     with (home / "config.toml").open("a") as config:
         config.write('\n[[agents]]\ntype = "far"\ncommand = ["cat"]\ncount = 2\nengine = "ray"\n')
         config.write('mode = "once"\naddress = "127.0.0.1:1"\n')
-    rows = [{"type": "other", "problem": "it ended"}, *({"type": "far", "problem": one} for one in problems)]
+    codes = {"it waits for the Ray cluster": "agent_starting"}
+    rows = [{"type": "other", "problem": "it ended"}]
+    rows += [{"type": "far", "problem": one, "problem_code": codes.get(one)} for one in problems]
     monkeypatch.setattr(doctor_checks, "ray_problem", lambda: "")
     monkeypatch.setattr(doctor_checks, "_ask", lambda *_: {"agents": rows})
     check = found(home, "agents", monkeypatch)

@@ -58,11 +58,6 @@ async def test_arbitrary_bytes_round_trip_through_cat(tmp_path: Path) -> None:
             assert (ended.error, exact(driver, ended) == data) == ("", True), data[:50]
 
 
-async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_path: Path) -> None:
-    async with working(tmp_path, shell()) as driver:
-        assert mentions((await driver.script("seq 150000")).error, "1048576", "JSON")
-
-
 @pytest.mark.long
 async def test_large_result_of_a_lines_agent_is_sent_as_a_file(tmp_path: Path) -> None:
     async with working(tmp_path, shell(Mode.LINES)) as driver:

@@ -105,9 +105,10 @@ async def test_a_program_may_remove_its_directory(tmp_path: Path) -> None:
         assert not any(isinstance(report, AgentGone) for report in driver.reports)
 
 
-async def test_too_much_output_is_an_error(tmp_path: Path) -> None:
+async def test_too_much_output_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lending.agents.run.once.MAX_OUTPUT", 2_000_000)
     async with working(tmp_path, python("while True: print('y' * 1000)")) as driver:
-        assert (await driver.work("test-1")).error.endswith("1048576 bytes: write files instead")
+        assert (await driver.work("test-1")).error.endswith("2000000 bytes: write files instead")
 
 
 async def test_busy_agent_or_missing_program_rejects_a_task(tmp_path: Path) -> None:
