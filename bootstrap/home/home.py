@@ -211,6 +211,7 @@ class Home:
 
     def given_settings(self) -> dict[str, Any]:
         """Return the fields of a config.toml that existed before the home was created. Raises ConfigError."""
+        convert_config(self.config_file)
         return read_fields(self.config_file) if self.has_config else {}
 
     def check_settings(self, settings: Mapping[str, object]) -> None:
@@ -299,6 +300,7 @@ class Home:
 
     def config(self) -> Config:
         """Read and check config.toml. Raises ConfigError."""
+        convert_config(self.config_file)
         return load_config(self.config_file)
 
     def genesis(self) -> bytes | None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.client.verify import verify
+from bootstrap.home.config import load_config
 from bootstrap.home.home import Home, read_genesis
 from bootstrap.home.secret_file import read_secret
 from chaos.scenarios.named import named
@@ -61,7 +62,8 @@ def test_a_configuration_is_read(tmp_path: Path, save: Save) -> None:
 
 
 @in_utf16
-def test_a_configuration_in_utf16_is_converted_when_its_home_is_opened(tmp_path: Path, save: Save) -> None:
+@pytest.mark.parametrize("read", [Home.config, Home.given_settings, lambda home: Home.open(home.path)])
+def test_a_configuration_in_utf16_is_converted(tmp_path: Path, save: Save, read: Callable[[Home], object]) -> None:
     home, target = machine(tmp_path, "alpha").home, tmp_path / "managed.toml"
     text = '# Zürich\nswarm = "alpha"\nproject = "demo"\n'
     target.write_bytes(save(text))
@@ -69,8 +71,8 @@ def test_a_configuration_in_utf16_is_converted_when_its_home_is_opened(tmp_path:
     home.config_file.unlink()
     home.config_file.symlink_to(target)
     with raises(ConfigError, "config.toml", "save it with UTF-8"):
-        home.config()
-    assert Home.open(home.path).config().swarm == "alpha"
+        load_config(home.config_file)
+    read(home)
     assert (target.read_text("utf-8"), target.stat().st_mode & 0o777) == (text, 0o640)
 
 
