@@ -74,8 +74,12 @@ class StepRequests:
     @property
     def may_have_unread_steps(self) -> bool:
         """False if this attempt has read the newest step that earlier attempts have stored."""
+        return self.is_behind(self._inherited or 0)
+
+    def is_behind(self, count: int) -> bool:
+        """Return True unless this attempt has read the newest of the task's first `count` steps."""
         with self._attempt.changes:
-            newest = next((one for one in reversed(range(self._inherited or 0)) if not self._indices.get(one)), None)
+            newest = next((one for one in reversed(range(count)) if not self._indices.get(one)), None)
             return newest is not None and newest not in self._indices
 
     @property

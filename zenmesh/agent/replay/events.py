@@ -28,6 +28,7 @@ ASKED = "asked"  # the function has begun to wait for an answer or a message. `c
 CHANGED = "changed"  # a step has changed something that outlives it. See `captures/step_data.py`
 WARNED = "warned"
 DISPLACED = "displaced"  # an attempt has taken a path without this step: see `places.py`
+NOTED = "noted"  # by a framework's adapter. `group` says what it is about
 ONCE = "once"  # a call of `Task.once`: see `captures/actions.py`
 # Entries about a cancellation handler.
 REGISTERED = "registered"

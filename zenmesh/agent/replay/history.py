@@ -25,6 +25,7 @@ from zenmesh.agent.replay.events import (
     ERROR,
     EXCLUSIVE,
     FAILED,
+    NOTED,
     OK,
     ONCE,
     RAISING,
@@ -71,6 +72,7 @@ class History:
         self.waits: dict[str, str] = {}  # the places of the current try's questions and waits for messages
         self.displaced: dict[str, None] = {}
         self.changes: dict[str, Entry] = {}  # by step
+        self.notes: dict[str, list[Entry]] = {}  # those of the adapters, by group
         self.lasting_warnings: dict[str, str] = {}  # their codes, by text
         self.stops: dict[str, set[str]] = {}  # by `warning_id`: the warnings that have stopped a task
         self.continued: set[str] = set()  # the warnings that an attempt has continued after
@@ -159,6 +161,8 @@ class History:
             self.waits |= {entry.name: entry.place} if entry.place else {}
         elif entry.kind == DISPLACED:
             self.displaced[entry.name] = None
+        elif entry.kind == NOTED:
+            self.notes.setdefault(entry.group, []).append(entry)
         elif entry.kind == CHANGED:
             self.changes[entry.name] = entry
         elif entry.kind == EXCLUSIVE:

@@ -10,7 +10,8 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
@@ -77,6 +78,19 @@ class _Scope(NamedTuple):
 
 
 _SCOPE: ContextVar[_Scope | None] = ContextVar("zenmesh_scope", default=None)
+_WATCHERS: ContextVar[tuple[list[str], ...]] = ContextVar("zenmesh_step_watchers", default=())
+
+
+@contextmanager
+def watching_steps() -> Iterator[list[str]]:
+    """Collect the names of the steps and actions that the block asks for."""
+    with setting(_WATCHERS, (*_WATCHERS.get(), names := list[str]())):
+        yield names
+
+
+def note_step(name: str) -> None:
+    for names in _WATCHERS.get():
+        names.append(name)
 
 
 class Replay:
@@ -157,6 +171,7 @@ class Replay:
 
     async def prepare_action(self, key: str, runner: Runner, record: Callable[[str], None]) -> None:
         """Before `Task.once`, store the failures that have led to it, so that no later attempt forgets them."""
+        note_step(key)
         await self.await_loaded(runner)  # the history may have a warning
         is_outermost = not (self.current_key or self._is_thread(runner)) and self.store.is_loaded
         place = str(self.places.current) if is_outermost and not self.turns.count_open() else ""
@@ -180,6 +195,7 @@ class Replay:
         self._attempt.check_running()
         if self.is_closed and not IN_HANDLER.get():
             raise Interrupted
+        note_step(name)
         key, handling = self.current_key, self._list_handled()
         with self._attempt.changes:
             own = (*key, (name, self._uses[key, name]))

@@ -282,6 +282,11 @@ class StepData:
             self._own_change = next((one for one in after if self._shared.latest[one] == self._before[one]), "")
         self._note({name: digest.short for name, digest in after.items()} | changes)
 
+    def find_changed(self) -> list[str]:
+        """Describe the variables that have changed since the call began."""
+        with self._shared.attempt.changes:
+            return [name for name, old in self._before.items() if self._digest(name) != old]
+
     def _read_note(self) -> dict[str, Changes]:
         if (entry := self._replay.history.changes.get(self._note_name)) is None or not entry.group:
             return {}
