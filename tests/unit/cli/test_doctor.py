@@ -17,9 +17,11 @@ from frontends.cli.maintenance import doctor_checks
 from frontends.cli.maintenance.doctor_checks import Check, State, examine
 from tests.support.commands import command
 from wire.errors import Busy
+from zenmesh.common.version import VERSION
 
 LINK = {"swarm": "beta", "clock_offset_ms": 3, "inbound": False, "carried_by": None}
 STATUS: dict[str, Any] = {
+    "version": VERSION,
     "lifecycle": "OPERATIONAL",
     "lifecycle_reason": "in step",
     "read_only": None,

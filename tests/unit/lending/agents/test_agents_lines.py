@@ -328,7 +328,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         ended = await driver.work("test-1")
-    assert mentions(ended.error, "line", "1052672 bytes")
+    assert mentions(ended.error, "line", "16781312 bytes")
 
 
 async def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
