@@ -159,7 +159,8 @@ def test_the_failure_of_a_model_at_the_node_is_shown(home: Path, monkeypatch: py
         config.write('\n[[agents]]\ntype = "near"\ncommand = ["cat"]\n')
     failure = "agents of type near: the certificate is not trusted"
     monkeypatch.setattr(doctor_checks, "_ask", lambda *_: {"agents": []})
-    monkeypatch.setattr(doctor_checks, "_status", lambda _: STATUS | {"warnings": ["other", failure]})
+    warnings = {"warnings": ["other", failure], "warning_codes": ["other", "pool_trouble"]}
+    monkeypatch.setattr(doctor_checks, "_status", lambda _: STATUS | warnings)
     checks = [(check.state, check.found) for check in examine(home) if check.name == "agents"]
     assert checks == [(State.OK, "1 of type near"), (State.WARNING, failure)]
 
