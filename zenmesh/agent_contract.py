@@ -38,6 +38,7 @@ MAX_AT_PLACE = 16
 MESSAGE = f"{TIMER}\x1fmessage:"  # starts the name of a message. A wait for one is a timer without a timeout
 HISTORY = f"{_RESERVED}history:"  # starts the name of a page of the task's history
 HAS_HANDLERS = f"{HISTORY}handlers"  # the worker has registered a cancellation handler
+NEEDS_CURRENT_RELEASE = f"{HISTORY}exclusive"  # a 0.11 worker would misread the history, so it refuses it
 CANCELLED = f"{HISTORY}cancelled"  # the borrower has started a task that runs those handlers
 WARNING = f"{HISTORY}warning:"  # starts the name of a replay warning. A borrower that shows it answers with `found`
 ACCEPTED = f"{HISTORY}accepted:"  # followed by a `warning_id`: a person has accepted that warning

@@ -108,9 +108,11 @@ class History:
         """Return True if an attempt is known to have started a step."""
         return key in self._scopes or any(key[-1][0] in one for one in (self.once_only, self.calls, self.preceding))
 
-    def needs_rules(self, end: Entry) -> bool:
-        """Return True if a retry of the try that ends here does more than run its failed steps again."""
-        return self._judge(self._scopes.get(end.key, []), end) != Verdict()
+    def differs_from_earlier_rules(self, end: Entry) -> bool:
+        """Return True if a 0.11 worker would retry the try that ends here on another path."""
+        entries = self._scopes.get(end.key, [])
+        verdict = self._judge(entries, end)
+        return bool(verdict.blocked) or verdict.kept != self._judge(entries, replace(end, is_exact=False)).kept
 
     def kept_failure(self, key: Key) -> tuple[int, Entry] | None:
         """Return a failure that is not in `ordered` but must still be replayed, with its preferred position."""

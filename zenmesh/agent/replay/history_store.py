@@ -16,7 +16,7 @@ from typing import Any
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, Answer, StepRequests, size_of
 from zenmesh.agent.replay.events import EXCLUSIVE, Entry
 from zenmesh.agent.replay.history import History
-from zenmesh.agent_contract import ACCEPTED, CANCELLED, page_name
+from zenmesh.agent_contract import ACCEPTED, CANCELLED, NEEDS_CURRENT_RELEASE, page_name
 
 _PAGE_BYTES = MAX_SMALL // 2  # a page is full at this size. A single entry may be larger
 _STORED_REPEATS = 100  # further equal failures of a step are only counted, as in a loop that polls a service
@@ -81,8 +81,9 @@ class HistoryStore:
             self._require([entry])
 
     def exclude_previous_release(self) -> None:
-        """Keep a 0.11 worker from continuing the task."""
-        if not self.history.is_exclusive:
+        """Keep a 0.11 worker from continuing the task. A current borrower then chooses another lender."""
+        if not (self.history.is_exclusive or self.is_read_only):
+            self._requests.start("put_step", NEEDS_CURRENT_RELEASE, value=None, kind="history")
             self.note(Entry(EXCLUSIVE))
 
     def flush(self) -> bool:

@@ -13,6 +13,7 @@ from zenmesh.agent.replay.events import CALL_GROUP, Entry, Key, Scope, scope_of
 from zenmesh.agent.replay.history import History
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.places import Place
+from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.variables import Variables
 from zenmesh.agent.replay.warnings import Warnings
 from zenmesh.codes import Code, Coded
@@ -137,7 +138,9 @@ class PathChecks:
         if skipped := sorted(self._unasked_earlier):
             kind = "once-only step" if self._history.once_only.issuperset(skipped) else "step"
             text = f"this retry has skipped {_list(skipped, kind)}, which an earlier attempt completed"
-            self._warn(Code.ACTION_SKIPPED, f"{text}. {_DECIDE_IN_STEPS}. If it was a rollback, {_END_ROLLBACK}")
+            advice = f"If that was a rollback, {_END_ROLLBACK}. Otherwise, decide in a step whether it runs"
+            remedy = Remedy("continue, which may repeat that step under another name, or leave a rollback in effect")
+            self._warnings.issue(Coded(Code.ACTION_SKIPPED, f"{text}. {advice}"), remedy=remedy)
 
     def _is_due(self, name: str) -> bool:
         """Return False for a step that a retry may ask for later, after the work that has failed before it."""

@@ -24,7 +24,10 @@ _BY_CODE = {
     Code.CHANGE_LOST: Remedy("continue without the step's change", f"{_CORRECT}, and give that step a new name"),
     Code.ORDER_CHANGED: Remedy("continue in the new order, which may give a race another winner", _CORRECT),
     Code.FAILURE_RETRIED: Remedy("run the failed step again, without repeating any step that was undone"),
-    Code.OUTCOME_CHANGED: _DEFAULT._replace(retry_after=_RESTORE),
+    Code.OUTCOME_CHANGED: Remedy(
+        "continue with the stored outcome, which may belong to other data",
+        f"{_RESTORE}, or add strict=False as advised",
+    ),
     Code.MESSAGE_IGNORED: Remedy("continue without that message", _CORRECT),
 }
 

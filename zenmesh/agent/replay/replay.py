@@ -461,7 +461,7 @@ class Replay:
                 entry.is_final, entry.raised, entry.context = True, [], []  # it may follow a rollback
             if not self._has_state:
                 entry.unreached = sorted(set(self.history.followers.values()) - self.checks.asked)
-            if self.history.needs_rules(entry):
+            if self.history.differs_from_earlier_rules(entry):
                 self.store.exclude_previous_release()
         return entry
 
@@ -534,18 +534,27 @@ class Replay:
                 self.store.note(Entry(events.DIVERGED))  # without the derivable entries of the wrong path
             elif not attempt.is_dismissed or (attempt.is_failed_by_node and not was_interrupted):
                 self.store.add(entry := self._describe_end(events.FAILED, (), error, None))
-                if self._kept and not (self._has_new_work or entry.raised or entry.is_final):
-                    self._explain_kept_failure(self._kept[-1])
+                self._explain_kept_failure(entry)
             elif attempt.is_failed_by_node and self._has_new_error:
                 # A lender stops a task whose model is failing, and that error must not end the retry.
                 self.store.add(Entry(events.STOPPED, is_exact=True))
 
-    def _explain_kept_failure(self, name: str) -> None:
+    def _explain_kept_failure(self, end: Entry) -> None:
+        """Say why a retry has failed again without running a failed step."""
+        raised = [name for name in self._kept if name in end.raised]
+        if end.is_final or end.unreached or not (raised or (self._kept and not (self._has_new_work or end.raised))):
+            return
         text = (
-            f"the retry has replayed the failure of step {name!r}, because the function had continued after it. To"
-            " run that step again, raise its error, or an ExceptionGroup of the errors of a batch, and retry twice"
+            f"the retry has replayed the failure of step {(raised or self._kept)[-1]!r}, because the function had"
+            " continued after it. A retry runs a step again once the function has raised its error. For a batch,"
+            ' write `raise ExceptionGroup("...", errors)`'
         )
         self.warnings.foresee(Coded(Code.FAILURE_RETRIED, text))
+
+    def refuse_outcome(self, warning: Coded, remedy: Remedy | None = None) -> None:
+        """Stop the task, whatever its `on_warning`, because a stored outcome belongs to other input."""
+        self.warnings.issue(warning, remedy=remedy, always_stops=True)
+        self._check_stopped()
 
     def warn(self, warning: str, *, is_lasting: bool = False, remedy: Remedy | None = None) -> None:
         """Add a warning to the task. See `Warnings.issue`."""

@@ -55,17 +55,20 @@ class Warnings:
         """Return True if a person has accepted this warning, or an earlier attempt has continued after it."""
         return _problem_in(text) in map(_problem_in, self._store.accepted | self._store.history.continued)
 
-    def issue(self, warning: Coded, *, is_lasting: bool = False, remedy: Remedy | None = None) -> None:
+    def issue(
+        self, warning: Coded, *, is_lasting: bool = False, remedy: Remedy | None = None, always_stops: bool = False
+    ) -> None:
         """Report a warning. If it stops the attempt, the caller must call `Attempt.check` before it acts.
 
-        A warning `is_lasting` if a retry would not detect its cause again. Later attempts then repeat it.
+        A warning `is_lasting` if a retry would not detect its cause again. Later attempts then repeat it. One that
+        `always_stops` ignores `on_warning`.
         """
         text = _shorten(warning)
         with self._attempt.changes:
             if text in self.issued or self._attempt.is_interrupted:
                 return
             self.issued[text] = warning = Coded(warning.code, text)
-            self._when_loaded(partial(self._record, warning, is_lasting, remedy))
+            self._when_loaded(partial(self._record, warning, is_lasting, remedy, always_stops))
         _print(text)
 
     def foresee(self, warning: Coded) -> None:
@@ -84,9 +87,9 @@ class Warnings:
             self.earlier.add(text)
             self.issue(Coded(code, text), is_lasting=True)
 
-    def _record(self, warning: Coded, is_lasting: bool, remedy: Remedy | None) -> None:
+    def _record(self, warning: Coded, is_lasting: bool, remedy: Remedy | None, always_stops: bool) -> None:
         text, attempt = str(warning), self._attempt
-        is_fatal = self.are_fatal and warning.code not in _HARMLESS and not self.is_accepted(text)
+        is_fatal = (self.are_fatal or always_stops) and warning.code not in _HARMLESS and not self.is_accepted(text)
         stops = is_fatal and not attempt.is_interrupted
         if is_fatal != stops or (len(self.issued) > MAX_WARNINGS and not stops):
             return  # an attempt that is ending does not continue after it

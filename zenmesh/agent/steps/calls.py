@@ -21,7 +21,6 @@ from zenmesh.agent.replay.events import CALL_GROUP
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.step_inspection import hash_arguments
-from zenmesh.agent.steps.step_results import check_same
 from zenmesh.agent.values import InvalidValue
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import TaskCancelled, TaskFailed
@@ -100,7 +99,7 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
             context.attempt.check()
     if failure is not None:
         raise failure
-    check_same(name, stored, "call", arguments)
+    context.check_same(name, stored, "call", arguments)
     try:
         return decode(stored["value"], call.result_type, stored.get("hints", ""))
     except InvalidValue as error:
@@ -124,7 +123,7 @@ class _Subtask:
     def check(self, stored: Answer) -> None:
         """Raise the subtask's failure, if it has failed."""
         if stored["failed"]:
-            check_same(self._name, stored, "call", self._arguments)
+            self._context.check_same(self._name, stored, "call", self._arguments)
             raise _failure(self._type, stored["value"])
 
     async def run(self, details: Answer) -> Answer:

@@ -9,11 +9,12 @@ from typing import Any
 from zenmesh.agent.attempt.directories import Directories
 from zenmesh.agent.attempt.hooks import Hooks
 from zenmesh.agent.attempt.lifetime import Attempt
-from zenmesh.agent.attempt.step_requests import StepRequests
+from zenmesh.agent.attempt.step_requests import Answer, StepRequests
 from zenmesh.agent.attempt.stream import Recording, Stream
 from zenmesh.agent.attempt.suspension import Suspension
 from zenmesh.agent.common.waiting import Runner
 from zenmesh.agent.conversion.round_trip import Encoded
+from zenmesh.agent.errors import Failed
 from zenmesh.agent.replay.events import Key
 from zenmesh.agent.replay.replay import Replay
 from zenmesh.agent.steps.captures.actions import ActionRecords
@@ -21,6 +22,8 @@ from zenmesh.agent.steps.captures.ownership import is_credential
 from zenmesh.agent.steps.captures.step_data import Captures
 from zenmesh.agent.steps.name_claims import StepNames
 from zenmesh.agent.steps.once import OnceActions
+from zenmesh.agent.steps.step_results import split_arguments
+from zenmesh.codes import Code, Coded
 
 
 class TaskContext:
@@ -58,15 +61,36 @@ class TaskContext:
         self.show_session_state: Callable[[], str] = str
         self.state_uses: Counter[Key] = Counter()  # how often each step has used `session.state`; () is the function
 
-    def number_name(self, name: str, runner: Runner, arguments: str | None = None) -> str:
+    def number_name(
+        self, name: str, runner: Runner, hash_data: Callable[[], str] | None = None, *, is_strict: bool = True
+    ) -> str:
         """Return the name for an ordinary step or an unnamed question. See `StepNames.number`."""
         replay = self.replay
         if not replay.may_number(runner):
             return name
-        numbered = self.names.number(name, None if replay.history.has_earlier_failures else arguments)
+        if replay.history.has_earlier_failures:  # the steps after those are stored under the names that they had
+            numbered = self.names.number(name, None)
+        elif is_strict:
+            numbered = self.names.number(name, hash_data)
+        else:  # its data is not compared, so a retry must not take `report("failed")` for `report("done")`
+            numbered = self.names.number(f"{name[:230]} (on error)" if replay.causes.being_handled() else name, None)
         if numbered != name:
             replay.when_loaded(replay.store.exclude_previous_release)
         return numbered
+
+    def check_same(self, name: str, stored: Answer, kind: str, arguments: str, way_out: str = "") -> None:
+        """Stop the task if a stored step is the outcome of other input, or of another kind of step."""
+        if stored.get("kind", "step") != kind:
+            problem = f"an earlier attempt used the name {name!r} for another kind of step: give this one a new name"
+            self.attempt.abort(Failed(problem, retry=False))
+            self.attempt.check()
+        if split_arguments(stored)[0] != arguments:
+            text = (
+                f"an earlier attempt stored the step {name!r} with different arguments. Compute whatever varies in a"
+                f' step of its own, as in `now = task.step("now", time.time)`{way_out}. If a new release has'
+                " changed their fields or default values, restore those"
+            )
+            self.replay.refuse_outcome(Coded(Code.OUTCOME_CHANGED, text))
 
     def _hash_variable(self, name: str, value: object) -> str:
         return "" if is_credential(name) else self.captures.hasher.digest(value).stored

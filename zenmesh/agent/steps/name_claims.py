@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
@@ -19,29 +19,30 @@ class StepNames:
         self._changes = changes  # guards the fields below
         self._names: set[str] = set()
         self._counts: dict[str, int] = {}  # by the name of ordinary steps or questions: the latest number
-        self._failed: dict[str, str] = {}  # the arguments of the failed steps that contain no others
+        self._failed: dict[str, str] = {}  # hashes of the data of the failed steps that contain no others
         self._enclosing: set[str] = set()
         self._nested: dict[str, set[str]] = {}  # by unfinished step: the steps that have finished inside it
         self._generated: dict[str, list[str]] = {}  # by step in progress: those of them that had generated names
 
-    def number(self, name: str, arguments: str | None) -> str:
+    def number(self, name: str, hash_data: Callable[[], str] | None) -> str:
         """Return `name` for its first use, and `name (2)` and so on for later ones.
 
-        After a failure, a step is another try of the same one, unless it has other `arguments`.
+        After a failure, a step is another try of the same one, unless `hash_data` shows that it has other data.
         """
         with self._changes:
             if name in self._names and name not in self._counts:  # a once-only or an inner step has it
                 return name
             for count in itertools.count(self._counts.get(name, 1)):
                 free = name if count == 1 else f"{name[:_MAX_STEM]} ({count})"
-                if free not in self._names and (arguments is None or self._failed.get(free, arguments) == arguments):
+                is_other = hash_data is not None and free in self._failed and self._failed[free] != hash_data()
+                if not (free in self._names or is_other):
                     break
             self._counts[name] = count
             return free
 
-    def note_failure(self, name: str, arguments: str) -> None:
+    def note_failure(self, name: str, data: str) -> None:
         if name not in self._enclosing:  # otherwise, the next try needs the results inside it
-            self._failed[name] = arguments
+            self._failed[name] = data
 
     @contextmanager
     def claim(self, names: str | Iterator[str], message: str = "", *, is_once: bool = False) -> Iterator[str]:

@@ -12,11 +12,14 @@ from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Runner
 from zenmesh.agent.conversion.round_trip import decode_answer
 from zenmesh.agent.conversion.typed_json import json_schema
-from zenmesh.agent.errors import AnswerTimeout, Failed, unstored
+from zenmesh.agent.errors import AnswerTimeout
+from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.context import TaskContext
+from zenmesh.agent.steps.step_results import split_arguments
 from zenmesh.agent.steps.watch import Watch
 from zenmesh.agent.values import InvalidValue
+from zenmesh.codes import Code, Coded
 from zenmesh.tracing.spans import span
 
 MAX_TEXT = 8000  # characters; the node allows more, for the note about an invalid answer
@@ -106,13 +109,14 @@ class _Question:
 
     def _accept(self, stored: Answer) -> bool:
         """Return False if an answer is invalid, and prepare to ask again."""
-        if (stored.get("kind"), stored.get("arguments")) != ("ask", self._arguments):
-            raise unstored(
-                Failed(
-                    f"the stored answer {self._step!r} belongs to a different question. A question's text must be the"
-                    " same in every attempt: compute its variable parts in a step"
-                )
+        self._context.check_same(self._step, stored, "ask", split_arguments(stored)[0])
+        if stored.get("arguments") != self._arguments:
+            text = (
+                f"the stored answer {self._step!r} belongs to a different question. A question's text must be the"
+                " same in every attempt: compute its variable parts in a step"
             )
+            remedy = Remedy("apply the answer to the new text", "Restore the text, or give the question a new name")
+            self._context.replay.refuse_outcome(Coded(Code.STALE_ANSWER, text), remedy)
         if stored.get("failed"):
             return True
         try:

@@ -11,7 +11,6 @@ from zenmesh.agent.errors import Failed
 from zenmesh.agent.replay.replay import Work
 from zenmesh.agent.steps.calls import Call, describe_input
 from zenmesh.agent.steps.context import TaskContext
-from zenmesh.agent.steps.step_results import check_same
 from zenmesh.agent_contract import MAX_DELAY_S
 from zenmesh.tracing.spans import current_headers
 
@@ -28,7 +27,7 @@ async def run_start(context: TaskContext, call: Call, delay_s: float, runner: Ru
         work = Work(look_up=partial(context.requests.find, name, runner), perform=perform, is_once=True)
         work.is_numbered = call.name is None
         stored = await context.replay.run(name, runner, work)
-    check_same(name, stored, "start", arguments)
+    context.check_same(name, stored, "start", arguments)
     return str(stored["value"])
 
 

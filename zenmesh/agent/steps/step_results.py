@@ -21,16 +21,6 @@ WITH_WRITES = "streamed"  # the kind of a step whose stored value is the pair of
 INEXACT = "inexact"
 
 
-def check_same(name: str, stored: Answer, kind: str, arguments: str) -> None:
-    """Raise `Failed` if a stored step is the result of a different call."""
-    if (stored.get("kind", "step"), split_arguments(stored)[0]) != (kind, arguments):
-        raise Failed(
-            f"an earlier attempt stored the step {name!r} with different arguments. A step's arguments must be the"
-            " same in every attempt: compute times and random values in a step of their own. If a new release has"
-            " changed their fields or default values, restore those and retry the task"
-        )
-
-
 def split_arguments(stored: Answer) -> tuple[str, str]:
     """Return the two hashes of a stored step's `Fingerprint`. Before 0.10, a step had only the first."""
     data, _, paths = stored.get("arguments", "").partition(":")

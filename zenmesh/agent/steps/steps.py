@@ -30,7 +30,6 @@ from zenmesh.agent.steps.step_inspection import (
 from zenmesh.agent.steps.step_results import (
     INEXACT,
     WITH_WRITES,
-    check_same,
     describe_action,
     describe_result,
     load_result,
@@ -81,7 +80,11 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
     step = step._replace(result_type=result_type_of(step.function, step.result_type), strict=is_strict)
     fingerprint = fingerprint_arguments(step.args, context.directories)
     if step.may_repeat:
-        step = step._replace(name=context.number_name(step.name, runner, fingerprint.data if is_strict else None))
+
+        def hash_data() -> str:
+            return fingerprint.data + _inspect_data(context, step, fingerprint).captures
+
+        step = step._replace(name=context.number_name(step.name, runner, hash_data, is_strict=is_strict))
     for value in fingerprint.opaque:
         context.hooks.note_opaque_argument(step.name, value)
     data, delay_s = _inspect_data(context, step, fingerprint), 0.0
@@ -91,7 +94,7 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
             stored = await use.run()
             break
         except Exception as error:
-            context.names.note_failure(step.name, fingerprint.data)
+            context.names.note_failure(step.name, fingerprint.data + data.captures)
             is_retryable = all(map(_is_retryable, unwrap_group(error)))
             if retry >= step.retries or not (is_retryable and context.replay.causes.is_failure_of(error, step.name)):
                 raise
@@ -193,9 +196,12 @@ class _Use:
     async def load(self, stored: Answer) -> Any:
         """Return the result in a stored step."""
         step, kind = self._step, stored.get("kind", "step")
-        check_same(step.name, stored, kind if kind in (WITH_WRITES, INEXACT) else "step", split_arguments(stored)[0])
+        arguments = self._fingerprint.data if step.strict else split_arguments(stored)[0]
+        way_out = "" if step.once else ", or pass strict=False if they do not matter"
+        expected = kind if kind in (WITH_WRITES, INEXACT) else "step"
+        self._context.check_same(step.name, stored, expected, arguments, way_out)
         if step.strict:
-            self._check_arguments(*split_arguments(stored))
+            self._check_paths(split_arguments(stored)[1])
             self._data.compare(stored.get("captures", ""))
         result, writes = split_value(stored)
         if not self._recording.writes:  # each attempt's stream starts empty
@@ -207,22 +213,13 @@ class _Use:
             return self._results[0] if self._results else await _recover(step, self._runner, step.result_type, result)
         return load_result(step.name, stored, step.result_type)
 
-    def _check_arguments(self, data: str, paths: str) -> None:
-        name, way_out = self._step.name, "" if self._step.once else ", or pass strict=False if they do not matter"
-        if data != self._fingerprint.data:
+    def _check_paths(self, paths: str) -> None:
+        if paths and paths != self._fingerprint.paths:
             text = (
-                f"an earlier attempt stored the step {name!r} with different arguments. Compute whatever varies in a"
-                f' step of its own, as in `now = task.step("now", time.time)`{way_out}. If a new release has'
-                " changed their fields or default values, restore those"
+                f"step {self._step.name!r} has returned the result that an earlier attempt stored for a different"
+                " path. Choose the path in a step of its own, so that it is the same in every attempt"
             )
-        elif paths and paths != self._fingerprint.paths:
-            text = (
-                f"step {name!r} has returned the result that an earlier attempt stored for a different path."
-                " Choose the path in a step of its own, so that it is the same in every attempt"
-            )
-        else:
-            return
-        self._context.replay.stop(Coded(Code.OUTCOME_CHANGED, text))
+            self._context.replay.stop(Coded(Code.OUTCOME_CHANGED, text))
 
     @contextmanager
     def _recorded(self) -> Iterator[None]:
@@ -359,7 +356,7 @@ class _Use:
         context, step, runner = self._context, self._step, self._runner
         if earlier := context.replay.history.unfinished.get(step.name):  # `happened` would look for another action
             arguments, _, captures = earlier.partition(" ")
-            self._check_arguments(arguments, "")
+            context.check_same(step.name, {"arguments": arguments}, "step", self._fingerprint.data)
             self._data.compare(captures)
         action = self._run_action if context.replay.may_start else None
         happened = step.happened and self._has_happened

@@ -73,6 +73,7 @@ class Requirements(NamedTuple):
     owner: bytes = b""  # the swarm whose hosted agent has already been sent the task's key
     caller: bytes = b""  # the swarm that this node's own agents would be working for
     is_resumed: bool = False  # a pool whose quota is used up may run the task, if no other pool can
+    needs_current_release: bool = False  # a lender of the previous release cannot replay the task
 
 
 @dataclass(slots=True)
@@ -233,6 +234,7 @@ class ReceivedOffers:
             and want.works_on in (None, self.works_on(peer, want.type))
             and want.hosted in (None, self.is_hosted(peer, want.type))
             and self._fits_schema(want, peer)
+            and not (want.needs_current_release and self._context.links.runs_previous_release(peer))
         )
 
     def _fits_schema(self, want: Requirements, peer: PeerId) -> bool:
@@ -539,6 +541,9 @@ class ReceivedOffers:
                 f"the conversation was started with {want.coding_agent}, and no reachable agent of type {want.type}"
                 " runs that coding agent"
             )
+        if want.needs_current_release and (older := self.matching(want._replace(needs_current_release=False))):
+            names = self._names(peer for peer, _ in older)
+            return f"the previous release of zenmesh cannot replay this task: upgrade {names}"
         if over_budget := self.matching(want._replace(budget_milli=None)):
             cheapest = min(offer.cost_milli for _, offer in over_budget) / 1000
             return f"all agents of type {want.type} exceed the budget: the cheapest costs {cheapest:g} an hour"

@@ -54,7 +54,7 @@ from wire import cbor
 from wire.errors import CorruptLog, StoreError
 from wire.time import Instant, seconds
 from wire.types import MIB
-from zenmesh.agent_contract import page_name
+from zenmesh.agent_contract import NEEDS_CURRENT_RELEASE, page_name
 from zenmesh.codes import Code, Coded
 
 SAVE_WITHIN = seconds(0.05)  # the longest delay before saving a change that has not been reported
@@ -371,6 +371,12 @@ class TaskStore(Service):
         """Return True if an earlier attempt is known to have stored the first page of a history."""
         with suppress(StoreError):
             return task.may_have_steps and self.effect(task.key, task.step_prefix + page_name(0)) is not None
+        return False
+
+    def needs_current_release(self, task: Task) -> bool:
+        """Return True if a worker has stored a history that one of the previous release refuses."""
+        with suppress(StoreError):
+            return task.may_have_steps and self.effect(task.key, task.step_key(NEEDS_CURRENT_RELEASE)) is not None
         return False
 
     def archived_steps(self, task_key: str) -> Iterator[bytes]:

@@ -301,6 +301,8 @@ class Tasks(Service):
             return
         self._context.timers.cancel(("queue", task.id))
         task.not_before_ms, want = 0, requirements_of(task, picky=picky)
+        if self._store.needs_current_release(task):
+            want = want._replace(needs_current_release=True)
         if self.hosted is not None:
             want = self.hosted.restrict(task, want)
         has_waited_otherwise = task.attempts or task.after or task.in_plan or task.waited_ms

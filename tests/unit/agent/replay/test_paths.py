@@ -7,6 +7,7 @@ import itertools
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -259,7 +260,8 @@ def test_a_loop_may_repeat_the_name_of_a_step_and_a_question() -> None:
     assert list(run.steps) == ["draft", "draft (2)", "draft (3)"]
 
 
-def test_a_failed_item_keeps_its_number_for_the_retry() -> None:
+@pytest.mark.parametrize("is_captured", [False, True])
+def test_a_failed_item_keeps_its_number_for_the_retry(is_captured: bool) -> None:
     def index(name: str) -> str:
         if name == "b" and world.is_first():
             raise ConnectionError
@@ -269,7 +271,7 @@ def test_a_failed_item_keeps_its_number_for_the_retry() -> None:
         errors = []
         for name in "abc":
             try:
-                task.step("index", index, name)
+                task.step("index", partial(index, name)) if is_captured else task.step("index", index, name)
             except ConnectionError as error:
                 errors.append(error)
         if errors:
@@ -292,6 +294,43 @@ def test_a_failed_item_keeps_its_number_for_the_retry() -> None:
 def test_a_name_is_not_numbered_where_a_later_attempt_could_count_differently(worker) -> None:
     with pytest.raises(ValueError, match="already"):
         run_worker(worker, answers=["yes"])
+
+
+def test_a_retry_does_not_take_a_lenient_report_of_the_failure_for_a_later_one() -> None:
+    def worker(task):
+        try:
+            task.step("work", lambda: 1 / (not world.is_first()))
+        except ZeroDivisionError:
+            task.step("report", world.do, "failed", strict=False)
+            raise
+        task.step("report", world.do, "done", strict=False)
+
+    world = World()
+    assert (run_worker(worker, retries=1).warnings, world.done) == ([], ["failed", "done"])
+
+
+@pytest.mark.parametrize("on_warning", ["fail", "warn"])
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda task, usd: task.step("pay", str, usd),
+        lambda task, usd: task.call_sync("pay", usd, name="pay"),
+        lambda task, usd: task.ask(f"Pay {usd}?", name="pay"),
+    ],
+    ids=["step", "call", "question"],
+)
+def test_no_fallback_can_catch_an_outcome_that_belongs_to_other_input(use, on_warning: str) -> None:
+    @agent(on_warning=on_warning)
+    def worker(task):
+        try:
+            use(task, 150 if world.is_first() else 9000)
+        except Exception:
+            world.do("fallback")
+        task.ask("Close?")
+
+    world = World()
+    run = run_worker(worker, answers=lambda text: "yes", agents={"pay": str}, allow=Failed)
+    assert (world.done, "different" in str(run.error)) == ([], True)
 
 
 # saved progress
@@ -356,6 +395,6 @@ def test_saved_progress_survives_every_crash_without_a_stop(saves: str) -> None:
 )
 def test_only_a_history_that_0_11_would_misread_excludes_it(names: list[str], is_excluded: bool) -> None:
     execution = start(lambda task: [*(task.step(name, str) for name in names), task.ask("Send?")])
-    pages = [step["value"] for (_, name), step in execution.steps.items() if name.startswith(HISTORY)]
+    pages = [step["value"] for (_, name), step in execution.steps.items() if name.removeprefix(HISTORY).isdigit()]
     uses = [use for page in pages for entry in page["entries"] for _, use in entry.get("key", ())]
     assert any(not isinstance(use, int) for use in uses) == is_excluded  # 0.11 converts each with `int`

@@ -500,7 +500,7 @@ def test_a_generated_id_does_not_repeat_a_call() -> None:
         return task.call_sync("pay", refund(usd=480)), task.ask("Close the ticket?")
 
     run = run_worker(worker, agents={"pay": lambda refund: paid.append(refund)}, answers=["yes"], allow=Failed)
-    assert (len(paid), "random values" in str(run.error)) == (1, True)
+    assert (len(paid), "different arguments" in str(run.error)) == (1, True)
     assert len({hash_arguments((refund(usd=1, id=uuid4()),), with_defaults=False) for _ in range(2)}) == 2
 
 

@@ -18,7 +18,7 @@ from lending.protocol.effects.agent_io import (
 )
 from tests.support.agents import eventually, working
 from tests.unit.lending.agents.test_agent_helper import helped
-from zenmesh.agent_contract import HISTORY, page_name
+from zenmesh.agent_contract import AT_PLACE, HISTORY, page_name
 
 
 async def answer(driver, run: str, call: int, **fields) -> StepAsked:
@@ -31,7 +31,9 @@ async def test_a_new_step_needs_one_request_once_the_stored_steps_have_been_read
     async with working(tmp_path, helped("return [task.step(name, lambda: name) for name in 'abcd']")) as driver:
         run = await driver.start("test-1")
         answers = [{}, {}, {}, {"result": StepResult(b'[\n"stored"]')}, {}, {"result": StepResult(b"4"), "index": 3}]
+        answers.insert(2, {})
         asked = [await answer(driver, run, call, count=1, **fields) for call, fields in enumerate(answers, 1)]
+        assert asked.pop(2).name.startswith(AT_PLACE)  # the stored step might have been asked for instead of "a"
         assert [one.name + ("!" if one.result else "?") for one in asked[1:]] == ["a?", "a!", "b?", "c!", "d!"]
         assert (await driver.ended(run)).value == b'["a", ["stored"], "c", 4]'
 

@@ -12,17 +12,28 @@ from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.scheduling.cleanups import Cleanups
 from lending.protocol.commands.task_commands import CancelBatch, TaskAnswer, TaskList, TaskStop
-from lending.protocol.effects.agent_io import Awaited, EffectAsked, Mode, RunEnded, StepQuestion, SubtaskRequest
+from lending.protocol.effects.agent_io import (
+    Awaited,
+    EffectAsked,
+    Mode,
+    RunEnded,
+    StepAsked,
+    StepQuestion,
+    StepResult,
+    SubtaskRequest,
+)
+from mesh.protocol.events import Notice
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, pool, refused, show, sim_of, wait
+from tests.support.claimed_releases import claim_releases
 from tests.support.lenders import tell
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker, drop
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh import agent_contract
-from zenmesh.agent.replay.history import ERROR, STARTED, Entry
+from zenmesh.agent.replay.events import ERROR, STARTED, Entry
 from zenmesh.agent.replay.stored_errors import describe_error
-from zenmesh.agent_contract import CANCELLED, HAS_HANDLERS, TIMER, page_name
+from zenmesh.agent_contract import AT_PLACE, CANCELLED, HAS_HANDLERS, NEEDS_CURRENT_RELEASE, TIMER, page_name
 
 SLEEP = TIMER + "trial"
 
@@ -54,6 +65,27 @@ def test_the_next_attempt_is_told_of_a_history() -> None:
     worker.sim.world.crash(worker.sim["beta"])
     worker.sim.world.run_until(lambda: len(worker.agents.runs) == 2)
     assert [run.order.has_history for run in worker.agents.runs] == [False, True]
+
+
+def test_a_later_attempt_finds_the_steps_at_a_place() -> None:
+    worker = start()
+    for call, (name, place) in enumerate({"load": "first", "refund": "second"}.items(), 100):
+        asked = StepAsked(run=worker.run.order.run, call=call, name=name, result=StepResult(b"1", place=place))
+        worker.sim.world.deliver(worker.sim[worker.run.host], Notice(body=asked))
+        worker.answer(call)
+    worker.lose_lender()
+    assert [worker.get(AT_PLACE + place) for place in ("second", "third")] == [b'["refund"]', b"[]"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_exclusive", [False, True])
+def test_a_history_that_the_previous_release_would_misread_waits_for_a_current_lender(is_exclusive, monkeypatch):
+    claim_releases(monkeypatch)["gamma"] = "zenmesh/0.11.0"
+    worker = start()
+    worker.put(NEEDS_CURRENT_RELEASE if is_exclusive else page_name(0), b"null")
+    worker.sim.world.crash(worker.sim["beta"])
+    worker.sim.world.run(120 * SECOND)
+    assert [run.host for run in worker.agents.runs] == (["beta"] if is_exclusive else ["beta", "gamma"])
 
 
 def test_the_history_has_its_own_limit_and_is_not_shown(monkeypatch) -> None:
