@@ -18,6 +18,7 @@ import anyio
 
 from zenmesh import TaskFailed
 from zenmesh.agent import agent
+from zenmesh.contrib import not_stored
 
 LEAVES = ["step", "retry loop", "timeout", "call", "ask", "once"]
 SINCE_0_10 = ["retries", "sleep"]
@@ -31,6 +32,7 @@ class Declined(Exception):
         self.code = code
 
 
+@not_stored
 class Ledger:
     """What the outside world has seen. With a path, it outlives the worker's process."""
 
@@ -46,6 +48,11 @@ class Ledger:
     def rows(self, kind: str) -> list[list]:
         rows = map(json.loads, self._path.read_text().splitlines()) if self._path else self._rows
         return [row[1:] for row in rows if row[0] == kind]
+
+
+@not_stored
+class Scope(str):
+    """Tells the oracle which try of the enclosing steps has acted. The steps' results do not depend on it."""
 
 
 def generate(seed: int, kinds: list[str]) -> list:
@@ -116,7 +123,8 @@ class Interpreter:
             await self.pause(random.Random(f"{self.seed} {site}"))
             return True
 
-        self.accounted.append(f"{site} {digest}")
+        if not within:  # a step's only output is its result
+            self.accounted.append(f"{site} {digest}")
         await self.task.step_async(f"act {site} {digest}", action, once=True, happened=happened)
 
     async def pause(self, rng: random.Random) -> None:
@@ -180,7 +188,7 @@ class Interpreter:
             )
 
         for number in range(2):
-            value = await self.attempt(site, partial(enclosing, f"{within}/{site}#{number}"))
+            value = await self.attempt(site, partial(enclosing, Scope(f"{within}/{site}#{number}")))
             if not value.startswith("declined"):
                 break
         return value
@@ -239,5 +247,5 @@ def other(task) -> int:
 
 def __getattr__(name: str):
     if name in ("asyncio_worker", "trio_worker"):
-        return agent(strict=True, loop=name.partition("_")[0])(interpret)
+        return agent(loop=name.partition("_")[0])(interpret)
     raise AttributeError(name)

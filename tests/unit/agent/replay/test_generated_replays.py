@@ -1,9 +1,10 @@
-"""Random programs, interrupted at every point, never act on a decision in two ways without a warning."""
+"""Random programs, interrupted at every point, never act wrongly, and are stopped only if they break a rule."""
 
 from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Iterator
 from contextlib import suppress
 
 import pytest
@@ -19,15 +20,22 @@ from tests.support.generated_workers import (
     find_contradiction,
     generate,
 )
-from tests.support.rule_breaking_workers import MISTAKES, RuleBreaker, answer_or_pay, find_harm, generate_with
+from tests.support.rule_breaking_workers import (
+    LOOKALIKES,
+    MISTAKES,
+    RuleBreaker,
+    answer_or_pay,
+    find_harm,
+    generate_with,
+)
 from zenmesh.agent import agent
-from zenmesh.testing import attempts
+from zenmesh.testing import WorkerRun, attempts
 
 
 def check_program(seed: int, loop: str, kinds: list[str]) -> None:
     program, ledger = generate(seed, kinds), Ledger()
 
-    @agent(loop=loop, on_warning="fail")
+    @agent(loop=loop)
     async def worker(task):
         return await Interpreter(task, ledger, seed).run(program)
 
@@ -94,12 +102,10 @@ def test_a_program_takes_one_path_under_trio(seed: int) -> None:
     check_program(1000 + seed, "trio", LEAVES + SINCE_0_10 + 3 * ANY_LOOP)
 
 
-@pytest.mark.parametrize("options", [{}, {"strict": True}, {"on_warning": "fail"}], ids=["plain", "strict", "fail"])
-@pytest.mark.parametrize("seed", seeds(0, len(MISTAKES), 100))
-def test_a_program_that_breaks_the_rules_is_stopped_or_gets_a_warning(seed: int, options: dict, monkeypatch) -> None:
-    monkeypatch.setattr(attempts._TestHooks, "patience_s", 0.03)
-    mistakes = [MISTAKES[seed % len(MISTAKES)], *random.Random(seed).sample(MISTAKES, seed >= len(MISTAKES))]
-    program, ledger, shown = generate_with(seed, mistakes, ["step", "once", "call", "retry loop"]), Ledger(), {}
+def run_with(kinds: list[str], seed: int, options: dict) -> Iterator[tuple[WorkerRun, str]]:
+    """Run a program with one or two of `kinds`, without and with crashes. Yield each run and the harm that it did."""
+    chosen = [kinds[seed % len(kinds)], *random.Random(seed).sample(kinds, seed >= len(kinds))]
+    program, ledger, shown = generate_with(seed, chosen, ["step", "once", "call", "retry loop"]), Ledger(), {}
 
     @agent(**options)
     async def worker(task):
@@ -114,15 +120,34 @@ def test_a_program_that_breaks_the_rules_is_stopped_or_gets_a_warning(seed: int,
     agents = {"other": lambda given: answer_or_pay(ledger, seed, given)}
     submission = attempts.Submission(agent=worker, allow=Exception, agents=agents, answers=answer, **given)
 
-    def execute(crash=None, crashes=()):
-        nonlocal ledger
-        ledger = Ledger()
-        run = (execution := attempts.Execution(submission, crash, crashes)).execute()
-        harm = find_harm(ledger, has_succeeded=run.error is None)
-        assert not harm or (run.warnings and "on_warning" not in options), f"seed {seed}, {crash}: {harm}"
-        assert run.warnings or crash, "the program has broken no rule"
-        return execution
-
-    crashes = list(dict.fromkeys(execute().possible_crashes))
+    run = (first := attempts.Execution(submission)).execute()
+    yield run, find_harm(ledger, has_succeeded=run.error is None)
+    crashes = list(dict.fromkeys(first.possible_crashes))
     for crash in random.Random(seed).sample(crashes, min(len(crashes), 12)):
-        execute(crash, crashes)
+        ledger = Ledger()
+        run = attempts.Execution(submission, crash, crashes).execute()
+        yield run, find_harm(ledger, has_succeeded=run.error is None)
+
+
+@pytest.fixture
+def impatient(monkeypatch) -> None:
+    monkeypatch.setattr(attempts._TestHooks, "patience_s", 0.03)
+
+
+@pytest.mark.parametrize("seed", seeds(0, len(MISTAKES), 150))
+def test_a_program_that_breaks_the_rules_is_stopped_before_it_acts_wrongly(seed: int, impatient) -> None:
+    for run, harm in run_with(MISTAKES, seed, {}):
+        assert not harm, f"seed {seed}, {run.crash}: {harm}"
+        assert run.error or run.crash, "the program has broken no rule"
+
+
+@pytest.mark.parametrize("seed", seeds(0, len(MISTAKES), 50))
+def test_a_program_that_may_continue_does_no_harm_without_a_warning(seed: int, impatient) -> None:
+    for run, harm in run_with(MISTAKES, seed, {"on_warning": "warn"}):
+        assert not harm or run.warnings, f"seed {seed}, {run.crash}: {harm}"
+
+
+@pytest.mark.parametrize("seed", seeds(0, len(LOOKALIKES), 100))
+def test_a_correct_program_that_resembles_a_mistake_is_not_stopped(seed: int, impatient) -> None:
+    for run, harm in run_with(LOOKALIKES, seed, {}):
+        assert (run.error, run.warnings, harm) == (None, [], ""), f"seed {seed}, {run.crash}"
