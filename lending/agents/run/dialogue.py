@@ -41,7 +41,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import trio
@@ -170,7 +170,7 @@ def _broken_answer(line: bytes) -> str:
 def _read_hints(hints: object) -> str | None:
     """Return the hints in an agent's message, or None if they are invalid."""
     try:
-        return cast("str", msgspec.convert("" if hints is None else hints, Hints))
+        return msgspec.convert("" if hints is None else hints, Hints)
     except msgspec.ValidationError:
         return None
 

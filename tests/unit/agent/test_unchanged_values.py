@@ -14,6 +14,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, SecretStr, create_model, field_validator
+from pydantic.alias_generators import to_camel
 
 from zenmesh import UsageError
 from zenmesh.agent.conversion.round_trip import Use, decode, encode
@@ -109,6 +110,8 @@ RISKY = [
     (Any, Color.RED),
     (Any, Payment(usd=5)),
     (str | date, date(2027, 3, 27)),
+    (dict[datetime, int], {datetime(2027, 3, 27, 9, tzinfo=BERLIN): 1}),
+    (deque[int], deque([1], maxlen=3)),
     (datetime, datetime(2027, 3, 27, 9, tzinfo=Summer())),
 ]
 # An agent's result may mask or filter these.
@@ -287,12 +290,14 @@ def test_unannotated_step_returns_json_data():
     assert through_step(Any, value) == [expected] * 2
 
 
-def test_step_keeps_the_time_zone_in_a_struct():
+def test_struct_keeps_its_time_zone_and_its_class():
     class Slot(msgspec.Struct, frozen=True, rename="camel"):
         starts_at: datetime
 
     slot = Slot(datetime(2027, 3, 27, 9, tzinfo=BERLIN))
     assert [one.starts_at.tzinfo for one in through_step(Slot, slot)] == [BERLIN] * 2
+    with pytest.raises(InvalidValue, match="0: Later would be read back as Slot"):
+        through_step(list[Slot], [type(Slot)("Later", (Slot,), {})(slot.starts_at)])
 
 
 def test_once_only_step_returns_its_secret_and_never_replays_asterisks():
@@ -361,6 +366,20 @@ def test_unset_field_may_reject_an_explicit_null(path):
             return email
 
     assert describe(path(Patch, Patch())[-1]) == describe(Patch())
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_dataclass_with_an_alias_keeps_its_parts(path):
+    @dataclass
+    class Visit:
+        starts_at: datetime
+        last_change: Change
+
+    class Camel(BaseModel, alias_generator=to_camel):
+        visit: Visit
+
+    value = Camel(visit=Visit(datetime(2027, 3, 27, 9, tzinfo=BERLIN), Change(name="Anna")))
+    assert describe(path(Camel, value)[-1]) == describe(value)
 
 
 def test_unset_fields_of_many_models_are_kept():

@@ -17,6 +17,7 @@ from pydantic import (
     model_validator,
     with_config,
 )
+from pydantic.alias_generators import to_camel
 
 from zenmesh.agent import InvalidInput
 from zenmesh.agent.conversion.typed_json import reads_undeclared
@@ -65,6 +66,23 @@ class Aliased(BaseModel, populate_by_name=True):
         return 100 * self.usd
 
 
+@dataclass
+class Parcel:
+    weight_kg: int = 0
+
+
+class Label(typing_extensions.TypedDict):
+    zip_code: str
+
+
+class Camel(BaseModel, alias_generator=to_camel):
+    parcel: Parcel
+    label: Label
+
+
+CAMEL = {"parcel": {"weightKg": 5}, "label": {"zipCode": "1"}}
+
+
 class Renaming(BaseModel):
     usd: int = 0
 
@@ -97,6 +115,7 @@ def test_misspelt_field_fails_the_task_without_calling_the_agent_or_retrying():
         (Amount, {"type": "Amount", "whole_usd": 5}, "whole_usd"),
         (Event, {"more": 1, "ticket": {"order": "A7", "amount": 5}}, "ticket.amount"),
         (Renaming, {"dollars": 5, "amount": 5}, "amount"),
+        (Camel, {"parcel": {"weight": 5}, "label": {"zipCode": "1", "city": ""}}, "parcel.weight, label.city"),
         (Line, dict.fromkeys("abcdef"), "a, b, c, d, e, …"),
     ],
 )
@@ -115,6 +134,7 @@ def test_unknown_field_is_named(annotation, data, names):
         (Aliased, {"price": {"usd": 5}}, Aliased(usd=5)),
         (Aliased, {"usd": 5, "cents": 500}, Aliased(usd=5)),
         (Renaming, {"dollars": 5}, Renaming(usd=5)),
+        (Camel, CAMEL, Camel(**CAMEL)),
         (Amount, {"type": "Amount", "wholeUsd": 5}, Amount(5)),
         (dict[str, Any], {"any": {"thing": 1}}, {"any": {"thing": 1}}),
         (dict[int, int], {"7": 1}, {7: 1}),

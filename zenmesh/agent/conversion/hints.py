@@ -28,9 +28,9 @@ from zenmesh.agent.conversion.parts import (
     SEQUENCES,
     SETS,
     fields_of,
-    find_key,
     is_root_model,
     item_at,
+    pair_fields,
     pair_items,
     pair_keys,
 )
@@ -160,8 +160,8 @@ def restore(value: Any, data: object, hint: Hint, *, with_types: bool) -> Any:
 
 def _restore_model(model: Any, data: object, unset: set[str], restore_part: Callable[[object, Any], object]) -> None:
     unset_names = set()
-    for field in fields_of(type(model)) or ():
-        if (key := find_key(field, type(model), data)) is None:
+    for field, key in pair_fields(type(model), data):
+        if key is None:
             continue
         if (part := restore_part(old := getattr(model, field.name, None), key)) is not old:
             _force_setattr(model, field.name, part)

@@ -23,10 +23,6 @@ class Field(NamedTuple):
     nested_in: tuple[str, ...] = ()  # the keys below which validation looks for it, as with `AliasPath`
     is_excluded: bool = False
 
-    def key_in(self, data: object) -> str | None:
-        """Return the field's key in its model's JSON form, or None if it is not there."""
-        return next((key for key in self.keys if key in data), None) if isinstance(data, dict) else None
-
 
 def fields_of(kind: Any) -> tuple[Field, ...] | None:
     """Return the fields of a model, a dataclass or a struct, or None for any other class."""
@@ -71,11 +67,28 @@ def is_secret(value: object) -> bool:
 
 
 def find_key(field: Field, kind: type, data: object) -> str | None:
-    """Like `Field.key_in`, but also find a field by its name, if the model allows that."""
-    if (key := field.key_in(data)) is not None or not isinstance(data, dict) or field.name not in data:
-        return key
+    """Return the key in `data` from which a class reads a field, or None if there is none."""
+    if not isinstance(data, dict):
+        return None
+    for key in field.keys:
+        if key in data:
+            return key
     config = config_of(kind)
-    return field.name if config.get("populate_by_name") or config.get("validate_by_name") else None
+    is_read_by_name = config.get("populate_by_name") or config.get("validate_by_name")
+    return field.name if is_read_by_name and field.name in data else None
+
+
+def pair_fields(kind: type, data: object) -> list[tuple[Field, str | None]]:
+    """Return each serialized field of a class with its key in an instance's JSON form, or with None."""
+    pairs = [(field, find_key(field, kind, data)) for field in fields_of(kind) or () if not field.is_excluded]
+    if is_plain_dataclass(kind) and isinstance(data, dict) and len(data) == len(pairs):
+        # Its aliases may come from an enclosing model, or from `Annotated`. It is serialized in order.
+        return [(field, key or at_position) for (field, key), at_position in zip(pairs, data, strict=True)]
+    return pairs
+
+
+def is_plain_dataclass(kind: type) -> bool:
+    return hasattr(kind, "__dataclass_fields__") and not hasattr(kind, "__pydantic_fields__")
 
 
 def pair_keys(mapping: Mapping[Any, Any], other: object) -> Iterator[tuple[Any, Any]]:

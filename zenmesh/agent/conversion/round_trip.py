@@ -21,7 +21,6 @@ from zenmesh.agent.conversion.parts import (
     ABSENT,
     SEQUENCES,
     SETS,
-    Field,
     Path,
     config_of,
     describe_at,
@@ -29,6 +28,7 @@ from zenmesh.agent.conversion.parts import (
     is_root_model,
     is_secret,
     item_at,
+    pair_fields,
     pair_items,
     pair_keys,
 )
@@ -216,26 +216,24 @@ class _Comparison:
         is_not_finite = isinstance(value, float) and not (math.isfinite(value) or self._allows_infinity)
         if is_not_finite and (isinstance(data, float) or (data is None and loaded != value)):
             raise InvalidValue(describe_at(path, _NOT_FINITE))
-        if (fields := fields_of(kind)) is not None:
-            return self._compare_model(value, fields, data, loaded, path)
+        if fields_of(kind) is not None:
+            return self._compare_model(value, data, loaded, path)
         if isinstance(value, Mapping):
             return self._compare_mapping(value, data, loaded, path)
         if isinstance(value, (*SEQUENCES, *SETS)):
             return self._compare_items(value, data, loaded, path)
         return self._compare_scalar(value, loaded, path)
 
-    def _compare_model(self, value: Any, fields: tuple[Field, ...], data: Any, loaded: Any, path: Path) -> Hint:
+    def _compare_model(self, value: Any, data: Any, loaded: Any, path: Path) -> Hint:
         if loaded is ABSENT and self._use is Use.SENT and not self._models:
             loaded = self._load_as_own_class(value, data)
         if loaded is not ABSENT and not self._is_same_class(value, loaded):
             loaded = self._refuse_class(value, loaded, path)
-        if loaded is not ABSENT:
-            fields = fields_of(type(loaded)) or ()
         self._models += 1
         try:
             if is_root_model(value):
                 return self._compare(value.root, data, getattr(loaded, "root", ABSENT), path)
-            return self._compare_fields(value, fields, data, loaded, path)
+            return self._compare_fields(value, data, loaded, path)
         finally:
             self._models -= 1
 
@@ -268,12 +266,11 @@ class _Comparison:
         )
         raise InvalidValue(describe_at(path, problem))
 
-    def _compare_fields(self, value: Any, fields: tuple[Field, ...], data: Any, loaded: Any, path: Path) -> Hint:
+    def _compare_fields(self, value: Any, data: Any, loaded: Any, path: Path) -> Hint:
         assigned = getattr(value, "__pydantic_fields_set__", None)
         parts = [
-            (one.name, one.key_in(data), getattr(value, one.name, None), getattr(loaded, one.name, ABSENT))
-            for one in fields
-            if not one.is_excluded
+            (one.name, key, getattr(value, one.name, None), getattr(loaded, one.name, ABSENT))
+            for one, key in pair_fields(type(value if loaded is ABSENT else loaded), data)
         ]
         if extra := getattr(value, "__pydantic_extra__", None):
             loaded_extra = getattr(loaded, "__pydantic_extra__", None) or {}
@@ -284,7 +281,7 @@ class _Comparison:
             is_unset = assigned is not None and name not in assigned
             if key is None and (loaded is ABSENT or self._use is Use.RESULT):
                 continue  # a serializer or the annotation has left it out
-            if is_unset and isinstance(part, Enum) and _is_equal(part, loaded_part):
+            if is_unset and isinstance(part, Enum) and _is_equal(part.value, loaded_part):
                 part = loaded_part  # pydantic does not apply `use_enum_values` to a default
             hint = self._compare(part, item_at(data, key), loaded_part, (*path, name))
             if key is None and hint.keys() - {"unset"}:
@@ -319,6 +316,8 @@ class _Comparison:
             raise InvalidValue(describe_at(path, _SECRET))
         if loaded is ABSENT and self._use is not Use.STATE:
             return ""
+        if loaded is not ABSENT and any(map(_has_zone, value)) and any(isinstance(key, datetime) for key in loaded):
+            raise InvalidValue(describe_at(path, "the time zones of its keys would be lost: use UTC in keys"))
         kept = {key for key in value if isinstance(key, str)} if loaded is ABSENT else set(loaded)
         exact = {key: key for key in kept}
         changed = [key for key in value if not _is_same_scalar(key, exact.get(key, ABSENT))]
@@ -328,7 +327,8 @@ class _Comparison:
         if self._use is Use.STATE:
             raise InvalidValue(describe_at(path, f"its {name} keys would become strings: use strings as keys"))
         pairs = pair_keys(value, loaded)
-        if self._use is Use.STEP and all(_is_same_scalar(key, hints.restore_type(name, text)) for key, text in pairs):
+        is_restorable = self._use is Use.STEP and not any(map(_has_zone, value))
+        if is_restorable and all(_is_same_scalar(key, hints.restore_type(name, text)) for key, text in pairs):
             return name
         if name == "str":
             raise InvalidValue(describe_at(path, _CHANGED))
@@ -343,6 +343,9 @@ class _Comparison:
                 hint["type"] = type(value).__name__
             elif self._use is Use.STEP or not (isinstance(value, tuple) and type(loaded) is list):
                 self._refuse_type(value, loaded, path)
+        if loaded is not ABSENT and getattr(value, "maxlen", None) != getattr(loaded, "maxlen", None):
+            problem = "a deque would lose its maxlen: use a `list`"
+            raise InvalidValue(describe_at(path, problem))
         items = typed_json.sort_as_json(value) if isinstance(value, SETS) else list(value)
         loaded = typed_json.sort_as_json(loaded) if isinstance(loaded, SETS) else loaded
         if isinstance(loaded, SEQUENCES) and len(loaded) != len(items) and self._use is not Use.RESULT:
@@ -365,7 +368,7 @@ class _Comparison:
                 raise InvalidValue(describe_at(path, _CHANGED))
             if isinstance(loaded, datetime):  # a serializer has masked it
                 return hint
-        if isinstance(value, datetime) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None:
+        if _has_zone(value):
             if isinstance(zone := getattr(value.tzinfo, "key", None), str):
                 hint["zone"] = zone
             elif isinstance(loaded, datetime):
@@ -408,6 +411,11 @@ def _is_equal(value: Any, loaded: Any) -> bool:
         return bool(value == loaded or (value != value and loaded != loaded))  # NaN
     except (TypeError, ValueError, ArithmeticError):  # it has no single answer, like an array
         return True
+
+
+def _has_zone(value: object) -> bool:
+    """Return True for a datetime whose offset depends on its date."""
+    return isinstance(value, datetime) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None
 
 
 def _origin(model: object) -> type:

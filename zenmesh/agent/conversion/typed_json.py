@@ -129,6 +129,24 @@ def _reads_undeclared(part: object) -> bool:
     return by_name or has_validator or has_choices or any(map(_reads_undeclared, part.values()))
 
 
+def list_aliases(annotation: Any) -> set[tuple[str, str]]:
+    """Return the name and each alias of the fields of the dataclasses and `TypedDict`s in an annotation."""
+    converter = _converter(annotation)
+    return set(_list_aliases(converter.core_schema)) if isinstance(converter, _Pydantic) else set()
+
+
+def _list_aliases(part: object, name: str = "") -> Iterator[tuple[str, str]]:
+    if isinstance(part, (list, tuple)):
+        for item in part:
+            yield from _list_aliases(item)
+    elif isinstance(part, dict):
+        if part.get("type") in ("dataclass-field", "typed-dict-field") and (alias := part.get("validation_alias")):
+            paths = alias if isinstance(alias[0], list) else [[alias] if isinstance(alias, str) else alias]
+            yield from ((part.get("name", name), path[0]) for path in paths)
+        for key, item in part.items():
+            yield from _list_aliases(item, key)
+
+
 def check_annotation(annotation: Any) -> None:
     """Raise TypeError if `annotation` is not supported."""
     if not is_any(annotation):
@@ -273,9 +291,9 @@ class _Msgspec:
 
     def dump(self, value: object) -> tuple[Any, Any]:
         loaded = self.load(json.dumps(self._msgspec.to_builtins(value)))
-        with suppress(self._msgspec.ValidationError):  # it refuses a dataclass for a struct, for example
-            return self._msgspec.convert(value, self._annotation, strict=False), self._msgspec.to_builtins(loaded)
-        return loaded, self._msgspec.to_builtins(loaded)
+        with suppress(self._msgspec.ValidationError):  # it refuses an instance of another class, even a subclass
+            value = self._msgspec.convert(value, self._annotation, strict=False)
+        return value, self._msgspec.to_builtins(loaded)
 
     def schema(self, mark_decimals: bool = True) -> dict[str, Any]:  # msgspec always marks them
         schema = self._msgspec.json.schema(self._annotation)

@@ -19,12 +19,13 @@ from zenmesh.agent.conversion.parts import (
     config_of,
     fields_of,
     find_key,
+    is_plain_dataclass,
     is_root_model,
     pair_items,
     pair_keys,
 )
 from zenmesh.agent.conversion.round_trip import is_same_json
-from zenmesh.agent.conversion.typed_json import sort_as_json
+from zenmesh.agent.conversion.typed_json import list_aliases, sort_as_json
 from zenmesh.agent.values import InvalidValue
 
 _MAX_NAMED = 5  # fields in one error
@@ -62,10 +63,15 @@ class _Search:
         if isinstance(data, dict) and (fields := fields_of(kind)) is not None:
             is_decided = "extra" in config_of(kind) or (is_decided and not hasattr(kind, "model_fields"))
             data = _run_before_validators(kind, data)
-            parts = [(find_key(one, kind, data), getattr(value, one.name, None)) for one in fields]
+            keys = {one.name: find_key(one, kind, data) for one in fields}
+            if is_plain_dataclass(kind) and data.keys() - keys.values():
+                keys = {name: key or self._find_alias(name, data) for name, key in keys.items()}
+            parts = [(key, getattr(value, name, None)) for name, key in keys.items()]
             known = {key for key, _ in parts} | _other_known_keys(kind)
         elif isinstance(data, dict) and isinstance(value, Mapping):
-            parts = [(place, value[key]) for key, place in pair_keys(value, data)]
+            places = {key: key if key in data else self._find_alias(key, data) for key in value}
+            places = dict(pair_keys(value, data)) if None in places.values() else places
+            parts = [(place, value[key]) for key, place in places.items()]
             known = {key for key, _ in parts}
             if len(value) < len(data):
                 matching = [one for one in self._typed_dicts if value.keys() <= one.__annotations__.keys()]
@@ -82,6 +88,14 @@ class _Search:
         for place, part in parts:
             if place is not None and place is not ABSENT:
                 yield from self.find(part, data[place], inner.get(place, {}), (*path, place), is_decided=is_decided)
+
+    def _find_alias(self, name: object, data: dict[str, Any]) -> str | None:
+        """Return the alias by which `data` has a field of a class that does not know its own aliases."""
+        return next((alias for field, alias in self._aliases if field == name and alias in data), None)
+
+    @cached_property
+    def _aliases(self) -> list[tuple[str, str]]:
+        return sorted(list_aliases(self._annotation))
 
     @cached_property
     def _typed_dicts(self) -> list[Any]:
