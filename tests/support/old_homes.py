@@ -1,4 +1,6 @@
-"""Three homes of one federation from a version without consensus, for upgrade tests.
+"""Stored homes of earlier versions. `thaw` unpacks those of a release: see `frozen_homes/README.md`.
+
+`unpack` gives three homes of one federation from a version without consensus:
 
     alpha, beta, gamma = unpack(directory)      # stopped, as they were left; `expected()` says what is in them
     alpha, beta, gamma = unpack(directory, days=400)       # their clocks show 400 days after their creation
@@ -20,12 +22,19 @@ import functools
 import json
 import os
 import subprocess
+import sys
+import sysconfig
 import tarfile
 import tempfile
 import time
+from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import cbor2
+
+from mesh.storage import journal
 from tests.support.archives import extract
 from tests.support.forking import AVAILABLE, forked
 from tests.support.processes import QUICK, ZENMESH, Federation, Home, Launch, agree
@@ -38,6 +47,9 @@ WRITTEN = {
     "first": {"beta": "in term 1"},
     "gone": {},
 }
+
+FROZEN = Path(__file__).resolve().with_name("frozen_homes")
+FROZEN_AT = Path("/tmp/zenmesh-frozen")  # where the frozen homes were made, on any machine
 
 _PLACE = Path(__file__).resolve().with_name("elders")
 _ARCHIVE, _EXPECTED = _PLACE / "homes.tar.gz", _PLACE / "expected.json"
@@ -52,6 +64,43 @@ def unpack(directory: Path, *, days: int = 1) -> list[Home]:
     extract(_ARCHIVE, directory)
     launch = launch_at(directory, _BEGAN_S + days * _DAY_S)
     return [Home(directory / name, name, launch) for name in NAMES]
+
+
+def thaw(release: str, directory: Path) -> dict[str, Any]:
+    """Unpack the stopped federation of a release into `directory`. Return what that release reported about it."""
+    extract(FROZEN / f"{release}.tar.gz", directory)
+    reported: dict[str, Any] = json.loads((directory / "reported.json").read_text())
+    rewrite_paths(directory, {str(FROZEN_AT / release): str(directory), **placeholders()})
+    for files in directory.glob("*/agents/.private/releases/*/files"):  # these mirror the workers' absolute paths
+        os.renames(files / FROZEN_AT.relative_to("/") / release, files / directory.relative_to("/"))
+    for file in directory.glob("alice/state/journal-*"):
+        _move_project(file, FROZEN_AT / release / "api", directory / "api")
+    return reported
+
+
+def _move_project(file: Path, old: Path, new: Path) -> None:
+    """Replace a project's path in a journal, whose reviews contain it. Every other byte of a record is kept."""
+    raw, before, after = file.read_bytes(), cbor2.dumps(str(old)), cbor2.dumps(str(new))
+    if before in raw:
+        found = journal.scan(raw, file.name)
+        assert not found.damage, found.damage
+        records = [replace(record, body=record.body.replace(before, after)) for record in found.records]
+        file.write_bytes(raw[: journal.HEADERS_SIZE] + journal.encode_records(found.salt, 0, records))
+
+
+def placeholders() -> dict[str, str]:
+    """Return the paths of this machine that a home contains, by the names that replace them in an archive."""
+    return {"@PYTHON@": sys.executable, "@PACKAGES@": sysconfig.get_path("purelib"), "@PREFIX@": sys.prefix}
+
+
+def rewrite_paths(directory: Path, replacements: Mapping[str, str]) -> None:
+    """Replace paths in the TOML and JSON files below `directory`."""
+    for file in (*directory.rglob("*.toml"), *directory.rglob("*.json")):
+        text = original = file.read_text()
+        for old, new in replacements.items():
+            text = text.replace(old, new)
+        if text != original:
+            file.write_text(text)
 
 
 def launch_at(directory: Path, began_s: int) -> Launch:
