@@ -53,7 +53,7 @@ help:
 	@echo "make test       run the unit tests, and smoke tests on real nodes"
 	@echo "make test-all   run make test, the static checks and the long tests, and check the coverage of wire/, crdt/ and consensus/"
 	@echo "make test-root  run the tests that require root (network namespaces, files owned by other users)"
-	@echo "make interop    test against other programs: coding agents, MCP, Hive Mind, agent frameworks, Ray, a JavaScript peer, TLC, old nodes"
+	@echo "make interop    test against other programs: coding agents, MCP, Hive Mind, agent frameworks, Ray, a JavaScript peer, TLC, the previous release"
 	@echo "make bench      run the benchmarks, relative to baselines measured in the same run; fails on a regression"
 	@echo "make bench-long run the benchmarks that take minutes each: 100 nodes, long runs, the simulator"
 	@echo "make targets    report whether a federation of real nodes meets the targets for speed, cost and size"
@@ -162,11 +162,9 @@ test-root: $(READY)
 downloads: $(READY)
 	$(BIN)/python -m tests.support.downloads
 
-# The tests with old nodes run separately, because 15 nodes that monitor each other need both cores.
 interop: $(READY)
 	$(STAGE) "make interop" $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) --no-skips -m "not soak" \
-		$(INTEROP) --ignore=tests/interop/test_old_nodes.py $$(grep -rl --include='test_*.py' mark.history tests/code)
-	$(STAGE) "old nodes" $(PYTEST) --no-skips -m "not soak" tests/interop/test_old_nodes.py
+		$(INTEROP) $$(grep -rl --include='test_*.py' mark.history tests/code)
 
 bench: $(READY)
 	$(BIN)/python -m benchmarks

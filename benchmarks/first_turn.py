@@ -25,10 +25,11 @@ from benchmarks.talking import ANSWER, FILES, Turn, local_editor
 from tests.support import earlier, npm
 from tests.support.coding import KEY, await_rest, lend
 from tests.support.processes import Federation, Launch
+from tests.support.releases import COMMITS
 from tests.support.scripted_model import Say, ScriptedModel
 from tests.support.terminal import Terminal
 
-RELEASE = earlier.BEFORE_FLEETS
+RELEASE = COMMITS["0.6"]
 TYPING_S = 10.0
 AIM, LIMIT = 0.5, 0.9  # ratios to the release's time
 ROUNDS = 3  # the two versions alternate, because a shared machine's speed can halve between two turns

@@ -1,6 +1,6 @@
 """Watch and subscriber latency, writes in a loop, and batches of durable messages, on three real nodes.
 
-The write loop is compared with an earlier commit, and the batches with a three-node NATS JetStream. The two sides
+The write loop is compared with the last release, and the batches with a three-node NATS JetStream. The two sides
 take turns, so that both see the same load.
 
 Both acknowledge a batch once two of the three nodes have it. zenmesh calls fsync on both nodes first. nats-server 2.9
@@ -27,6 +27,7 @@ from benchmarks.releases import chosen_release
 from benchmarks.report import Figure, lacks, left_out, milliseconds, over, percentile
 from tests.support import earlier, pypi
 from tests.support.processes import Federation, Home, agree
+from tests.support.releases import COMMITS, PREVIOUS
 
 NAMES = "alpha", "beta", "gamma"
 NATS_CLIENT = "nats-py==2.15.0"
@@ -42,7 +43,7 @@ def run() -> Iterator[Figure]:
         messages = reader.subscribe("timed", timeout=PATIENCE_S)
         yield from _latency("a subscriber gets a message", _delays(partial(writer.publish, "timed"), messages))
         yield _batches(writer)
-        if release := chosen_release(earlier.BEFORE_MESSAGES):
+        if release := chosen_release(COMMITS[PREVIOUS]):
             launch = earlier.build(Path(directory, "release"), release).launch
             with Federation(Path(directory, "release"), launch) as old:
                 yield from _memory(homes, old.govern(*NAMES), release)
@@ -99,7 +100,7 @@ def _memory(new: list[Home], old: list[Home], release: str) -> Iterator[Figure]:
     yield from _latency("a watch sees a write", _watch_delays(new, SAMPLES))
     yield Figure(name=f"the same with {release}, p50", value=milliseconds(median(_watch_delays(old, SAMPLES // 10))))
     before = cpu_s()
-    yield _compare(f"writes in a loop, beside {release}", WRITES, "4 ×", partial(write, new), partial(write, old))
+    yield _compare(f"writes in a loop, beside {release}", WRITES, "1 ×", partial(write, new), partial(write, old))
     each = (cpu_s() - before) / (WRITES * (1 + ROUNDS))
     yield Figure(name="CPU time of one write, on all three nodes", value=milliseconds(each))
 

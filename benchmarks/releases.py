@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.support import earlier
+from tests.support.releases import COMMITS, PREVIOUS
 
 # The name and the value, as `Target` and `Figure` print them.
 _LINES = re.compile(r"\| (.+?) \| .*? \| (.*)"), re.compile(r"  (\S.*?)  +(.*)")
@@ -33,7 +34,7 @@ def chosen_release(default: str = "") -> str:
 @contextmanager
 def last_release() -> Iterator[Path | None]:
     """Yield the source tree of the commit to compare with, or None if there is none."""
-    if not (commit := chosen_release(earlier.SUPPORTED[-1])):
+    if not (commit := chosen_release(COMMITS[PREVIOUS])):
         yield None
         return
     with tempfile.TemporaryDirectory() as directory:

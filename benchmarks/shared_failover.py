@@ -1,4 +1,4 @@
-"""The failover time of shared tasks beside that of an earlier release, by default 0.9.
+"""The failover time of shared tasks beside that of an earlier release, by default the last one.
 
 Both fleets run throughout, and their leaders are killed in turn, so that a change in load affects both. Each leader
 is killed at a random phase of its heartbeats.
@@ -18,8 +18,9 @@ from benchmarks.report import Figure, left_out
 from benchmarks.shared_tasks import fill, form_fleet, time_failover
 from tests.support import earlier
 from tests.support.processes import Federation
+from tests.support.releases import COMMITS, PREVIOUS
 
-RELEASE, FAILOVERS = "14a087f", 15
+RELEASE, FAILOVERS = COMMITS[PREVIOUS], 15
 
 
 def run(failovers: int = FAILOVERS) -> Iterator[Figure]:

@@ -29,9 +29,10 @@ from benchmarks.coding import lacks_agents, wait_at_rest
 from benchmarks.federations import MAX_CPU, MAX_RSS, reads_and_writes
 from benchmarks.releases import chosen_release, figures_of, number_in
 from benchmarks.report import Figure, Target, milliseconds, percentile
-from tests.support import earlier, npm
+from tests.support import npm
 from tests.support.coding import KEY, lend
 from tests.support.processes import Federation, Home, patiently
+from tests.support.releases import COMMITS, PREVIOUS
 from tests.support.scripted_model import ScriptedModel
 
 MESSAGE_S, SYNC_S, GRANT_S, MOVE_S = lending.MAX_P99_S, 1.0, 0.5, 5.0
@@ -46,7 +47,7 @@ PATIENCE_S = 60
 
 def run() -> Iterator[Figure]:
     load = os.getloadavg()[0]
-    release = chosen_release(earlier.SUPPORTED[-1])
+    release = chosen_release(COMMITS[PREVIOUS])
     print(f"\n{Target.HEAD}", flush=True)
     for size in os.environ.get("ZENMESH_BENCH_SWARMS", "5,10").split(","):
         before = figures_of(release, "targets", ZENMESH_BENCH_SWARMS=size) if release else {}

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.support.earlier import Earlier, build
+from tests.support.releases import COMMITS, PREVIOUS
 
 
 @pytest.fixture(scope="session")
@@ -15,3 +16,9 @@ def release(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> Callabl
     own = tmp_path_factory.getbasetemp()
     shared = own if worker_id == "master" else own.parent
     return lambda commit: build(shared / "releases" / commit, commit)
+
+
+@pytest.fixture(scope="session")
+def previous(release: Callable[[str], Earlier]) -> Earlier:
+    """The previous release, with which this one must work."""
+    return release(COMMITS[PREVIOUS])

@@ -1,20 +1,18 @@
 """Four nodes are upgraded one by one while all are written to: nothing is lost, and every stage can decide.
 
-The earlier version is the real command, installed from its wheel.
+The previous release is the real command, installed from its wheel. At the end, one node is rolled back to it.
 """
 
 from __future__ import annotations
 
 import tomllib
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from chaos.live.swarm import Swarm
 from chaos.live.writers import Writer
-from tests.support.cases import in_soak
-from tests.support.earlier import COMMIT, SUPPORTED, Earlier
+from tests.support.earlier import Earlier
 from tests.support.processes import QUICK, Federation, Home, Status, agree, all_vote
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
@@ -24,20 +22,20 @@ PAUSE_S = 0.25  # between two writes of one swarm
 MORE = 4  # writes that each swarm gets through in every stage
 
 
-def found(federation: Federation, earlier: Earlier) -> list[Home]:
-    """Start four nodes of the earlier version, in a federation whose queens approve every proposal."""
-    homes = [federation.home(name, earlier.launch) for name in NAMES]
+def found(federation: Federation, previous: Earlier) -> list[Home]:
+    """Start four nodes of the previous release, in a federation whose queens approve every proposal."""
+    homes = [federation.home(name, previous.launch) for name in NAMES]
     alpha = homes[0]
     for home in homes:
-        earlier.zenmesh("init", "--home", str(home.directory), "--swarm", home.name, "--project", "demo")
+        previous.zenmesh("init", "--home", str(home.directory), "--swarm", home.name, "--project", "demo")
         config = home.directory / "config.toml"
-        said = config.read_text().replace("govern = false", "govern = true").replace('"ask"', '"approve"')
+        said = config.read_text().replace('"ask"', '"approve"')
         config.write_text(said)
         assert tomllib.loads(said)["voting"]["default"] == "approve"
-    earlier.zenmesh("federation", "create", "--home", str(alpha.directory), "--name", "test")
+    previous.zenmesh("federation", "create", "--home", str(alpha.directory), "--name", "test")
     alpha.run().wait_ready()
     for home in homes[1:]:
-        earlier.zenmesh("join", alpha.invite(), "--home", str(home.directory))
+        previous.zenmesh("join", alpha.invite(), "--home", str(home.directory))
         home.run()
     for home in homes:
         home.wait_until(all_vote, "all members with a vote")
@@ -69,27 +67,24 @@ def decided(home: Home) -> list[str]:
     return [row["proposal"] for row in home.call("decisions")["decisions"] if row["status"] == "APPROVED"]
 
 
-@pytest.mark.parametrize("commit", [*SUPPORTED[-2:], *in_soak(SUPPORTED[-3], COMMIT)])
-def test_four_nodes_are_upgraded_one_by_one_under_writes(
-    tmp_path: Path, release: Callable[[str], Earlier], commit: str
-) -> None:
-    earlier = release(commit)
+def test_four_nodes_are_upgraded_one_by_one_under_writes(tmp_path: Path, previous: Earlier) -> None:
     with Federation(tmp_path) as federation:
-        homes = found(federation, earlier)
+        homes = found(federation, previous)
         writers = [Writer(Swarm(home.name, home.directory), PAUSE_S) for home in homes]
         for writer in writers:
             writer.start()
         decisions = [decide(homes[-1], "before")]
-        for number, home in enumerate(homes):
+        changes = [*((home, QUICK) for home in homes), (homes[0], previous.launch)]
+        for number, (home, launch) in enumerate(changes):
             listen = [address.split("/p2p/")[0] for address in home.addresses()]
             assert home.stop() == 0
             while_away = homes[(number + 1) % len(homes)]
-            decisions.append(decide(while_away, f"while {home.name} is away"))
-            home.launch = QUICK
+            decisions.append(decide(while_away, f"during change {number}"))
+            home.launch = launch
             home.run(listen=listen)
-            home.wait_until(takes_part, f"{home.name} to vote again, upgraded", 40.0)
+            home.wait_until(takes_part, f"{home.name} to vote again", 40.0)
             wait_for_all_links(homes)
-            decisions.append(decide(home, f"{home.name} is upgraded"))
+            decisions.append(decide(home, f"after change {number}"))
             assert all(writer.wait_for(MORE, 40.0) for writer in writers)
         for writer in writers:
             writer.stop()

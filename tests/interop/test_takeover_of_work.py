@@ -1,10 +1,9 @@
-"""A borrower's queen is killed in the middle of a plan, also beside backups and lenders of an earlier version."""
+"""A borrower's queen is killed in the middle of a plan, also beside backups and lenders of the previous release."""
 
 import pytest
 
 from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, submit, typed, wait_for_file
-from tests.support.earlier import BEFORE_LAUNCHER, BEFORE_ONE_TREE
 from tests.support.processes import QUICK, Federation
 from tests.support.scripted_model import ScriptedModel
 
@@ -21,10 +20,6 @@ def backup_of(federation, queen, name, launch=QUICK):
     typed(queen, "backup", "add", made.json["request"])
     spare.wait_ready(TURN_S)
     return spare
-
-
-def copies(queen):
-    return [one["copy"] for one in typed(queen, "backup", "list", "--json").json["backups"]]
 
 
 def take_over(queen, spare):
@@ -65,41 +60,33 @@ def test_backup_finishes_the_plan_of_its_queen(tmp_path):
 
 
 @pytest.mark.history
-@pytest.mark.soak  # in CI: the next test, which also has an old node in a takeover
-def test_old_backups_and_lenders_work_beside_new_ones(tmp_path, release):
-    earlier = release(BEFORE_ONE_TREE)
+def test_an_old_backup_takes_over_from_a_new_queen(tmp_path, previous):
     with Federation(tmp_path) as federation:
-        bob, carol, _ = federation.govern("bob", "carol", "dave", default="approve")
-        alice = federation.home("alice", earlier.launch)
-        typed(alice, "init", "--swarm", "alice", "--project", "demo")
-        typed(alice, "join", carol.invite())
-        alice.run().wait_ready(TURN_S)
+        bob, alice, carol = federation.govern("bob", "alice", "carol", default="approve")
         typed(alice, "lend", "shell", "--to", "bob", "--count", "2", "--closed", "--", "sh")
-        spare, old_spare = backup_of(federation, bob, "spare"), backup_of(federation, bob, "old", earlier.launch)
+        spare = backup_of(federation, bob, "spare", previous.launch)
         bob.wait_offered("shell")
         done = submit(bob, "echo before", "--type", "shell", "--wait")
-        assert [copy["state"] for copy in copies(bob)] == ["linked", "too_old"]
-        assert "requires zenmesh 0.5 or newer" in typed(bob, "backup", "list").out
-        assert " 0.4 " in typed(bob, "members").out
-        running = submit(bob, "sleep 3; echo once", "--type", "shell")
+        running = submit(bob, f"{HOLD}; echo once", "--type", "shell")
+        held = wait_for_file(alice, "held")
         take_over(bob, spare)
+        held.with_name("go").touch()
 
         assert typed(spare, "task", "wait", running["id"], "--json").json["result"] == "once"
         assert typed(spare, "task", "show", done["id"], "--json").json["result"] == "before"
-        assert old_spare.call("task/list")["tasks"] == []
-        for home in (alice, carol, spare, old_spare):
+        assert len(typed(alice, "lent", "list", "--json").json["runs"]) == 2
+        for home in (alice, carol, spare):
             assert "offence" not in home.log()
 
 
 @pytest.mark.history
 @pytest.mark.parametrize("old", ["bob", *in_soak("alice", "spare")])
-def test_a_returning_queen_hands_over_a_task_once_both_are_new(tmp_path, release, old):
-    repo, launch = repository(tmp_path / "repo", {"log": ""}), {old: release(BEFORE_LAUNCHER).launch}
+def test_a_returning_queen_hands_over_a_task(tmp_path, previous, old):
+    repo, launch = repository(tmp_path / "repo", {"log": ""}), {old: previous.launch}
     with Federation(tmp_path) as federation:
         alice, carol, bob = (federation.home(name, launch.get(name, QUICK)) for name in ("alice", "carol", "bob"))
         for home in (alice, carol, bob):
             typed(home, "init", "--swarm", home.name, "--project", "demo")
-        alice.launch = launch[old]  # so that the rules are those that old nodes know
         typed(alice, "federation", "create", "--name", "acme")
         alice.run().wait_ready(TURN_S)
         for home in (carol, bob):
@@ -117,14 +104,6 @@ def test_a_returning_queen_hands_over_a_task_once_both_are_new(tmp_path, release
         )
         bob.run()
         spare.wait_until(lambda status: status["backups"][peer]["state"] == "linked", "the copy", TURN_S)
-        if old != "alice":
-            assert spare.call("task/list")["tasks"] == []
-            for home in (bob, spare):
-                assert "offence" not in home.log()
-                home.stop()
-                home.launch = QUICK
-            spare.run().wait_ready(TURN_S)
-            bob.run()
         spare.wait_until(lambda status: status["work"]["tasks_done"] == 1, "the extra task", TURN_S)
         bob.kill()
 

@@ -1,4 +1,4 @@
-"""`install.sh` upgrades 0.5 and 0.6 under nodes that are in mid-turn. Each release is installed by its own script.
+"""`install.sh` upgrades a release under nodes that are in mid-turn. Each release is installed by its own script.
 
 uv, systemd and the nodes are real. The agent is a shell that waits for a file, so the test decides when a turn ends.
 """
@@ -13,16 +13,16 @@ import pytest
 
 from chaos.live.netns import Lan
 from tests.support import earlier
-from tests.support.cases import in_soak
 from tests.support.coding import git, repository
 from tests.support.installing import copy_source, give_uv
 from tests.support.processes import patiently
+from tests.support.releases import COMMITS, PREVIOUS
 from tests.support.user_session import UserSession
+from zenmesh.common.version import VERSION
 
 pytestmark = [pytest.mark.processes, pytest.mark.netns, pytest.mark.systemd, pytest.mark.history, pytest.mark.first]
 
-V0_5, V0_6 = "492ce47", "5b59583"
-OF_UV = ".local/share/uv/tools/zenmesh"  # where those two are installed
+OF_UV = ".local/share/uv/tools/zenmesh"  # where releases up to 0.6 are installed
 GATES = Path("/home", "gates")  # beside the user's home, where the test can write
 CURRENT = ".local/share/zenmesh/current/zenmesh"
 
@@ -73,7 +73,8 @@ class Node:
 def user_of(release, tmp_path):
     """Yield a user who has installed `release` from `old`, and has today's source in `new`."""
     with Lan(1) as lan, UserSession("alice", lan, 0, home="alice o'neil") as alice:
-        subprocess.run(["cp", "-r", earlier.unpack(tmp_path, release, ":!tests"), alice.files / "old"], check=True)
+        source = earlier.unpack(tmp_path, COMMITS[release], ":!tests")
+        subprocess.run(["cp", "-r", source, alice.files / "old"], check=True)
         copy_source(alice.files / "new")
         shop = repository(alice.files / "shop", {"fields": "id\n"})
         git(shop, "config", "user.name", "Alice")
@@ -104,12 +105,10 @@ def versions(user):
     return list(user.files.glob(".local/share/zenmesh/versions/*"))
 
 
-@pytest.mark.parametrize("release", [V0_6, *in_soak(V0_5)])
-def test_no_turn_is_lost_in_an_upgrade(tmp_path, release):
-    with user_of(release, tmp_path) as alice:
-        restarted = [Node(alice, "service", "--service")]
-        if release == V0_6:
-            restarted.append(Node(alice, "background", "--background"))
+def test_no_turn_is_lost_in_an_upgrade(tmp_path):
+    with user_of(PREVIOUS, tmp_path) as alice:
+        (old,) = versions(alice)
+        restarted = [Node(alice, "service", "--service"), Node(alice, "background", "--background")]
         terminal = Node(alice, "terminal", "> terminal.log 2>&1 &")
         pid = terminal.pid()
         for node in (*restarted, terminal):
@@ -122,14 +121,14 @@ def test_no_turn_is_lost_in_an_upgrade(tmp_path, release):
         assert f"The node in {terminal.home} (process {pid}) will keep running the old version" in told
         terminal.end_turn()
         assert terminal.accepted() == "currency"  # the node loads the code for this only now
-        assert (terminal.pid(), terminal.runs_from(OF_UV)) == (pid, True)
+        assert (terminal.pid(), terminal.runs_from(old.relative_to(alice.files) / "zenmesh")) == (pid, True)
 
         # The next upgrade removes what nobody runs from any more, and keeps what somebody does.
         terminal("down")
         node = restarted[-1]
         node.begin_turn()
         assert f"The node in {node.home}" in alice.run("sh new/install.sh --no-restart", online=True).out
-        assert ((alice.files / OF_UV).exists(), len(versions(alice)), node.runs_from(CURRENT)) == (False, 2, False)
+        assert (old.exists(), len(versions(alice)), node.runs_from(CURRENT)) == (False, 2, False)
         node.end_turn()
         assert node.accepted() == {"service": "price", "background": "currency"}[node.name]
         alice.run("zenmesh service install --home service")
@@ -141,20 +140,24 @@ def test_no_turn_is_lost_in_an_upgrade(tmp_path, release):
         ] == []
 
 
-@pytest.mark.soak
-def test_downgrade_and_an_older_install_script_also_restart_the_nodes(tmp_path):
-    with user_of(V0_6, tmp_path) as alice:
+def test_a_service_of_the_oldest_install_is_restarted_with_this_release(tmp_path):
+    """0.5 has another install directory, and its service runs a module that no longer exists."""
+    with user_of("0.5", tmp_path) as alice:
         service = Node(alice, "service", "--service")
-        upgrade(alice)
-        upgrade(alice)
-        assert ((alice.files / OF_UV).exists(), len(versions(alice)), service.runs_from(CURRENT)) == (False, 1, True)
-
-        alice.run("cp old/install.sh earlier.sh && cp new/install.sh old && sh old/install.sh", online=True)
         assert service.runs_from(OF_UV)
-        background = Node(alice, "background", "--background")
-        told = alice.run("cp earlier.sh new && sh new/earlier.sh", online=True).out
-        assert f"Restarted the service for {service.home}" in told
-        assert f"Restarted the background node in {background.home}" in told
+        service.begin_turn()
+        upgrade(alice, service)
+        assert service.runs_from(CURRENT)
+        assert service.accepted() == "price"
+        assert not (alice.files / OF_UV).exists()
 
+
+@pytest.mark.soak
+def test_a_downgrade_also_restarts_the_nodes(tmp_path):
+    with user_of(PREVIOUS, tmp_path) as alice:
+        nodes = Node(alice, "service", "--service"), Node(alice, "background", "--background")
         upgrade(alice)
-        assert (service.runs_from(CURRENT), background.runs_from(CURRENT), len(versions(alice))) == (True, True, 1)
+        assert {node("status")["version"] for node in nodes} == {VERSION}
+        alice.run("cp new/install.sh old && sh old/install.sh", online=True)
+        assert {node("status")["version"] for node in nodes} == {f"{PREVIOUS}.0"}
+        assert all(node.runs_from(CURRENT) for node in nodes)

@@ -1,16 +1,16 @@
-"""Tasks, sessions and hosted requests that 0.10 left waiting finish on the same path, as each node is upgraded."""
+"""Tasks, sessions and hosted requests that the previous release left waiting finish on the same path, as each node
+is upgraded. The nodes can then be rolled back."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 import zenmesh
 from tests.support.coding import TURN_S, typed
-from tests.support.earlier import BEFORE_WARNINGS, Earlier
-from tests.support.processes import QUICK, Federation, Home, patiently
+from tests.support.earlier import Earlier
+from tests.support.processes import QUICK, Federation, Home, Launch, patiently
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
@@ -61,19 +61,18 @@ def await_question(task: zenmesh.Task, text: str) -> None:
     assert any(is_waiting() for _ in patiently(TURN_S)), task.info
 
 
-def upgrade(home: Home) -> None:
+def restart(home: Home, launch: Launch) -> None:
     listen = [address.split("/p2p/")[0] for address in home.addresses()]
     assert home.stop() == 0
-    home.launch = QUICK
+    home.launch = launch
     home.run(listen=listen).wait_ready(TURN_S)
 
 
 @pytest.mark.parametrize("first", ["lender", pytest.param("borrower", marks=pytest.mark.soak)])
-def test_waiting_tasks_finish_after_an_upgrade(tmp_path: Path, release: Callable[[str], Earlier], first: str) -> None:
-    earlier = release(BEFORE_WARNINGS)
-    (earlier.place / "waiting.py").write_text(WORKER)
+def test_waiting_tasks_finish_after_an_upgrade(tmp_path: Path, previous: Earlier, first: str) -> None:
+    (previous.place / "waiting.py").write_text(WORKER)
     with Federation(tmp_path) as federation:
-        homes = {name: federation.home(name, earlier.launch) for name in ("lender", "borrower")}
+        homes = {name: federation.home(name, previous.launch) for name in ("lender", "borrower")}
         lender, borrower = homes.values()
         for home in homes.values():
             typed(home, "init", "--swarm", home.name, "--project", "demo")
@@ -102,19 +101,24 @@ def test_waiting_tasks_finish_after_an_upgrade(tmp_path: Path, release: Callable
             for tasks in rounds:
                 await_question(tasks["draft"], "Send?")
                 tasks["draft"].answer(value=True)
-                await_question(tasks["draft"], "Now?")  # in a retry, for which 0.10 has asked the large model again
+                await_question(tasks["draft"], "Now?")  # in a retry
                 await_question(tasks["pay"], "Ship?")
                 await_question(tasks["hosted"], "Ship?")
         for number, name in enumerate(sorted(homes, key=lambda name: name != first)):
-            upgrade(homes[name])
+            restart(homes[name], QUICK)
             with zenmesh.connect(borrower.directory) as node:
                 tasks = {type_: node.task(task.id) for type_, task in rounds[number].items()}
                 for task in tasks.values():
                     task.answer(value=True)
                 results = {type_: task.result(TURN_S) for type_, task in tasks.items()}
-                # Only a new borrower sends the state with the task, and only a new lender passes it on.
                 assert node.submit("count", session="chat").result(TURN_S) == number + 2
-            assert results == {"draft": "large! sent", "pay": ["amex"], "hosted": ["amex"]}
+            assert results == {"draft": "small sent", "pay": ["amex"], "hosted": ["amex"]}
             for type_ in "pay", "hosted":
                 assert (tmp_path / f"{type_} {number}").read_text().split() == ["visa!", "amex"]
                 assert tasks[type_].info["warnings"] == []
+        for home in homes.values():
+            restart(home, previous.launch)
+        borrower.wait_offered("count")
+        with zenmesh.connect(borrower.directory) as node:
+            assert {type_: node.task(task.id).result(TURN_S) for type_, task in tasks.items()} == results
+            assert node.submit("count", session="chat").result(TURN_S) == 4

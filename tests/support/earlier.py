@@ -1,6 +1,6 @@
 """Installs an earlier commit from its wheel into a separate folder. It uses the current dependencies.
 
-    earlier = build(directory)
+    earlier = build(directory, COMMITS["0.11"])
     earlier.zenmesh("init", "--swarm", "alpha", …)
     home = Home(directory, "alpha", earlier.launch)      # its node is of that version
 
@@ -20,25 +20,9 @@ from typing import Any
 
 from tests.support import forking
 from tests.support.archives import extract
+from tests.support.releases import COMMITS
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMIT = "HEAD~1"
-BEFORE_FEATURES = "5b0be0d"  # the last version whose HELLO names no features
-BEFORE_CHECKPOINTS = "df3967e"  # the last version whose lenders keep only whole turns
-BEFORE_ONE_TREE = "ae92933"  # the last version whose tasks do not record which tree was checked
-BEFORE_LAUNCHER = "492ce47"  # the last version that starts its child processes with `python -m`
-BEFORE_FLEETS = "5b59583"  # the last version that cannot join by a secret
-BEFORE_MESSAGES = "fae74d2"  # the last version without publish and subscribe
-BEFORE_RELEASES = "456f792"  # the last version whose Python workers do not run from immutable releases
-BEFORE_LARGE_STEPS = "14a087f"  # the last version whose steps are limited to 1 MiB
-BEFORE_WARNINGS = "c848ad0"  # the last version whose replay warnings have no codes
-# These offered every public name. Later releases offer what docs/reference/stability.md lists.
-ALL_NAMES_OFFERED = ("8eff742", BEFORE_FEATURES, BEFORE_CHECKPOINTS, BEFORE_ONE_TREE)
-# Programs written against these keep working. The newest is last.
-SUPPORTED = (
-    *ALL_NAMES_OFFERED,
-    *(BEFORE_LAUNCHER, BEFORE_FLEETS, BEFORE_MESSAGES, BEFORE_RELEASES, BEFORE_LARGE_STEPS, BEFORE_WARNINGS),
-)
 _PIP = [
     "-m",
     "pip",
@@ -54,7 +38,7 @@ _PIP = [
 
 def missing() -> str | None:
     """Name a commit that the tests build and git lacks, as in a shallow clone. Return None if it has them all."""
-    for commit in (COMMIT, *SUPPORTED):
+    for commit in COMMITS.values():
         if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT, capture_output=True).returncode:
             return f"git knows no {commit}"
     return None
@@ -103,7 +87,7 @@ def unpack(directory: Path, commit: str, *paths: str) -> Path:
     return source
 
 
-def build(directory: Path, commit: str = COMMIT) -> Earlier:
+def build(directory: Path, commit: str) -> Earlier:
     """Build the wheel and install it, without a network. Callers that name the same directory share one install."""
     earlier = Earlier(directory / "packages", directory / "place")
     earlier.place.mkdir(parents=True, exist_ok=True)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 
 import pytest
 
@@ -13,15 +11,12 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.scheduling.queue import requirements_of
 from lending.protocol.common.tracing import RunTrace
 from lending.protocol.effects.agent_io import StepAsked, SubtaskRequest
-from lending.protocol.messages.task_messages import MAX_VALUE, TaskOrder
-from mesh.protocol.core.sendable import sendable
+from lending.protocol.messages.task_messages import MAX_VALUE
 from mesh.protocol.parsing import parse
-from tests.support import earlier
 from tests.support.borrower import ask, pool, running, sim_of, submit, wait
 from tests.support.lenders import restart, tell
 from tests.support.shared_fleet import shared_fleet
 from wire.time import SECOND
-from wire.types import MessageType
 from zenmesh.client.tracing import submit_traced
 
 PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
@@ -114,15 +109,3 @@ def test_the_client_sends_the_current_context():
     with trace.use_span(trace.NonRecordingSpan(caller)):
         assert submit_traced(send, {"type": "indexer"}) == {"id": "1"}
     assert sent == [PARENT]
-
-
-@pytest.mark.long
-@pytest.mark.history
-def test_the_oldest_lender_that_is_sent_the_context_ignores_it(tmp_path):
-    order = TaskOrder(bytes(16), "run", "task", "key", b"1", 60, trace=RunTrace(PARENT, "a=1", 1, 1))
-    read = (
-        "import sys; from wire import cbor; from mesh.protocol.work.messages import TaskOrder; "
-        "print(cbor.decode_as(sys.stdin.buffer.read(), TaskOrder).key)"
-    )
-    source, (_, payload) = earlier.unpack(tmp_path, earlier.BEFORE_ONE_TREE), sendable(MessageType.TASK, order)
-    assert subprocess.check_output([sys.executable, "-c", read], input=payload, cwd=source) == b"key\n"
