@@ -234,7 +234,7 @@ def start(federation: Federation, reported: dict[str, Any]) -> list[Home]:
         assert status["federation_id"] == reported["federation_id"]
         assert {row["swarm"]: row["swarm_id"] for row in status["members"]} == reported["members"]
         home.wait_ready(TURN_S)
-        home.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 8, "the voters to adopt rules 8", TURN_S)
+        home.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 8, "rules 8", TURN_S)
     if "backups" in reported["parts"]:
         federation.home("spare").run(*bootstrap).wait_ready(TURN_S)
     return voters
