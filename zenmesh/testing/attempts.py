@@ -628,7 +628,7 @@ class _TestHooks(Hooks):
         return action()
 
     def note_opaque_argument(self, name: str, value: object) -> None:
-        if not isinstance(value, Task):
+        if self._node.task._context.captures.hasher.is_uncompared(value):
             self._node.execution.opaque[name] = type(value).__name__
 
     @contextmanager

@@ -29,7 +29,7 @@ _STOP_S = 5.0  # how long a cancelled worker has to clean up, as on a node
 _SHOWN = 10  # the number of failures that a message lists
 _OPAQUE = (
     "step {name!r} has an argument of type {kind}, which has no JSON form. If it changes, a later attempt still"
-    " receives the stored result. Pass its data instead, or bind it with functools.partial if it does not matter"
+    " receives the stored result. Pass its data instead, or pass its class to `not_stored` if it does not matter"
 )
 
 Worker = str | Callable[[Task], object] | Callable[[Task, Any], object] | Agent

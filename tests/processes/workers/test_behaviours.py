@@ -406,3 +406,14 @@ def test_the_test_tools_follow_the_step_rules_of_a_node(runners, rule: str, expe
     real = runners("local").lend("step_rules").submit("step_rules", rule, retries=1, subtask_depth=1).result(60)
     assert simulated.result == real
     assert expected in real if isinstance(expected, str) else real == expected
+
+
+def test_every_worker_has_the_same_hash_seed(node: OnNode) -> None:
+    command = [sys.executable, "-c", "print(hash('zenmesh'))"]
+    assert node.run("hash_a_word").result == int(subprocess.check_output(command, env={"PYTHONHASHSEED": "0"}))
+
+
+def test_each_task_of_an_async_process_compares_what_its_steps_capture(node: OnNode) -> None:
+    for _ in range(2):
+        outcome = node.outcome(node.submit("capture_a_random_order", pool="asyncio", retries=1))
+        assert "which had another value in an earlier attempt" in outcome.error

@@ -1,13 +1,11 @@
-"""Tells the code of an agent's own program from that of libraries, and identifies its version."""
+"""Tells the code of an agent's own program from that of libraries."""
 
 from __future__ import annotations
 
 import sys
-import zlib
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import cache
-from types import CodeType, FrameType
+from types import FrameType
 
 _LIBRARY_DIRECTORIES = ("site-packages", "dist-packages")
 _BELOW_A_TASK = ("zenmesh.agent.process", "asyncio.events", "trio._core._run")  # their callers are not its code
@@ -49,15 +47,3 @@ def own_frames() -> Iterator[FrameType]:
 @cache
 def _classify_frame(module: object) -> bool | None:
     return None if str(module).startswith(_BELOW_A_TASK) else is_own_module(module)
-
-
-def hash_sources(codes: Iterable[CodeType]) -> str:
-    """Return a hash of the files that define some code. It does not depend on where they are installed."""
-    return f"{zlib.crc32(repr(sorted({_hash_file(code.co_filename) for code in codes})).encode()):08x}"
-
-
-@cache
-def _hash_file(path: str) -> int:
-    with suppress(OSError), open(path, "rb") as file:
-        return zlib.crc32(file.read())
-    return 0

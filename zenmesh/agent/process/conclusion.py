@@ -25,8 +25,7 @@ def call_function(task: Task, work: Callable[[Task], object]) -> object:
     __tracebackhide__ = True
     replay, runner = task._context.replay, blocking_runner("step")
     replay.function_thread = threading.get_ident()
-    task._context.captures.begin(work)
-    replay.store.code = hash_program(task._context.captures.agent_code)
+    note_program(task, work)
     task._handlers.watch()
     outcome, is_final = _capture(task, partial(_start, task, work, runner))
     if not is_final:
@@ -35,6 +34,14 @@ def call_function(task: Task, work: Callable[[Task], object]) -> object:
         task._handlers.close_replay()
         outcome, _ = _capture(task, lambda: run_blocking(task._handlers.run(runner)))
     return run_blocking(conclude(task, outcome, runner))()
+
+
+def note_program(task: Task, work: Callable[[Task], object]) -> None:
+    """Tell a task which function and which code perform it. Only the first call counts."""
+    context = task._context
+    if not context.replay.store.code:
+        context.captures.begin(work)
+        context.replay.store.code = hash_program(context.captures.agent_code)
 
 
 def _start(task: Task, work: Callable[[Task], object], runner: Runner) -> object:

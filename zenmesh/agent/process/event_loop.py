@@ -11,7 +11,7 @@ from typing import Any
 from zenmesh.agent.common.waiting import resolve_awaitable, running_trio, thread_safe
 from zenmesh.agent.errors import Failed, Interrupted, unwrap_group
 from zenmesh.agent.process import ordered_wait
-from zenmesh.agent.process.conclusion import Outcome, conclude, raise_error
+from zenmesh.agent.process.conclusion import Outcome, conclude, note_program, raise_error
 from zenmesh.agent.process.failures import ends_process
 from zenmesh.agent.task import ASYNC_RUNNER, Task
 
@@ -46,6 +46,7 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Outcome
 
     Return a function that, when called, returns the result of `work` or raises its exception.
     """
+    note_program(task, work)
     task._handlers.watch()
     outcome = await _run_until_interrupted(task, work)
     if task._context.replay.is_cleanup:
@@ -56,7 +57,6 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Outcome
 
 async def _run_until_interrupted(task: Task, work: Callable[[Task], object]) -> Outcome:
     attempt = task._attempt
-    task._context.captures.begin(work)
     outcome: Outcome = partial(raise_error, Interrupted())
 
     async def run(cancel: Callable[[], object], cancelled: type[BaseException]) -> None:

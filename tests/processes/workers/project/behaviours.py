@@ -292,3 +292,13 @@ def call_after_a_crash(task, type_):
     with zenmesh.connect() as node:
         node.publish("alerts/resumed", token)
     return task.saved == token == echoed
+
+
+def hash_a_word(task):
+    return hash("zenmesh")
+
+
+async def capture_a_random_order(task):
+    customer, order = os.urandom(8).hex(), os.urandom(8).hex()
+    await task.step_async("create", lambda: [customer, order])
+    raise ConnectionError

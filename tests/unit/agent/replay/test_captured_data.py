@@ -50,6 +50,11 @@ class Service(Shop):
     pass
 
 
+class Receipt:
+    def __init__(self, order: str) -> None:
+        self.order = order
+
+
 class Order(BaseModel):
     lines: list[dict[str, str]]
 
@@ -122,14 +127,15 @@ def test_a_choice_between_constants_stops_the_replay() -> None:
     assert "'data'" in str(ask_after(with_value(lambda value: next(models))).error)
 
 
-def test_an_argument_without_a_json_form_is_compared() -> None:
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_an_argument_without_a_json_form_is_compared(is_nested: bool) -> None:
     orders = iter("AB")
 
     def worker(task):
-        task.step("create", Shop.create, Shop(next(orders)))
+        task.step("create", *((len, [Receipt(next(orders))]) if is_nested else (Shop.create, Shop(next(orders)))))
         task.ask("Ship?")
 
-    assert "'self.order'" in str(run_worker(worker, answers=["yes"], allow=Failed).error)
+    assert "which had another value" in str(run_worker(worker, answers=["yes"], allow=Failed).error)
 
 
 def test_any_of_very_many_variables_is_compared() -> None:
@@ -255,7 +261,7 @@ def test_a_stored_hash_fits_many_values_however_many_steps_capture_them() -> Non
 
     hashes = list_stored_hashes(worker)
     assert (len(hashes), len(set(hashes))) == (3, 1)
-    assert len(hashes[0]) == 8 + 3 + 4  # hexadecimal digits for the code, the variable's name and its value
+    assert len(hashes[0].partition(":")[2]) == 3 + 4  # hexadecimal digits for the variable's name, and for its value
 
 
 PROGRAM = """

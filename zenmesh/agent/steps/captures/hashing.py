@@ -81,6 +81,12 @@ class Hasher:
             return Digest(_hash_name(name), full)
         return self.digest_contents(value, functions)
 
+    def is_uncompared(self, value: object) -> bool:
+        """Return whether a value has data that the stored hash omits, because it is in a library's objects."""
+        with suppress(RecursionError, RuntimeError):
+            return not self.process.find_name(value) and bool(self._walk(value).foreign)
+        return False
+
     def differs(self, earlier: str, current: str, value: object) -> bool:
         """Compare the stored hashes of two attempts. `current` is that of `value`."""
         if earlier == current or UNKNOWN in (earlier, current):
@@ -169,7 +175,7 @@ class _Walk:
         if kind in (FunctionType, MethodType, partial):
             self.functions.append(value)
             return True
-        if _classify(kind) == "foreign":
+        if _classify(kind) == "foreign" and not is_not_stored(value):
             return any(map(is_credential, read_namespace(value))) or self._hasher.dump_foreign(value) is None
         return is_not_stored(value) or _classify(kind) == "opaque"
 
@@ -188,7 +194,7 @@ class _Walk:
         if self._is_repeated(value) or (value is not self._root and self._hasher.process.find_name(value)):
             return None
         if category == "foreign":
-            if not any(map(is_credential, read_namespace(value))):
+            if not (is_not_stored(value) or any(map(is_credential, read_namespace(value)))):
                 self.foreign += self._hasher.dump_foreign(value) or b""
         elif category == "buffer":
             return _read_buffer(value)

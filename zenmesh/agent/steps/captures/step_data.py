@@ -16,7 +16,7 @@ from pathlib import Path
 from types import CodeType
 
 from zenmesh.agent.attempt.lifetime import Attempt
-from zenmesh.agent.common.program import hash_sources, own_frames, register_program
+from zenmesh.agent.common.program import own_frames, register_program
 from zenmesh.agent.replay.events import CHANGED, Entry, Key
 from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.replay import Replay
@@ -47,14 +47,12 @@ class Captures:
         self.process = ProcessObjects()
         self.globals = GlobalsFinder(self.process)
         self.agent_code: CodeType | None = None
-        self.outcomes: defaultdict[Key, int] = defaultdict(
-            int
-        )  # how many each step and the function have received, at any depth
+        # How many outcomes each step and the function have received, at any depth.
+        self.outcomes: defaultdict[Key, int] = defaultdict(int)
         self.starts = 0
         self.latest: dict[str, Digest] = {}  # by variable: its hash when a step that uses it last started
         self.watched: dict[StepData, None] = {}  # the replayed steps whose changes other code has yet to repeat
         self._directories = directories
-        self._versions: dict[frozenset[str], str] = {}
         self._callers: dict[int, CodeType] = {}
         self._agent_globals: dict[str, object] = {}
         replay.on_outcome = self._on_outcome
@@ -64,21 +62,16 @@ class Captures:
         paths = {str(path): f"<{role}>" for role, path in self._directories.items()}
         return Hasher(self.process, {**paths, self.attempt.task_id: "<id>"})
 
-    @cached_property
-    def version(self) -> str:
-        """A hash of the agent's function and of its file."""
-        return _hash(hash_sources([code]) + code.co_name) if (code := self.agent_code) else UNKNOWN
-
     def begin(self, agent: object) -> None:
-        """Note the agent's function. Only the first call counts."""
-        if self.agent_code is None and (function := find_code(agent)) is not None:
+        """Note the agent's function."""
+        if (function := find_code(agent)) is not None:
             register_program(function.__module__)
             self.agent_code = function.__code__
             self.process.add_agent(agent)
             self._agent_globals = function.__globals__
 
-    def inspect_caller(self) -> list[CodeType]:
-        """Note the globals that the code around a step reads, and return that code."""
+    def inspect_caller(self) -> None:
+        """Note the globals that the code around a step reads."""
         places = [(frame.f_code, frame.f_globals) for frame in own_frames()]
         if self.agent_code is not None:
             places.append((self.agent_code, self._agent_globals))
@@ -87,12 +80,6 @@ class Captures:
                 self._callers[id(code)] = code
                 self.process.add_globals(namespace)
                 self.globals.visit_code(code, namespace, {})
-        return [code for code, _ in places]
-
-    def hash_codes(self, codes: Sequence[CodeType]) -> str:
-        if (files := frozenset(code.co_filename for code in codes)) not in self._versions:
-            self._versions[files] = _hash(hash_sources(codes))
-        return self._versions[files]
 
     def count_outcomes_outside(self, key: Key) -> int:
         return self.outcomes[()] - self.outcomes[key]
@@ -129,7 +116,6 @@ class StepData:
         self._before: dict[str, Digest] = {}
         self._inputs: dict[str, str] = {}  # the stored hashes, by variable
         self._values: dict[str, object] = {}  # what they were computed from
-        self._codes: list[CodeType] = []
         self._note_name = note or name
         self._is_checked = function is not None
         self._is_compared = self._is_checked and not is_tool
@@ -144,9 +130,8 @@ class StepData:
 
     def _inspect(self, function: object, args: Sequence[object], uncompared: Sequence[object], is_tool: bool) -> None:
         shared, finder = self._shared, StepFinder(self._shared.process)
-        self._codes = shared.inspect_caller()
+        shared.inspect_caller()
         finder.visit_step(function, args, uncompared)
-        self._codes += finder.codes[:1]
         if not is_tool and (outer := self._replay.current_key):
             self._inputs[_ENCLOSING] = _hash(outer[-1][0])
         for variable in finder.variables:  # the list grows
@@ -186,11 +171,11 @@ class StepData:
 
     @cached_property
     def captures(self) -> str:
-        """Two hashes of the code, and then those of each variable's name and value."""
+        """The hash of the code, and then those of each variable's name and value."""
         if not self._inputs:
             return ""
         hashes = (label + digest for label, (_, digest) in self._labelled.items())
-        return "".join([self._shared.version, self._shared.hash_codes(self._codes), *hashes])
+        return "".join([self._replay.store.code, ":", *hashes])
 
     @cached_property
     def _labelled(self) -> dict[str, tuple[str, str]]:
@@ -208,16 +193,17 @@ class StepData:
 
     def compare(self, stored: str) -> None:
         """Stop the task if the same code has presented other data than when `stored` was its `captures`."""
-        if not (self._is_compared and stored) or stored == self.captures or stored[:4] != self._shared.version:
+        code, _, hashes = stored.partition(":")
+        if not (self._is_compared and hashes) or stored == self.captures or code != self._replay.store.code:
             return
-        earlier = {stored[start : start + 3]: stored[start + 3 : start + 7] for start in range(8, len(stored), 7)}
+        earlier = {hashes[start : start + 3]: hashes[start + 3 : start + 7] for start in range(0, len(hashes), 7)}
         if earlier.get(_hash(_ENCLOSING)[:3]) != self._inputs.get(_ENCLOSING):
             text = (
                 f"the name {self._name!r} was already used inside another step, whose result it would receive. Add"
                 f' what tells them apart to the name, as in `f"{self._name} {{month}}"`'
             )
             self._replay.stop(Coded(Code.OUTCOME_CHANGED, text))
-        for label, (name, digest) in self._labelled.items() if stored[:8] == self.captures[:8] else ():
+        for label, (name, digest) in self._labelled.items():
             value = self._values.get(name)
             if name != _ENCLOSING and self._shared.hasher.differs(earlier.get(label, UNKNOWN), digest, value):
                 text = (

@@ -71,7 +71,6 @@ class Finder:
 
     def __init__(self, process: ProcessObjects) -> None:
         self.variables: list[Variable] = []
-        self.codes: list[CodeType] = []
         self._process = process
         self._constants: set[object] = set()  # the `read` of each argument that cannot change
         self._seen: dict[object, object] = {}  # holding the objects keeps their IDs unique
@@ -121,7 +120,6 @@ class Finder:
         code = function.__code__
         if not self._is_new(code, args, function):
             return
-        self.codes.append(code)
         parameters = code.co_varnames[: code.co_argcount]
         names = {} if callee.role is Role.GLOBAL else self._read_closure(function)
         names |= {name: one._replace(name=name) for name, one in zip(parameters, args, strict=False)}
@@ -238,6 +236,8 @@ class StepFinder(Finder):
         ]
         self._constants = {one.read for one in passed if type(one.read()) in SCALARS}
         self.visit_call(_hold("the function", function, Role.CAPTURED), passed)
+        if nested := [one for one in uncompared if not any(one is other for other in args)]:
+            self._add(_hold("arguments' objects", nested, Role.CAPTURED))
 
     def visit_stored(self, name: str, function: object) -> None:
         """Follow a function that is part of a variable's data, as in a dictionary of tools."""
