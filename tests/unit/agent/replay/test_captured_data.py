@@ -45,6 +45,15 @@ class Shop:
     __call__ = create
 
 
+class Branch(Shop):
+    def create(self) -> None:
+        self.announce(super().create())
+
+    @staticmethod
+    def announce(receipt: object) -> None:
+        ignore(receipt)
+
+
 @not_stored
 class Service(Shop):
     pass
@@ -101,6 +110,7 @@ VARYING = {
     "partial": (lambda task, value: partial(ignore, order=value), "'order'"),
     "positional partial": (lambda task, value: partial(len, value), "argument 1"),
     "method": (lambda task, value: Shop(value).create, "'self.order'"),
+    "inherited method": (lambda task, value: Branch(value).create, "'self.order'"),
     "callable object": (lambda task, value: Shop(value), "'self.order'"),
     "method of a string": (lambda task, value: value.upper, "its method's object"),
     "helper": (through_a_helper, "'order'"),
@@ -163,6 +173,7 @@ def with_cycle(task, value):
 
 STEADY = {
     "unused attribute": lambda task, value: Shop(opened=value).create,
+    "unused attribute of a subclass": lambda task, value: Branch(opened=value).create,
     "marked class": lambda task, value: Service(value).create,
     "token": with_token,
     "keyword of a credential": lambda task, value: partial(ignore, api_key=value),

@@ -29,8 +29,6 @@ class Use(NamedTuple):
 def list_uses(code: CodeType, *, with_nested: bool) -> tuple[Use, ...]:
     """Return the uses of variables in `code`, and optionally those in the functions that it defines."""
     uses = list(_scan(code))
-    if code.co_argcount and "super" in code.co_names:  # it passes on `self` without naming it
-        uses.append(Use(code.co_varnames[0], (), is_global=False, is_called=False))
     for inner in code.co_consts:
         if isinstance(inner, CodeType) and (with_nested or inner.co_name in _COMPREHENSIONS):
             inner_uses = list_uses(inner, with_nested=with_nested)
@@ -49,7 +47,7 @@ def _scan(code: CodeType) -> Iterator[Use]:
             use = use._replace(attributes=(*use.attributes, operand), is_called=use.is_called or is_called)
             if operation in _LOAD_ATTRIBUTE:
                 continue
-        if use is not None:
+        if use is not None and operation != "LOAD_SUPER_ATTR":
             yield use._replace(is_called=True) if operation == "PUSH_NULL" else use
         use = None
         if operation in _GLOBAL or operation in _CELL:

@@ -126,7 +126,16 @@ class Finder:
         named = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         names |= {name: one for name, one in keywords.items() if name in named}
         self.visit_code(code, function.__globals__, names)
+        if args and "super" in code.co_names:
+            self._visit_inherited(code.co_names, args[0])
         self._pass_on(args[len(parameters) :], {name: one for name, one in keywords.items() if name not in named})
+
+    def _visit_inherited(self, names: Sequence[str], owner: Variable) -> None:
+        """Follow the methods that a call of `super()` may reach."""
+        for base in type(owner.read()).__mro__[1:-1]:
+            for name in names:
+                if callable(method := vars(base).get(name)):
+                    self.visit_call(_hold(name, method, owner.role), [owner])
 
     def _pass_on(self, args: Sequence[Variable], keywords: Mapping[str, Variable]) -> None:
         credentials = find_credentials(tuple(keywords))
@@ -207,7 +216,8 @@ class Finder:
         if not (callable(member) and is_own_module(getattr(member, "__module__", None))):
             return variable
         if self.is_inside_step or use.is_called:
-            self.visit_call(_hold(label, member, variable.role), [variable])
+            is_bound = not isinstance(_look_up(kind, name), staticmethod | classmethod)
+            self.visit_call(_hold(label, member, variable.role), [variable] if is_bound else [])
         return None
 
     def _is_of_process(self, value: object) -> bool:
@@ -268,12 +278,13 @@ def find_code(function: Any) -> FunctionType | None:
             return None
 
 
+def _look_up(kind: type, name: str) -> Any:
+    return next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)
+
+
 def _find_in_class(kind: type, name: str) -> Any:
-    for base in kind.__mro__:
-        if name in (members := vars(base)):
-            member = members[name]
-            return member.__func__ if isinstance(member, staticmethod | classmethod) else member
-    return None
+    member = _look_up(kind, name)
+    return member.__func__ if isinstance(member, staticmethod | classmethod) else member
 
 
 def _only_hands_over(owner: object, attributes: tuple[str, ...], is_called: bool) -> bool:
