@@ -52,7 +52,6 @@ from lending.agents.run import durable_steps
 from lending.agents.run.run import Run
 from lending.common.log import FILE_BYTES
 from lending.protocol.common.error_types import valid_task_id, valid_type
-from lending.protocol.common.hints import Hints
 from lending.protocol.common.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from lending.protocol.effects.agent_io import (
     AgentReady,
@@ -167,12 +166,8 @@ def _broken_answer(line: bytes) -> str:
     return found[1].decode() if is_its_own or not before else ""
 
 
-def _read_hints(hints: object) -> str | None:
-    """Return the hints in an agent's message, or None if they are invalid."""
-    try:
-        return msgspec.convert("" if hints is None else hints, Hints)
-    except msgspec.ValidationError:
-        return None
+def _are_hints(text: object) -> bool:
+    return isinstance(text, str) and len(text) <= MAX_HINTS and text.isascii() and text.isprintable()
 
 
 def _text(value: object) -> str:
@@ -586,7 +581,7 @@ class Dialogue:
             )
         elif len(value) <= MAX_VALUE and not is_json(value):  # nodes never decode a larger value
             run.fail("the agent's result contains a number that is out of range")
-        elif (hints := _read_hints(said.hints)) is None:
+        elif not _are_hints(hints := said.hints or ""):
             run.fail(f"the hints of the agent's result must be ASCII text of at most {MAX_HINTS:,} characters")
         else:
             run.is_command = bool(said.command)
