@@ -16,7 +16,7 @@ MINUTES ?= 45
 HANG_S ?= 900
 
 # These tests cover every branch of wire/, crdt/ and consensus/.
-CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
+CORE := $(addprefix tests/unit/,wire crdt sync consensus) tests/golden \
 	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
 FEDERATIONS := tests/processes tests/simulation tests/web
 # Only these files of FEDERATIONS contain short tests.

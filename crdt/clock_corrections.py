@@ -24,7 +24,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from crdt.ops import Natural, Op, OpKind
-from crdt.types.codec import shape
 from wire import cbor
 from wire.errors import DecodeError
 from wire.time import hlc_of, hlc_wall_ms
@@ -51,7 +50,8 @@ def read_corrections(op: Op) -> ClockCorrections:
         return ()
     try:
         corrections = tuple(
-            ClockCorrection(*row) for row in shape(cbor.decode(op.value), list[tuple[Natural, Natural, Natural]])
+            ClockCorrection(*row)
+            for row in cbor.convert(cbor.decode(op.value), list[tuple[Natural, Natural, Natural]])
         )
     except DecodeError:
         return ()

@@ -6,7 +6,7 @@ counter.
 A swarm writes only its own totals, so it cannot change another swarm's. The counter's value is the sum over all logs.
 Deleting the counter subtracts the amounts that the deleting swarm had seen, so concurrent additions survive.
 
-Totals are kept per *actor* (`crdt.types.dots`), which is identified by a swarm, a term, and the stamp of the actor's
+Totals are kept per *actor* (`crdt.counters`), which is identified by a swarm, a term, and the stamp of the actor's
 first change. A faulty log could claim to have removed more than an actor ever added, which would cancel that actor's
 future additions. In that case, the actor's swarm switches to a new actor.
 
@@ -18,7 +18,7 @@ the most recent keys, concatenated. An addition whose key is already listed is n
 Deleting the counter also forgets the keys of the additions that it removed. `marks` identifies these additions: for
 each key, it holds the log's *volume* (the sum of its increments and decrements, without their signs) just after that
 addition. A deletion always removes a log's oldest additions, so a key is forgotten once the volume that has been
-removed from the log reaches the key's mark. Marks never affect the counter's value, and older nodes ignore them.
+removed from the log reaches the key's mark. Marks never affect the counter's value.
 """
 
 from __future__ import annotations
@@ -30,10 +30,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from crdt.counters import MAX_COUNTER, Actor, GCounter, PNCounter
 from crdt.ops import Author
-from crdt.types.codec import shape
-from crdt.types.counters import GCounter, PNCounter
-from crdt.types.dots import MAX_COUNTER, Actor
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import sha256
@@ -114,9 +112,9 @@ class Count:
 
 
 def _read_marks(raw: bytes) -> tuple[int, ...]:
-    """Return an entry's marks, if it has valid ones. Older nodes accept any marks, so this never raises."""
+    """Return an entry's marks, if it has valid ones. Invalid marks do not invalidate the entry."""
     try:
-        return tuple(shape(cbor.decode(cbor.decode_as(raw, _MarkedEntry).marks), list[int]))
+        return tuple(cbor.convert(cbor.decode(cbor.decode_as(raw, _MarkedEntry).marks), list[int]))
     except DecodeError:
         return ()
 
@@ -151,7 +149,7 @@ def total_of(counts: Iterable[Count]) -> int:
 
 
 def _left(added: GCounter, taken: GCounter) -> int:
-    return sum(max(total - taken.totals[actor], 0) for actor, total in added.totals.counters.items())
+    return sum(max(total - taken[actor], 0) for actor, total in added.totals.items())
 
 
 def _volume(added: PNCounter, within: PNCounter) -> int:
@@ -166,11 +164,11 @@ def _covers(added: PNCounter, taken: PNCounter, actor: Actor) -> bool:
     `taken` contains the removed amounts, and `added` contains the added amounts.
     """
     sides = (added.up, taken.up), (added.down, taken.down)
-    return all(took.totals[actor] <= own.totals[actor] for own, took in sides)
+    return all(took[actor] <= own[actor] for own, took in sides)
 
 
 def _actors(counter: PNCounter) -> dict[Actor, int]:
-    return {**counter.up.totals.counters, **counter.down.totals.counters}
+    return {**counter.up.totals, **counter.down.totals}
 
 
 def _name(author: Author) -> bytes:

@@ -35,7 +35,6 @@ from crdt.counts import Count, added_of, taken_of, total_of
 from crdt.ops import ELEMENTS, MAX_OBSERVED, Author, Natural, Op, OpKind, decode_entry, decode_op, op_of, path_of
 from crdt.owner_log import OwnerLog
 from crdt.sorted_keys import SortedKeys
-from crdt.types.codec import shape
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import SwarmId
@@ -359,7 +358,7 @@ def _decode_value(op: Op, author: Author) -> Any:
         raise DecodeError(f"operation kind {op.kind} is not valid in {op.collection}")
     if op.collection == COUNTS:
         return Count.decode(op.value, author)
-    rows = shape(cbor.decode(op.value), list[tuple[bytes, Natural, Natural, Natural]])
+    rows = cbor.convert(cbor.decode(op.value), list[tuple[bytes, Natural, Natural, Natural]])
     return {(swarm, term): (seq, place) for swarm, term, seq, place in rows}
 
 

@@ -33,6 +33,7 @@ DEFAULT_LIMIT = 4 * 1024 * 1024  # bytes: one frame
 _ANY_NUMBER = 1 << 32
 _RECENT = 64  # decoded messages
 
+T = TypeVar("T")
 StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 64) - 1
@@ -209,8 +210,8 @@ def _most(kind: inspect.Type) -> int:
     return 1
 
 
-def convert(value: object, kind: type[StructT]) -> StructT:
-    """Convert a decoded CBOR value to a message of class `kind`. Raises DecodeError if it does not fit."""
+def convert(value: object, kind: type[T]) -> T:
+    """Convert a decoded CBOR value to the type `kind`, such as a message. Raises DecodeError if it does not fit."""
     try:
         return msgspec.convert(value, kind, builtin_types=(bytes,))
     except msgspec.ValidationError as error:

@@ -48,7 +48,7 @@ LAWS = [f"tests/laws/test_{about}_*.py" for about in ("crdt", "owner_log", "repl
 # The checks for the mutants of each package, as arguments of python. The quickest comes first.
 ROUNDS: list[dict[str, str]] = [
     {
-        "crdt": f"{PYTEST} tests/unit/crdt tests/unit/crdt_types tests/unit/sync",
+        "crdt": f"{PYTEST} tests/unit/crdt tests/unit/sync",
         "mesh": f"{PYTEST} tests/unit/protocol tests/simulation/test_regressions.py",
     },
     {"crdt": f"{PYTEST} tests/unit/protocol tests/golden"},

@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from crdt.ops import Op, OpKind
-from crdt.types.codec import shape
 from mesh.protocol.commands import TaskWrite
 from mesh.protocol.core.context import Context
 from wire import cbor
@@ -47,7 +46,7 @@ class CallReceipts:
 
     def _read(self, run: str) -> list[tuple[int, int]]:
         found = self._context.replica.get(self._context.me.swarm, COLLECTION, run)
-        return [] if found is None else shape(cbor.decode(found.value), list[tuple[int, int]])
+        return [] if found is None else cbor.convert(cbor.decode(found.value), list[tuple[int, int]])
 
     def _stored_runs(self) -> Iterator[str]:
         if (log := self._context.replica.logs.get(self._context.me.author)) is not None:

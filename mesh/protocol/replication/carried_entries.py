@@ -15,10 +15,10 @@ from itertools import islice
 from msgspec import Struct
 from msgspec.structs import replace
 
+from crdt.counters import PNCounter
 from crdt.counts import Count
 from crdt.ops import Op, OpKind
 from crdt.shared import COUNTS, SETS, VALUES
-from crdt.types.counters import PNCounter
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import SigningChanged
 from mesh.protocol.core.service import OnNotice, Service

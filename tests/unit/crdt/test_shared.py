@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec import Struct
 
+from crdt.counters import MAX_COUNTER, Actor, PNCounter
 from crdt.counts import MAX_IDS, Count, id_of
 from crdt.ops import Op, OpKind, decode_entry
 from crdt.shared import COUNTS, SETS, VALUES, Kind, Shared
-from crdt.types.counters import PNCounter
-from crdt.types.dots import MAX_COUNTER, Actor
 from tests.support.replicas import LogWriter, deliver, fork_proof, put, replica_of
 from tests.support.sync_pair import Ring
 from wire import cbor
@@ -73,7 +72,7 @@ def test_a_swarm_cannot_add_to_the_count_of_another_swarm() -> None:
 def test_a_counter_keeps_counting_after_a_forged_reset_of_future_additions() -> None:
     alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
     write(alpha, count_of(alpha, 5))
-    (actor,) = Count.decode(count_of(alpha, 0).value or b"", alpha.author).added.up.totals.counters
+    (actor,) = Count.decode(count_of(alpha, 0).value or b"", alpha.author).added.up.totals
     lie = Count(taken=PNCounter().add(actor, MAX_COUNTER), removed=True)
     write(beta, op(COUNTS, OpKind.PUT, lie.encode()))
     alpha.read(beta)
@@ -81,7 +80,7 @@ def test_a_counter_keeps_counting_after_a_forged_reset_of_future_additions() -> 
     write(alpha, count_of(alpha, 2))
     write(alpha, count_of(alpha, 1))
     assert shared(alpha).count(KEY) == 3
-    assert len(Count.decode(count_of(alpha, 0).value or b"", alpha.author).added.up.totals.counters) == 2
+    assert len(Count.decode(count_of(alpha, 0).value or b"", alpha.author).added.up.totals) == 2
 
 
 def test_an_addition_with_a_recent_id_counts_once() -> None:
