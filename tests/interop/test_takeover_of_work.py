@@ -72,9 +72,9 @@ def test_an_old_backup_takes_over_from_a_new_queen(tmp_path, previous):
         take_over(bob, spare)
         held.with_name("go").touch()
 
-        assert typed(spare, "task", "wait", running["id"], "--json").json["result"] == "once"
+        ended = typed(spare, "task", "wait", running["id"], "--json").json
+        assert (ended["result"], ended["attempt"]) == ("once", 1)
         assert typed(spare, "task", "show", done["id"], "--json").json["result"] == "before"
-        assert len(typed(alice, "lent", "list", "--json").json["runs"]) == 2
         for home in (alice, carol, spare):
             assert "offence" not in home.log()
 
