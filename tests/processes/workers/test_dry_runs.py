@@ -63,12 +63,11 @@ def test_a_renamed_payment_is_found_before_it_is_repeated(tmp_path: Path, monkey
         assert isinstance(replay_task("dry_orders:order", own).error, ZeroDivisionError)
 
         code.write_text(CODE.replace('"pay", pay', '"charge", pay'))
-        repeats = "repeats", ["start the once-only action 'charge'"]
-        assert list_outcomes(home, "dry_orders:order") == (6, {shared.id: repeats})
-        assert ledger.read_text().count("paid") == 2
+        assert list_outcomes(home, "dry_orders:order") == (6, {shared.id: ("fails", [])})
         assert "order has 1 waiting task" in run(home, "reload").stderr
         shared.answer(value=1)
-        assert (shared.result(timeout=PATIENCE_S), ledger.read_text().count("paid")) == (1, 3)
+        assert shared.wait(timeout=PATIENCE_S)["warning_codes"] == ["action_skipped"]
+        assert ledger.read_text().count("paid") == 2
 
         code.write_text(f"open({str(ledger)!r}).close()\n{CODE}")
         refused = run(home, "task", "replay", "order", own.id)

@@ -53,7 +53,7 @@ async def seats(task):
     await task.sleep_async(86400, name="hold")
     await task.step_async("buy", note, task, "bought", once=True)
 
-@agent(strict=True)
+@agent
 def trip(task):
     def hotel():
         if "full" not in noted(task): raise Full(note(task, "full"))
@@ -66,7 +66,7 @@ def trip(task):
         task.step("undo", note, task, "undo", once=True)
         raise Failed("the hotel is full", retry=False)
 
-@agent(on_warning="fail", concurrency=2)
+@agent(concurrency=2)
 async def pay(task):
     order = {"usd": 100}
     await task.step_async("discount", lambda order: order.update(usd=90), order)
