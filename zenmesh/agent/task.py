@@ -278,7 +278,8 @@ class Task:
             action: The function to run. Its return value is ignored.
             happened: Returns whether the action has taken effect. It is called, possibly many times, if an earlier
                 attempt started the action but did not report that it finished. If it returns `False`, `action`
-                is called again, but only once the earlier attempt is known to have stopped.
+                is called again, but only once the earlier attempt is known to have stopped. It is also called if
+                `action` raises an exception, which is then raised only if the action has not taken effect.
             timeout: The time limit in seconds for `happened` and `action` combined, at most one day. When it expires,
                 the agent is killed and the task is retried. A timeout lets a retry proceed while the first lender is
                 unreachable. Without a timeout, the retry waits up to five minutes for that lender.

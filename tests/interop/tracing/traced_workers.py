@@ -44,7 +44,7 @@ def billing(task):
             assessed.append(True)
         return "SECRET amount"
 
-    amount = task.step("assess", assess)
+    amount = task.step("assess", assess, strict=False)
     if assessed:
         raise ValueError(task.input)
     return amount

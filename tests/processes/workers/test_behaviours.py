@@ -388,7 +388,7 @@ STEP_RULES = {
         ["invalid_result", None],
     ],
     "other_arguments_in_a_retry": "different arguments",
-    "step_with_the_name_of_a_call": "an earlier attempt stored the step 'lookup'",
+    "step_with_the_name_of_a_call": "the name 'lookup' for another kind of step",
     "action_after_its_exception": ["UnknownOutcome", "paid"],
     "action_without_a_result": "completed 'pay' without storing a result",
     "too_many_open_questions": "at most 32 open questions",
@@ -399,12 +399,12 @@ STEP_RULES = {
 def test_the_test_tools_follow_the_step_rules_of_a_node(runners, rule: str, expected: object) -> None:
     import step_rules
 
-    simulated = run_worker(
-        step_rules.dispatch, rule, retries=1, agents={"server": step_rules.serve}, answers=[TimeoutError]
-    )
+    agents = {"server": step_rules.serve}
+    run = run_worker(step_rules.dispatch, rule, retries=1, agents=agents, answers=[TimeoutError], allow=Exception)
     runners("local").lend("server")
-    real = runners("local").lend("step_rules").submit("step_rules", rule, retries=1, subtask_depth=1).result(60)
-    assert simulated.result == real
+    task = runners("local").lend("step_rules").submit("step_rules", rule, retries=1, subtask_depth=1)
+    real = (task.wait(60)["error"] or "").replace(task.id, run.task_id) or task.result()
+    assert (str(run.error) if run.error else run.result) == real
     assert expected in real if isinstance(expected, str) else real == expected
 
 

@@ -143,7 +143,7 @@ def test_a_person_accepts_the_warning_that_has_stopped_a_task(federation, tmp_pa
     ledger, node = tmp_path / "ledger", federation["a"]
     stopped = node.submit(type_, str(ledger), retries=3, subtask_depth=1, shared=shared)
     assert stopped.wait(PATIENCE_S)["state"] == "FAILED"
-    assert stopped.info["warning_codes"] == ["change_lost"]
+    assert stopped.info["warning_codes"] == ["change_lost"] * 2  # from the first attempt, and from the replay
     again = stopped.retry()
     assert again.wait(PATIENCE_S)["state"] == "FAILED"
     assert ledger.read_text().splitlines() == ["tried"]
@@ -151,4 +151,4 @@ def test_a_person_accepts_the_warning_that_has_stopped_a_task(federation, tmp_pa
     continued = again.retry(accept_warnings=True)
     assert continued.result(PATIENCE_S) == "paid 100"
     assert continued.info["warning_codes"] == ["change_lost"]
-    assert "step 'discount' changed its arguments" in continued.info["warnings"][0]
+    assert "step 'discount' changed the variable 'order'" in continued.info["warnings"][0]

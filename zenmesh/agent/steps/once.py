@@ -64,6 +64,9 @@ class OnceActions:
         Without an `action`, return None instead of running it. A step reports its result in `report_done`.
         """
         attempt = self._attempt
+        if report_done is None and happened is not None:  # a step does this itself, because it has retries
+            happened, action = self._check_errors(key, happened, action, runner)
+            runner = Runner(runner.blocks)  # it awaits the wrappers, even for a synchronous function
         report_done = report_done or partial(self.report, "done", key)
         await runner.wait(attempt.changes, lambda: self._claim(key))
         try:
@@ -93,6 +96,27 @@ class OnceActions:
                 await attempt.pause(runner, _POLL_S)
         finally:
             self._unclaim(key)
+
+    def _check_errors(
+        self, key: str, happened: Callable[[], object], action: Callable[[], object] | None, runner: Runner
+    ) -> tuple[Callable[[], object], Callable[[], object] | None]:
+        """Wrap the callbacks of `Task.once`, so that no fallback follows an action that may have taken effect."""
+
+        async def ask() -> object:
+            try:
+                return await runner.resolve(happened())
+            except Exception as error:
+                fail_as_unknown(self._attempt, key, error)
+
+        async def act() -> None:
+            assert action is not None
+            try:
+                await runner.resolve(action())
+            except Exception:  # the reply may have been lost
+                if self._attempt.is_stopping or not await ask():
+                    raise
+
+        return ask, action and act
 
     def report(self, op: str, key: str) -> None:
         with self._attempt.changes:

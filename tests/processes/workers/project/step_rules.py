@@ -9,7 +9,7 @@ from zenmesh.agent import Failed, InvalidInput, UnknownOutcome
 
 async def dispatch(task):
     attempt = uuid.uuid4().hex
-    is_first = await task.step_async("attempt", lambda: attempt) == attempt
+    is_first = await task.step_async("attempt", lambda: attempt, strict=False) == attempt
     return await globals()[task.input](task, is_first)
 
 
@@ -47,7 +47,7 @@ async def outcome(awaitable):
 
 async def is_kept_by_a_retry(task, is_first, awaitable):
     seen = await outcome(awaitable)
-    first = await task.step_async("seen", lambda: seen)
+    first = await task.step_async("seen", lambda: seen, strict=False)
     if is_first:
         raise Failed("try again")
     return seen == first

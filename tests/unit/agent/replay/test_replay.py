@@ -873,6 +873,26 @@ def test_no_fallback_follows_an_action_whose_outcome_happened_cannot_tell(happen
     assert (paid, "'visa'" in str(run.error)) == (["visa"], True)
 
 
+@pytest.mark.parametrize(
+    ("happened", "expected", "error"),
+    [
+        (lambda: True, ["visa"], None),
+        (lambda: False, ["visa", "amex"], None),
+        (lambda: 1 / 0, ["visa"], UnknownOutcome),
+    ],
+    ids=["paid", "declined", "unknown"],
+)
+def test_a_fallback_follows_task_once_only_if_nothing_has_happened(services, happened, expected, error) -> None:
+    def worker(task: Task) -> None:
+        for card in "visa!", "amex":
+            with suppress(Exception):
+                task.once(card, partial(services, card), happened=happened)
+                break
+
+    run = run_worker(worker, allow=UnknownOutcome)
+    assert ([card.rstrip("!") for card in services.tried], run.error and type(run.error)) == (expected, error)
+
+
 def test_a_once_only_step_cannot_be_lenient() -> None:
     assert run_worker(lambda task: task.step("pay", int, once=True, strict=False), allow=ValueError).actions == []
 
