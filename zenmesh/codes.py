@@ -124,6 +124,7 @@ class Code(StrEnum):
     TOOL_ERROR_HIDDEN = auto()
     RUNS_AMBIGUOUS = auto()
     NOT_DURABLE = auto()
+    SESSION_LOST = auto()
 
     # client warnings
     LEFT_OUT = auto()

@@ -75,7 +75,8 @@ def frameworks() -> Path:
     """Return a Python with pydantic-ai, the OpenAI Agents SDK, LangGraph and FastAPI. Run it with `loopback_only`."""
     agents = "pydantic-ai-slim[openai]==2.85.0", "openai-agents==0.30.0", "openai==3.77.0"
     graphs = "langgraph==1.3.6", "langgraph-prebuilt==1.2.0", "langchain-core==1.9.8", "langchain-openai==1.8.11"
-    return installed("frameworks", *agents, *graphs, "fastapi==0.170.9", "uvicorn==0.58.0")
+    others = "fastapi==0.170.9", "uvicorn==0.58.0", "fastmcp-slim[client]==4.2.12"
+    return installed("frameworks-with-mcp", *agents, *graphs, *others)
 
 
 def oldest_frameworks() -> Path:

@@ -6,9 +6,11 @@ package. docs/reference/stability.md lists the stable names.
 
 from typing import TypeVar
 
-__all__ = ["not_stored"]
+__all__ = ["declare_stateless", "not_stored"]
 
 _Class = TypeVar("_Class", bound=type)
+
+_STATELESS: set[str] = set()
 
 
 def not_stored(kind: _Class) -> _Class:
@@ -18,3 +20,11 @@ def not_stored(kind: _Class) -> _Class:
     """
     kind.__zenmesh_not_stored__ = True  # type: ignore[attr-defined]
     return kind
+
+
+def declare_stateless(*names: str) -> None:
+    """Declare that these MCP servers keep no state in a session, so that a replay may continue in a new one.
+
+    A server's name is the one that it reports to its clients. For a computer tool, pass the name of its class.
+    """
+    _STATELESS.update(names)

@@ -32,11 +32,10 @@ from zenmesh.agent import Task
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import resolve_awaitable, run_blocking
 from zenmesh.agent.current import CURRENT_TASK
-from zenmesh.codes import Code
 from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable, read_contents
 from zenmesh.contrib._snapshots import Snapshot
-from zenmesh.contrib._steps import attempt_local, hash_variables, refuse, run_numbered, warn
+from zenmesh.contrib._steps import attempt_local, hash_variables, refuse, run_numbered
 
 Position = tuple[str, str]  # a checkpoint's namespace and ID
 
@@ -86,7 +85,6 @@ class _Thread:
     unwritten: list[tuple[str, Any, Any]] = field(default_factory=list)
     is_changed: bool = False  # since the last `commit`
     requests: set[str] = field(default_factory=set)  # a hash of each `interrupt()` value since then
-    unstored: set[str] = field(default_factory=set)  # the nodes that have finished without a step since then
 
     def locate(self, namespace: str, id: str | None = None) -> dict[str, Any]:
         settings = {"thread_id": self.id, "checkpoint_ns": namespace}
@@ -208,8 +206,7 @@ class _Thread:
         if not self.is_changed:
             return
         requests, self.requests, self.is_changed = sorted(self.requests), set(), False
-        unstored, self.unstored, has_written = sorted(self.unstored), set(), False
-        self.steps = ENCLOSING_STEPS.get()
+        self.steps, has_written = ENCLOSING_STEPS.get(), False
 
         async def check() -> None:
             if self._has_moved(await access.call("get_tuple", self.locate(""))):
@@ -232,15 +229,8 @@ class _Thread:
                 " so the answer may not apply to it. Call models through call_model, and compute whatever else can"
                 " vary in a step"
             )
-        if has_written:
-            return
-        await self.catch_up(access)  # the checkpointer may have been in the memory of an earlier attempt
-        if unstored:
-            warn(
-                Code.NOT_DURABLE,
-                f"every attempt runs these graph nodes again: {', '.join(map(repr, unstored))}. If one has a side"
-                ' effect, put that in a step. Otherwise, add it with metadata={"zenmesh": {"repeatable": True}}',
-            )
+        if not has_written:
+            await self.catch_up(access)  # the checkpointer may have been in the memory of an earlier attempt
 
     async def catch_up(self, access: _Access) -> None:
         """Write the new checkpoints without a step, unless the checkpointer has an attempt's that got as far."""
@@ -386,12 +376,6 @@ async def _commit(own: tuple[_TaskSaver, _Thread] | None, error: BaseException |
         await thread.catch_up(access)  # not in a step, because another attempt may get further
 
 
-def note_unstored_node(config: Any, name: str) -> None:
-    """Remember a node that has finished without a step. A replay repeats it, although a checkpointer would not."""
-    if isinstance(saver := config["configurable"][CONFIG_KEY_CHECKPOINTER], _TaskSaver):
-        saver.find_thread(config).unstored.add(name)
-
-
 def read_metadata(config: Any) -> dict[str, object]:
     """Return the entries of a run's metadata that the program has set."""
     items = config.get("metadata", {}).items()
@@ -406,8 +390,10 @@ def _is_interrupt_id(key: object) -> bool:
 
 def _add_variables(graph: Any, input: Any, config: Any) -> Any:
     """Return `config` with hashes of what can tell this run from others. A node cannot see its graph's tools."""
-    if CURRENT_TASK.get() is None:
+    if (task := CURRENT_TASK.get()) is None:
         return config
+    with task._attempt.changes:
+        task._context.captures.inspect_caller()  # a node cannot see which globals the graph's caller reads
     inherited, state = ensure_config(graph.config, config), read_contents(input)
     state = state if isinstance(state, dict) else {"input": input}
     if isinstance(input, Command) and isinstance(input.resume, dict) and all(map(_is_interrupt_id, input.resume)):

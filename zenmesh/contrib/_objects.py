@@ -27,7 +27,9 @@ from pathlib import Path, PurePath
 from types import CellType, MemberDescriptorType, SimpleNamespace
 from typing import Any
 
-from pydantic import AnyUrl, BaseModel, TypeAdapter
+from pydantic import AnyUrl, BaseModel
+
+from zenmesh.agent.conversion.round_trip import Use, decode, encode
 
 Contents = dict[Any, Any] | list[Any] | set[Any]  # the attributes or items of an open object
 
@@ -46,7 +48,16 @@ _DATA_CLASSES = (
     "langgraph.types.Send",
 )
 _LIBRARIES = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
-_FRAMEWORKS = ("pydantic_ai", "pydantic_graph", "langgraph", "langchain", "langchain_core", "zenmesh")
+_FRAMEWORKS = (
+    "pydantic_ai",
+    "pydantic_graph",
+    "langgraph",
+    "langchain",
+    "langchain_core",
+    "mcp",
+    "fastmcp",
+    "zenmesh",
+)
 _own_packages = {"__main__"}
 
 
@@ -167,7 +178,7 @@ class Encoder:
             return {"again": self._numbers[id(value)]}
         name = f"{type(value).__module__}:{type(value).__qualname__}"
         if (contents := read_contents(value)) is None:
-            return {"class": name, "value": _dump_value(value)}
+            return {"class": name, **_dump_value(value)}
         record: dict[str, Any] = {"class": name}
         if _find_class(name) is not type(value) or not _can_create(type(value)):
             raise Unstorable(type(value).__qualname__)
@@ -212,7 +223,9 @@ class Decoder:
                 kind = _find_class(name)
                 if kind is None or not (_is_value_class if "value" in data else _can_create)(kind):
                     raise Unstorable(f"the class {name} has not been imported")
-                return _adapter(kind).validate_json(data["value"]) if "value" in data else self._create(kind, data)
+                if "value" in data:
+                    return decode(json.loads(data["value"]), kind, data.get("hints", ""), Use.STEP)
+                return self._create(kind, data)
         return data
 
     def _create(self, kind: Any, data: dict[str, Any]) -> Any:
@@ -267,19 +280,13 @@ def _list_constants(kind: Any) -> dict[str, object]:
     return {name: value for name, value in namespace.items() if type(value) is kind}
 
 
-def _dump_value(value: object) -> str:
+def _dump_value(value: object) -> dict[str, str]:
     kind: Any = type(value)
     with suppress(Exception):  # a serializer may raise anything
         if _is_value_class(kind) and _find_class(f"{kind.__module__}:{kind.__qualname__}") is kind:
-            text = _adapter(kind).dump_json(value, warnings="error")
-            if _adapter(kind).validate_json(text) == value:
-                return text.decode()
+            data, hints = encode(value, Use.STEP, kind)
+            return {"value": json.dumps(data), **({"hints": hints} if hints else {})}
     raise Unstorable(kind.__qualname__)
-
-
-@cache
-def _adapter(kind: type) -> TypeAdapter[Any]:
-    return TypeAdapter(kind)
 
 
 def _find_class(name: str) -> type | None:

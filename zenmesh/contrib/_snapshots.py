@@ -106,12 +106,26 @@ class Snapshot:
                 parts.append((sorted if isinstance(contents, set) else list)(map(describe, contents)))
         return hashlib.sha256(ascii(parts).encode()).hexdigest()[:16]
 
+    def create_encoder(self) -> Encoder:
+        """Return an encoder that refers to this snapshot's objects by their paths."""
+        return Encoder({key: path for key, path in self.paths.items() if key not in self._unordered})
+
+    def resolve(self, path: Iterable[Any]) -> Any:
+        """Return the object that was at a path. Raises `Unstorable`."""
+        value: Any = self.root
+        with suppress(LookupError, TypeError):
+            for key in path:
+                value = self.nodes[id(value)].contents[key]  # type: ignore[index]
+            if not isinstance(value, VALUES):  # an encoder never refers to a value, which may be secret
+                return value
+        raise Unstorable("the objects that it refers to differ from those of the earlier attempt")
+
     def describe_changes(self, changed: Iterable[int]) -> list[Change]:
         """Describe how the given objects have changed. A change that cannot be stored has a `problem`.
 
         Credentials are left out, because the borrower can read the changes. A client fetches its token again.
         """
-        encoder, changes = Encoder({key: path for key, path in self.paths.items() if key not in self._unordered}), []
+        encoder, changes = self.create_encoder(), []
         for key in changed:
             (value, old), path = self.nodes[key], self.paths[key]
             if any(map(is_credential, path)):

@@ -25,11 +25,12 @@ from typing import Any, NoReturn, TypeVar
 from zenmesh.agent import Failed, Task
 from zenmesh.agent.attempt.step_requests import Answer, Reply
 from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
-from zenmesh.agent.common.waiting import run_blocking
+from zenmesh.agent.common.waiting import Runner, run_blocking
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.agent.errors import unstored
 from zenmesh.agent.replay.events import STARTED, Entry
 from zenmesh.agent.replay.remedies import Remedy
+from zenmesh.agent.replay.replay import note_step
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.step_results import split_value
 from zenmesh.agent.steps.steps import Step
@@ -48,6 +49,8 @@ Fingerprint = list[str]
 
 T = TypeVar("T")
 
+REUSED = ""  # for `watching_steps`, instead of the step of a response that `reuse_responses` has supplied
+
 _MAX_LISTED = 64  # fingerprints in one record
 _GAP = 4  # how many numbers without a record may precede one with a record
 _GRACE_S = 0.25  # how long a record is kept for the run with its fingerprint, once per attempt
@@ -60,6 +63,7 @@ _REMEDIES = {
     Code.TOOL_RESULT_REUSED: Remedy("give the model the earlier result, without running the tool", "Add that option"),
     Code.TOOL_CHANGE_LOST: Remedy("continue without the tool's change"),
     Code.NOT_DURABLE: Remedy("run that code again in each attempt", "Correct the code"),
+    Code.SESSION_LOST: Remedy("make the call in the new session", "Add that line"),
     Code.RUNS_AMBIGUOUS: Remedy("match the runs by their order"),
 }
 
@@ -210,10 +214,11 @@ def refuse(message: str) -> NoReturn:
     raise error
 
 
-def warn(code: Code, message: str) -> None:
+def warn(code: Code, message: str, *, accepting: str = "") -> None:
     """Stop the task, because a replay may be inexact. With `on_warning="warn"`, this only adds a warning."""
     if (task := CURRENT_TASK.get()) is not None:
-        task._context.replay.stop(Coded(code, message), remedy=_REMEDIES.get(code))
+        remedy = Remedy(accepting, "Correct the code") if accepting else _REMEDIES.get(code)
+        task._context.replay.stop(Coded(code, message), remedy=remedy)
 
 
 def hash_variables(variables: Mapping[str, object], context: Sequence[object] = ()) -> list[str]:
@@ -330,6 +335,7 @@ async def run_request(label: str, identity: object, body: Body, fingerprint: Fin
     (earlier, responses), name = lists, name_step(label, identity)
     if equal := [one for one in earlier if one["name"] == name]:
         earlier.remove(response := max(equal, key=lambda one: _compare(fingerprint, one["run"])))
+        note_step(REUSED)
     else:
         result = await run_step(label, identity, body, fingerprint, group)
         response = {"name": name, "run": fingerprint, "result": result}
@@ -432,7 +438,7 @@ async def has_started(task: Task, name: str) -> bool:
     return any(name in names for names in started)
 
 
-async def peek_record(task: Task, name: str, *, once: bool = False) -> Record | None:
+async def peek_record(task: Task, name: str, *, once: bool = False, runner: Runner = ASYNC_RUNNER) -> Record | None:
     """Return the result that an earlier attempt has stored for a step, without replaying it."""
     requests, reply = task._context.requests, Reply()
     if not once and len(requests._found) == requests._inherited:
@@ -443,6 +449,6 @@ async def peek_record(task: Task, name: str, *, once: bool = False) -> Record | 
         reply(answer)
 
     requests.send("get_step", name, on_answer, **({"once": True} if once else {}))
-    answer = await requests.receive(name, reply, ASYNC_RUNNER)
+    answer = await requests.receive(name, reply, runner)
     value = split_value(answer)[0] if answer["found"] else None
     return value if isinstance(value, dict) and "result" in value else None

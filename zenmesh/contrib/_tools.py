@@ -42,6 +42,7 @@ from zenmesh.contrib._steps import (
 )
 from zenmesh.contrib._tool_source import find_change
 from zenmesh.contrib._unrestored import digest_without_counters, read_data, snapshot_restorable
+from zenmesh.contrib._unstored import count_steps_of_0_11
 from zenmesh.errors import UsageError
 
 _OWN_MODULES = ("zenmesh.agent.", "zenmesh.contrib.")
@@ -274,6 +275,7 @@ async def _run(
     **options: Any,
 ) -> Record:
     """Run a step. Its result is wrapped, so that `happened` can report one that is None or False."""
+    await count_steps_of_0_11(task)  # before the replay has passed them
     state = attempt_local(task, asyncio.get_running_loop(), SharedState)
     snapshot = snapshot_restorable(collect_variables(call.function, call.shared, call.owner))
     has_run = False

@@ -7,7 +7,7 @@ async def think(state: MessagesState):
 builder.add_node(think).add_node(ToolNode(tools, awrap_tool_call=durable_tools))
 ```
 
-Importing this module also makes checkpointers, stores and `@task` functions safe to replay.
+Importing this module also makes other nodes, checkpointers, stores and `@task` functions safe to replay.
 """
 
 from __future__ import annotations
@@ -21,11 +21,13 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
-from zenmesh.agent.conversion.round_trip import Use, encode
-from zenmesh.agent.conversion.typed_json import from_json, to_json
+from zenmesh.agent.conversion.round_trip import Use, decode, encode
+from zenmesh.agent.conversion.typed_json import to_json
 from zenmesh.agent.current import CURRENT_TASK
+from zenmesh.agent.replay.replay import note_step
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
+from zenmesh.contrib import _server_sessions
 from zenmesh.contrib._closures import read_closure
 from zenmesh.contrib._objects import read_contents
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
@@ -45,6 +47,7 @@ from zenmesh.contrib._steps import (
     run_request,
 )
 from zenmesh.contrib._tools import Invocation, ToolOptions, find_outcome, run_once, run_tool, warn_of_hidden_error
+from zenmesh.contrib._unstored import exclude_0_11
 from zenmesh.contrib._versions import requiring
 
 with requiring("langgraph"):
@@ -56,8 +59,6 @@ with requiring("langgraph"):
         SystemMessage,
         ToolMessage,
         convert_to_messages,
-        message_to_dict,
-        messages_from_dict,
     )
     from langchain_core.runnables import Runnable, ensure_config
     from langchain_core.runnables.config import merge_configs
@@ -69,19 +70,36 @@ with requiring("langgraph"):
     from langgraph.store.memory import InMemoryStore
     from langgraph.types import Command, Interrupt
 
-    from zenmesh.contrib import _langgraph_checkpoints, _langgraph_nodes, _langgraph_stores, _langgraph_tasks
+    from zenmesh.contrib import (
+        _langgraph_checkpoints,
+        _langgraph_events,
+        _langgraph_nodes,
+        _langgraph_stores,
+        _langgraph_tasks,
+    )
     from zenmesh.contrib._langgraph_checkpoints import VARIABLES, digest_data, read_metadata
+    from zenmesh.contrib._langgraph_events import recording_events, repeat_events
     from zenmesh.contrib._langgraph_interrupts import Interrupts, OwnInterrupt
-    from zenmesh.contrib._langgraph_messages import recording_responses, stream_response
+    from zenmesh.contrib._langgraph_messages import (
+        dump_message,
+        find_messages,
+        load_message,
+        recording_responses,
+        stream_response,
+    )
 
     attrgetter("_data", "_vectors")(InMemoryStore())
     attrgetter("response_schema")(Interrupt(None))
     _langgraph_checkpoints.install()
+    _langgraph_events.install()
     _langgraph_nodes.install()
     _langgraph_stores.install()
     _langgraph_tasks.install()
+    _server_sessions.install()
 
 __all__ = ["call_model", "durable_tools", "remote_tool"]
+
+_OUTPUT = "zenmesh_output"  # the key of a structured output that is stored with hints or events
 
 
 class _ModelTags(BaseCallbackHandler):
@@ -111,18 +129,24 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
     stream receives a stored response as one message, but does not receive a stored structured output.
     """
     history = convert_to_messages([messages] if isinstance(messages, str) else messages)
-    node = ensure_config()["metadata"]
-    replayed = True
+    if (task := CURRENT_TASK.get()) is None:
+        return await model.ainvoke(history)
+    node, replayed = ensure_config()["metadata"], True
 
     async def request() -> object:
         nonlocal replayed
         replayed, recorder = False, _ModelTags()
-        response = await model.ainvoke(history, merge_configs(ensure_config(), {"callbacks": [recorder]}))
+        with recording_events(history) as describe_events:
+            response = await model.ainvoke(history, merge_configs(ensure_config(), {"callbacks": [recorder]}))
         if result_type is not None:
-            return encode(response, Use.STEP, result_type).data
+            data, hints = encode(response, Use.STEP, result_type)
+            if not ((events := describe_events()) or hints):
+                return data
+            exclude_0_11(task)
+            return {_OUTPUT: data, "hints": hints, **events}
         if not isinstance(response, BaseMessage):
             raise TypeError(f"the model returned {type(response).__name__} instead of a message: pass result_type")
-        return {**message_to_dict(response), "tags": list(recorder.tags)}
+        return {**dump_message(response), "tags": list(recorder.tags), **describe_events()}
 
     # The namespace lists the enclosing subgraphs as "node:ID|node:ID". The IDs are random.
     graphs = [part.partition(":")[0] for part in node.get("langgraph_checkpoint_ns", "").split("|")]
@@ -143,11 +167,15 @@ async def call_model(model: Runnable[Any, Any], messages: Sequence[Any] | str, *
     fingerprint = fingerprint_run(Snapshot(run).digest(), instructions, variables)
     group = describe_request("/".join(graphs) or label, history and getattr(history[-1], "tool_call_id", None))
     stored = await run_request(label, identify(history), request, fingerprint, group)
+    if result_type is not None and not (isinstance(stored, dict) and _OUTPUT in stored):
+        stored = {_OUTPUT: stored, "hints": ""}
+    if replayed:
+        repeat_events(f"the model of the node {node_name!r}", stored, history, has_tools=False)
     if result_type is not None:
-        return from_json(stored, result_type)
+        return decode(stored[_OUTPUT], result_type, stored["hints"], Use.STEP)
     if node_name:
         stream_response(stored, is_replayed=replayed)
-    return messages_from_dict([stored])[0]
+    return load_message("the model", stored)
 
 
 async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallRequest], Awaitable[Any]]) -> Any:
@@ -161,13 +189,13 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
         return await execute(request)
     name, arguments, config = call["name"], call["args"], request.runtime.config
     bubbled: list[BaseException] = []
-    _langgraph_nodes.note_tool_call(task, config)
+    note_step(name)  # a repeated once-only call has none
     streamed: set[int] = set()  # the stages that have run in this attempt
 
     async def run(interrupts: Interrupts, events: list[object]) -> object:
         streamed.add(len(interrupts.answers))
-        with _recording_events(request, events), recording_responses() as responses:
-            record = await run_isolated(interrupts)
+        with _recording_writes(request, events), recording_responses() as responses, recording_events(()) as describe:
+            record = {**await run_isolated(interrupts), **describe()}
         record = {**record, "responses": responses} if responses else record
         return {**record, "events": encode_result(events)} if events else record
 
@@ -193,14 +221,14 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
             bubbled.append(error)
             raise Paused from None
         if isinstance(result, ToolMessage) and result.artifact is None:
-            return message_to_dict(result)
+            return dump_message(result)
         return _dump_object(result, request)
 
     def dump(result: object) -> object:
         if isinstance(result, Command):
             return _dump_object(result, request)
         content = result if isinstance(result, str) else json.dumps(to_json(result), ensure_ascii=False)
-        return message_to_dict(ToolMessage(content, name=name, tool_call_id=call["id"]))
+        return dump_message(ToolMessage(content, name=name, tool_call_id=call["id"]))
 
     async def run_stage(interrupts: Interrupts) -> Any:
         events: list[object] = []
@@ -209,6 +237,7 @@ async def durable_tools(request: ToolCallRequest, execute: Callable[[ToolCallReq
             for event in decode_result(f"the tool {name!r}", stored["events"]):
                 request.runtime.stream_writer(event)
         if stored is not None and len(interrupts.answers) not in streamed:
+            repeat_events(f"the tool {name!r}", stored, (), has_tools=True)
             for response in stored.get("responses", ()):
                 stream_response(response, is_replayed=True)
         return stored
@@ -259,7 +288,7 @@ def _handles_errors(execute: object) -> bool:
 
 
 @contextmanager
-def _recording_events(request: ToolCallRequest, events: list[object]) -> Iterator[None]:
+def _recording_writes(request: ToolCallRequest, events: list[object]) -> Iterator[None]:
     """Collect what a tool writes to the graph's `custom` stream."""
     runtime, write = request.runtime, request.runtime.stream_writer
     settings = runtime.config.get("configurable", {})
@@ -322,14 +351,10 @@ def _read_settings(config: Any) -> dict[str, object]:
     return {name: value for name, value in items if not name.startswith(("__", "checkpoint_"))}
 
 
-def _find_messages(value: object) -> list[Any]:
-    return [node.value for node in Snapshot(value).nodes.values() if isinstance(node.value, BaseMessage)]
-
-
 def _dump_object(result: object, request: ToolCallRequest) -> object:
     """A `Command` may repeat, edit or remove the state's messages, whose IDs differ in every attempt."""
-    used = {message.id for message in _find_messages(result) if message.id}
-    positions = {one.id: index for index, one in enumerate(_find_messages(request.state)) if one.id in used}
+    used = {message.id for message in find_messages(result) if message.id}
+    positions = {one.id: index for index, one in enumerate(find_messages(request.state)) if one.id in used}
     return {"object": encode_result(result), "call": request.tool_call["id"], "positions": positions}
 
 
@@ -337,14 +362,11 @@ def _load_tool_result(stored: Any, request: ToolCallRequest) -> Any:
     tool, call_id = request.tool_call["name"], request.tool_call["id"]
     if stored is None:
         refuse(f"the once-only tool {tool!r} has run, but version 0.9 did not store the Command that it returned")
-    result = (
-        decode_result(f"the tool {tool!r}", stored["object"])
-        if "object" in stored
-        else messages_from_dict([stored])[0]
-    )
+    source = f"the tool {tool!r}"
+    result = decode_result(source, stored["object"]) if "object" in stored else load_message(source, stored)
     positions = stored.get("positions", {})
-    history = _find_messages(request.state) if positions else []
-    for message in _find_messages(result):
+    history = find_messages(request.state) if positions else []
+    for message in find_messages(result):
         if message.id in positions:
             message.id = history[positions[message.id]].id
         elif isinstance(message, ToolMessage) and (message is result or message.tool_call_id == stored["call"]):

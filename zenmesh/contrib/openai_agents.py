@@ -1,10 +1,11 @@
 """Makes the model and tool calls of the OpenAI Agents SDK steps of the current task.
 
 ```python
-assistant = Agent(name="assistant", model=DurableModel("gpt-5.5"), tools=[durable_tool(find_order)])
+assistant = Agent(name="assistant", model=DurableModel("gpt-5.5"), tools=[find_order])
 ```
 
-Importing this module also turns `on_handoff` callbacks, and the reads and writes of sessions, into steps.
+Importing this module turns every local tool call, `on_handoff` callbacks, and the reads and writes of sessions, into
+steps.
 """
 
 from __future__ import annotations
@@ -23,14 +24,17 @@ from typing import Any
 
 from zenmesh.agent import AnswerTimeout, Failed
 from zenmesh.agent.common.wrapped_errors import unwrap_cause
+from zenmesh.agent.conversion.parts import ABSENT
+from zenmesh.agent.conversion.round_trip import copy_if_plain
 from zenmesh.agent.conversion.typed_json import from_json, to_json
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
-from zenmesh.codes import Code
-from zenmesh.contrib._closures import collect_variables, read_closure
+from zenmesh.contrib import _server_sessions
+from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._objects import Decoder, Encoder, Unstorable
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
+from zenmesh.contrib._results import decode_result, encode_result, read_annotation
 from zenmesh.contrib._snapshots import Snapshot
 from zenmesh.contrib._steps import (
     Body,
@@ -45,15 +49,15 @@ from zenmesh.contrib._steps import (
     refuse,
     refuse_own_history,
     run_request,
-    warn,
 )
 from zenmesh.contrib._tools import Invocation, ToolOptions, find_own_error, run_once, run_tool, warn_of_hidden_error
+from zenmesh.contrib._unstored import exclude_0_11
 from zenmesh.contrib._versions import requiring
 
 with requiring("openai-agents"):
     import agents
     import openai
-    from agents import FunctionTool, Handoff, Model, ModelResponse, MultiProvider, RunState, Usage, get_current_span
+    from agents import FunctionTool, Model, ModelResponse, MultiProvider, RunState, Usage, get_current_span
     from agents.agent_tool_state import (
         drop_agent_tool_run_result,
         get_agent_tool_state_scope,
@@ -61,11 +65,9 @@ with requiring("openai-agents"):
     )
     from agents.run import AgentRunner
     from agents.run_context import RunContextWrapper
+    from agents.run_internal import tool_execution
     from agents.tool import (
         _SYNC_FUNCTION_TOOL_MARKER,
-        ToolOutputFileContent,
-        ToolOutputImage,
-        ToolOutputText,
         _FailureHandlingFunctionToolInvoker,
         default_tool_error_function,
     )
@@ -73,19 +75,22 @@ with requiring("openai-agents"):
     from agents.usage import _requests_for_response_without_usage, _response_usage_to_usage
     from openai.types.responses import ResponseOutputItem, ResponseStreamEvent
 
-    from zenmesh.contrib import _openai_sessions
+    from zenmesh.contrib import _openai_calls, _openai_sessions
 
     _probe = agents.function_tool(lambda: None, name_override="probe")
     attrgetter("_is_agent_tool", "_use_default_failure_error_function", "_failure_error_function")(_probe)
     attrgetter("qualified_name", "output_json_schema", "__wrapped__")(_probe)
     attrgetter("_invoke_tool_impl", "_on_handled_error")(_probe.on_invoke_tool)
     attrgetter("SQLiteSession._locked_connection", "run.AgentRunner.run", "run.AgentRunner.run_streamed")(agents)
+    attrgetter("_invoke_function_tool_with_metadata")(tool_execution)
 
 __all__ = ["DurableModel", "durable_tool", "remote_tool"]
 
 _RESPONSE_FIELDS = ("response_id", "request_id", "raw_usage", "checkpoint_reason", "end_turn")
 _FINAL_EVENTS = ("response.completed", "response.incomplete", "response.failed")
 _OBJECT = "zenmesh_object"  # the only key of a stored output that is not JSON data
+_OUTPUT = "zenmesh_output"  # likewise, with custom data or without a form that version 0.11 can read
+_IS_STEP = "zenmesh_is_step"  # the attribute of a remote tool's function
 
 _Turns = dict[str, tuple[str, str | None]]  # the turn and the reply of each tool call, by its ID
 
@@ -132,11 +137,7 @@ class DurableModel(Model):
         await self.wrapped.close()
 
     async def get_response(self, system_instructions: str | None, input: Any, *args: Any, **kwargs: Any) -> Any:
-        is_replayed = True
-
         async def request() -> object:
-            nonlocal is_replayed
-            is_replayed = False
             response = await self.wrapped.get_response(system_instructions, input, *args, **kwargs)
             fields = {name: getattr(response, name) for name in _RESPONSE_FIELDS if hasattr(response, name)}
             return {"output": list(map(_dump, response.output)), "usage": to_json(response.usage), "fields": fields}
@@ -144,8 +145,6 @@ class DurableModel(Model):
         tools = _find_tools(*args, **kwargs)
         stored = await self._run_step("model", system_instructions, input, tools, request)
         output = _Stored.model_construct(output=stored["output"]).output
-        if is_replayed:
-            _warn_of_unstored_tools(output, tools)
         _note_turn(input, output)
         _count_response(usage := from_json(stored["usage"], Usage))
         fields = {name: value for name, value in stored["fields"].items() if name in ModelResponse.__annotations__}
@@ -174,11 +173,9 @@ class DurableModel(Model):
             while (event := await live.get()) is not None:
                 yield event
             with suppress(_Unfinished):
-                stored, is_replayed = await step, not final
+                stored = await step
                 final = final or _Stored.model_construct(events=stored).events
                 response = next(event.response for event in final if event.type in _FINAL_EVENTS)
-                if is_replayed:
-                    _warn_of_unstored_tools(response.output, tools)
                 _note_turn(input, response.output)
                 unreported = Usage(requests=_requests_for_response_without_usage(response))
                 _count_response(_response_usage_to_usage(response.usage) if response.usage else unreported)
@@ -210,7 +207,7 @@ def durable_tool(
     timeout: float | None = None,
     key: Callable[..., object] | None = None,
 ) -> FunctionTool:
-    """Return a copy of a function tool that stores the result of each call, and its changes to the run's context.
+    """Return a copy of a function tool with options for its steps. The calls of other tools are stored too.
 
     With `once`, the tool runs at most once per task for the same arguments, or for the same result of `key`. Both
     `key` and `happened` receive the model's arguments by keyword, optionally after the context. See `Task.step` for
@@ -231,6 +228,7 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
         self._is_decorated = type(invoker) is _FailureHandlingFunctionToolInvoker
         super().__init__(invoker._invoke_tool_impl if self._is_decorated else invoker, None)
         self._function = getattr(tool, "__wrapped__", None if self._is_decorated else invoker)
+        self._annotation = read_annotation(self._function if self._is_decorated else None)
 
     def __agents_bind_function_tool__(self, function_tool: FunctionTool) -> _DurableInvoker:
         return self
@@ -259,7 +257,8 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
             owner=self._invoke_tool_impl,
         )
         if self._options.once:
-            return _load_output(await run_once(text if parsed is None else parsed, call, self._options, self._dump))
+            identity = text if parsed is None else parsed
+            return self._load(context, await run_once(identity, call, self._options, partial(self._dump, context)))
         try:
             while True:
                 record = await run_tool(f"tool:{tool.qualified_name}", (context.tool_call_id, text), call)
@@ -270,7 +269,7 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
             return None  # the runner ignores it, and finds the sub-agent's interruptions
         if _is_waiting_for_approval(context):  # a replay has skipped the sub-agent's run after the approval
             drop_agent_tool_run_result(context.tool_call, scope_id=get_agent_tool_state_scope(context))
-        return _load_output(record["result"])
+        return self._load(context, record["result"])
 
     @property
     def _takes_context(self) -> bool:
@@ -322,10 +321,27 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
                     " wrap its model in DurableModel"
                 )
             raise Paused
-        return self._dump(output)
+        return self._dump(context, output)
 
-    def _dump(self, output: object) -> object:
-        return _dump_output(output) if self._tool.output_json_schema is None else to_json(output)
+    def _dump(self, context: ToolContext[Any], output: object) -> object:
+        """Return an output as JSON data, with the custom data of an MCP server's extractor."""
+        if (custom_data := getattr(context, "_custom_data", None)) is None:
+            if (data := copy_if_plain(output)) is not ABSENT and not _has_only(data, _OBJECT, _OUTPUT):
+                return data
+            with suppress(Unstorable):
+                if str(Decoder().decode(data := Encoder().encode(output))) == str(output):  # which the model receives
+                    return {_OBJECT: data}
+        if (task := CURRENT_TASK.get()) is not None:
+            exclude_0_11(task)
+        stored = encode_result(output, self._annotation)
+        return {_OUTPUT: [stored, encode_result(custom_data)]}
+
+    def _load(self, context: ToolContext[Any], stored: Any) -> Any:
+        source = f"the tool {self._tool.name!r}"
+        if _has_only(stored, _OUTPUT):
+            context._custom_data = decode_result(source, stored[_OUTPUT][1])
+            return decode_result(source, stored[_OUTPUT][0], self._annotation)
+        return decode_result(source, {"data": stored[_OBJECT]}) if _has_only(stored, _OBJECT) else stored
 
 
 def _is_waiting_for_approval(context: ToolContext[Any]) -> bool:
@@ -380,21 +396,13 @@ async def remote_tool(
         except InvalidArguments as error:
             return f"Error: {error}"
 
+    vars(invoke)[_IS_STEP] = True
     return FunctionTool(remote.name, remote.description, remote.parameters, invoke, strict_json_schema=False)
 
 
 def _find_tools(model_settings: object = None, tools: Any = (), *_args: object, **_kwargs: object) -> Any:
     """Return the tools among the other arguments of a request."""
     return tools
-
-
-def _warn_of_unstored_tools(output: Any, tools: Any) -> None:
-    """Warn if a stored response calls a function tool that has no step. MCP and remote tools are left out."""
-    called = {item.name for item in output if item.type == "function_call"}
-    for tool in tools:
-        is_plain = isinstance(tool, FunctionTool) and not isinstance(tool.on_invoke_tool, _DurableInvoker)
-        if is_plain and tool.name in called and hasattr(tool, "__wrapped__"):
-            warn(Code.NOT_DURABLE, f"every attempt runs the tool {tool.name!r} again: wrap it in durable_tool")
 
 
 def _note_turn(input: Any, output: Any) -> None:
@@ -406,6 +414,7 @@ def _note_turn(input: Any, output: Any) -> None:
         calls = [*([item["call_id"]] if "call_id" in item else [] for item in items), ids]
         position = identify_turn(prompts, calls), identify_reply(calls, next(iter(ids), None))
         attempt_local(task, _note_turn, _Turns).update(dict.fromkeys(ids, position))
+        _openai_calls.list_stored_calls(task).update(item.call_id for item in output if hasattr(item, "call_id"))
 
 
 def _fingerprint(instructions: str | None, tools: object) -> Fingerprint | None:
@@ -437,29 +446,8 @@ def _dump(item: Any) -> Any:
     return item.model_dump(mode="json", by_alias=True, exclude_unset=True, warnings=False)
 
 
-def _dump_output(output: object) -> object:
-    """Return a tool's output as JSON data. One that cannot be stored becomes the text that the model receives."""
-    with suppress(TypeError, ValueError):
-        if json.loads(json.dumps(output, allow_nan=False)) == output and not _is_object(output):
-            return output
-    with suppress(Unstorable):
-        data = Encoder().encode(output)
-        if str(Decoder().decode(data)) == str(output):
-            return {_OBJECT: data}
-    structured = (ToolOutputText, ToolOutputImage, ToolOutputFileContent)
-    items = output if isinstance(output, list | tuple) else [output]
-    return to_json(output) if any(isinstance(item, structured) for item in items) else str(output)
-
-
-def _load_output(stored: Any) -> Any:
-    try:
-        return Decoder().decode(stored[_OBJECT]) if _is_object(stored) else stored
-    except Unstorable as error:
-        refuse(f"the stored output of a tool cannot be restored: {error}")
-
-
-def _is_object(stored: object) -> bool:
-    return isinstance(stored, dict) and stored.keys() == {_OBJECT}
+def _has_only(stored: object, *keys: str) -> bool:
+    return isinstance(stored, dict) and len(stored) == 1 and stored.keys() <= {*keys}
 
 
 def _append_event(events: list[dict[str, Any]], event: dict[str, Any]) -> None:
@@ -478,39 +466,19 @@ def _find_context(input: object, context: object) -> object:
     return context.context if isinstance(context, RunContextWrapper) else context
 
 
-def _wrap_handoff(handoff: Any) -> Any:
-    """Return a handoff's `on_invoke_handoff`. In a task, its `on_handoff` callback runs as a step, like a tool."""
-    invoke = vars(handoff)["on_invoke_handoff"]
-    if CURRENT_TASK.get() is None or not (isinstance(invoke, partial) and invoke.args):
-        return invoke
-    variables = read_closure(invoke.args[0])  # those of the SDK's `handoff` function
-    if variables.get("on_handoff") is None or "agent" not in variables:
-        return invoke
-
-    async def invoke_in_step(context: RunContextWrapper[Any], text: str | None = None) -> object:
-        async def run() -> None:
-            await invoke(context, text)
-
-        call = Invocation(
-            tool=handoff.tool_name,
-            call_id=None,
-            body=run,
-            function=variables["on_handoff"],
-            is_threaded=False,
-            shared={"context": context.context},
-            subject=context.context,
-            context=context,
-            arguments={},
-        )
-        await run_tool(f"handoff:{handoff.tool_name}", text, call)
-        return variables["agent"]
-
-    return invoke_in_step
-
-
 def _install() -> None:
     """Wrap the parts of the SDK that have no hook. A streamed run copies `_RUN_CONTEXT` when it starts its tasks."""
     run, run_streamed = AgentRunner.run, AgentRunner.run_streamed
+    invoke = tool_execution._invoke_function_tool_with_metadata
+
+    @wraps(invoke)
+    async def invoke_in_step(*, function_tool: Any, context: Any, **options: Any) -> Any:
+        task, tool, invoker = CURRENT_TASK.get(), function_tool, function_tool.on_invoke_tool
+        if task is not None and not (isinstance(invoker, _DurableInvoker) or hasattr(invoker, _IS_STEP)):
+            call = tool.qualified_name, context.tool_call_id
+            is_stored = await _openai_calls.prepare_step(task, *call, is_agent=tool._is_agent_tool)
+            tool = durable_tool(tool) if is_stored else tool
+        return await invoke(function_tool=tool, context=context, **options)
 
     @contextmanager
     def publishing(input: object, options: dict[str, Any]) -> Iterator[None]:
@@ -531,7 +499,9 @@ def _install() -> None:
             return run_streamed(self, starting_agent, input, **_openai_sessions.wrap_session(options))
 
     AgentRunner.run, AgentRunner.run_streamed = run_in_context, stream_in_context
-    Handoff.on_invoke_handoff = property(_wrap_handoff, lambda one, value: vars(one).update(on_invoke_handoff=value))
+    tool_execution._invoke_function_tool_with_metadata = invoke_in_step
+    _openai_calls.install()
+    _server_sessions.install()
     _openai_sessions.install()
 
 

@@ -10,17 +10,18 @@ This module implements pydantic-ai's interface for durable engines, `pydantic_ai
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import Any
 
-from zenmesh.agent.conversion.typed_json import to_json
+from zenmesh.agent.common.waiting import resolve_awaitable
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.client.async_client import AsyncClient
 from zenmesh.client.client import Client
+from zenmesh.contrib import _server_sessions
 from zenmesh.contrib._closures import collect_variables
 from zenmesh.contrib._remote import InvalidArguments, RemoteAgent
-from zenmesh.contrib._results import decode_result, encode_result
+from zenmesh.contrib._results import decode_result, encode_result, read_annotation
 from zenmesh.contrib._snapshots import Snapshot
 from zenmesh.contrib._steps import (
     Body,
@@ -42,7 +43,6 @@ with requiring("pydantic-ai"):
     from pydantic_ai.durable_exec import (
         JSON_CODEC,
         BaseDurabilityCapability,
-        CallToolResult,
         CapabilityOperationParams,
         DurabilityEngineSpec,
         DynamicToolsetCallToolParams,
@@ -55,10 +55,14 @@ with requiring("pydantic-ai"):
         ToolsetCallToolParams,
         WorkspaceCallParams,
     )
+    from pydantic_ai.durable_exec._toolset import wrap_tool_call_result
     from pydantic_ai.messages import ModelMessage, SystemPromptPart, ToolCallPart, UserPromptPart
+
+    from zenmesh.contrib._pydantic_values import dump_value, load_value
 
     attrgetter("_effective_event_stream_handler", "wrap_output_process")(BaseDurabilityCapability)
     attrgetter("durable")(Tool(lambda: None))
+    _server_sessions.install()
 
 __all__ = ["ZenmeshDurability", "remote_tool"]
 
@@ -128,11 +132,19 @@ async def remote_tool(
     return tool
 
 
-class _WholeParameters:
-    """A `CacheIdentity` that passes an operation's parameters to `_Backend.execute`."""
+@dataclass
+class _PassThrough:
+    """A `CacheIdentity` and a `ResultCodec` that leave an operation's parameters and result to `_Backend.execute`."""
+
+    codec: object  # the operation's own
 
     def project(self, params: object) -> tuple[object, ...]:
-        return (params,)
+        return params, self.codec
+
+    def dump(self, value: object) -> object:
+        return value
+
+    load = dump
 
 
 class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
@@ -143,14 +155,25 @@ class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
         self._handler = handler  # of events; it runs inside the step of a streamed request
 
     def bind(self, operation: Any) -> Any:
-        return super().bind(replace(operation, cache_identity=_WholeParameters()))
+        direct = _PassThrough(operation.result_codec)
+        return super().bind(replace(operation, cache_identity=direct, result_codec=direct))
 
     async def execute(
         self, *, operation_id: object, name: str, body: Body, cache_key: tuple[Any, ...], config: object
     ) -> object:
-        (params,) = cache_key
-        if isinstance(operation_id, EventStreamHandlerId):  # a step for each event would triple the number of steps
+        params, codec = cache_key
+        # A step for each event would triple the number of steps.
+        if isinstance(operation_id, EventStreamHandlerId) or CURRENT_TASK.get() is None:
             return await body()
+        if isinstance(operation_id, ToolsetCallToolId):
+            return await _call_tool(name, params, body, codec)
+
+        async def run() -> object:
+            return dump_value(codec, await body())
+
+        return load_value(repr(name), codec, await self._run(operation_id, name, run, params))
+
+    async def _run(self, operation_id: object, name: str, body: Body, params: Any) -> object:
         if isinstance(operation_id, ModelRequestId):
             # The name omits the model, so that a later attempt finds the response of a fallback model.
             name = f"{self._agent_name}__model.{'request_stream' if operation_id.streaming else 'request'}"
@@ -164,8 +187,6 @@ class _Backend(JournalCallableOperationBackend[dict[str, Any]]):
                 return await run_request(name, _identify(params), body, fingerprint, group)
             call = _describe_callback("event_stream_handler", self._handler, params.run_context, body)
             return (await run_tool(name, _identify(params), call, fingerprint, group))["result"]
-        if isinstance(operation_id, ToolsetCallToolId):
-            return await _call_tool(name, params, body)
         return await run_step(name, _identify(params), body)
 
 
@@ -189,15 +210,23 @@ def _describe_callback(name: str, function: object, context: Any, body: Body) ->
     )
 
 
-async def _call_tool(name: str, params: Any, body: Body) -> object:
+async def _call_tool(name: str, params: Any, body: Body, codec: object) -> object:
     context, tool = params.ctx, getattr(params, "tool", None)
     schema = getattr(getattr(tool, "call_func", None), "__self__", None)  # only a function toolset's tool has one
     subject = context.deps, context.metadata, getattr(context, "user_id", None)
+    annotation = read_annotation(function := getattr(schema, "function", None))
+
+    async def run() -> object:
+        return dump_value(codec, await body(), annotation)
+
+    async def dump(found: object) -> object:
+        return dump_value(codec, await wrap_tool_call_result(resolve_awaitable(found)), annotation)
+
     call = Invocation(
         tool=params.name,
         call_id=context.tool_call_id,
-        body=body,
-        function=getattr(schema, "function", None),
+        body=run,
+        function=function,
         is_threaded=not getattr(tool, "is_async", isinstance(params, ToolsetCallToolParams)),
         shared={"deps": context.deps},
         subject=subject if getattr(schema, "takes_ctx", True) else None,
@@ -210,13 +239,14 @@ async def _call_tool(name: str, params: Any, body: Body) -> object:
         owner=context.agent if isinstance(params, DynamicToolsetCallToolParams) else None,  # it has no `function`
     )
     options = ToolOptions.from_metadata((params.tool_def if tool is None else tool.tool_def).metadata)
-    if not options.once:
-        return (await run_tool(name, _identify(params), call))["result"]
-    identity = name, _arguments_as_sent(params), context.tool_call_approved
-    result = await run_once(identity, call, options, _dump_tool_result)
-    if options.key and context.tool_call_approved and result["kind"] == "approval_required":
-        return await run_once(identity, call, options, _dump_tool_result, stage=1)
-    return result
+    if options.once:
+        identity = name, _arguments_as_sent(params), context.tool_call_approved
+        result = await run_once(identity, call, options, dump)
+        if options.key and context.tool_call_approved and result["kind"] == "approval_required":
+            result = await run_once(identity, call, options, dump, stage=1)
+    else:
+        result = (await run_tool(name, _identify(params), call))["result"]
+    return load_value(f"the tool {params.name!r}", codec, result, annotation)
 
 
 class _Usage:
@@ -275,8 +305,3 @@ def _arguments_as_sent(params: Any) -> object:
     calls = (part for part in parts if isinstance(part, ToolCallPart))
     call = next((call for call in calls if call.tool_call_id == params.ctx.tool_call_id), None)
     return params.tool_args if call is None else call.args_as_dict()
-
-
-def _dump_tool_result(result: object) -> object:
-    stored = JSON_CODEC.load(CallToolResult, {"kind": "tool_return", "result": to_json(result)})
-    return JSON_CODEC.dump(CallToolResult, stored)

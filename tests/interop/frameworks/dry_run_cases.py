@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.interop.frameworks.drivers import FRAMEWORKS, Model, Tool, script
-from tests.support.dry_runs import check_agreement, suspend
+from tests.support.dry_runs import check_agreement, edit_before_each_attempt, suspend
 from zenmesh.agent import agent
 from zenmesh.testing import attempts
 
@@ -24,6 +24,7 @@ EDITS = {
 @pytest.mark.parametrize("kind", FRAMEWORKS)
 def test_a_dry_run_agrees_with_the_attempt_after_an_edit(kind, edit, needs_approval, monkeypatch):
     monkeypatch.setattr(attempts._TestHooks, "patience_s", 0.2)
+    edit_before_each_attempt(monkeypatch)
     model, calls = Model(), []
 
     async def look_up(order: int) -> str:

@@ -496,18 +496,16 @@ async def test_a_graph_that_drafts_again_after_each_rejection_is_not_reported():
 
 
 @pytest.mark.parametrize("is_repeatable", [False, True])
-async def test_a_node_without_a_step_stops_the_task_unless_it_is_repeatable(is_repeatable):
+async def test_a_node_without_a_step_is_stored_unless_it_is_repeatable(is_repeatable):
     def review(state):
         interrupt("Allow?")
 
-    @agent(on_warning="fail")
     async def worker(task):
         await ask_until_done(review, metadata={"zenmesh": {"repeatable": True}} if is_repeatable else None)
         return await task.ask_async("Close?", answer_type=bool)
 
-    run = await run_worker_async(worker, answers=[True, True], allow=Failed)
-    assert (run.result, list_codes(run)) == ((True, []) if is_repeatable else (None, ["not_durable"]))
-    assert all('"repeatable"' in text for text in run.warnings)
+    run = await run_worker_async(worker, answers=[True, True])
+    assert (run.result, any(name.startswith("node:review") for name in run.steps)) == (True, not is_repeatable)
 
 
 # once-only tools

@@ -8,7 +8,6 @@ import operator
 from dataclasses import dataclass
 from typing import Annotated, TypedDict
 
-import agents
 import pydantic_ai
 import pytest
 from langchain_core.runnables import RunnableConfig
@@ -18,7 +17,7 @@ from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolRuntime
 from langgraph.types import Command, RetryPolicy, interrupt
 
-from tests.interop.frameworks.drivers import FRAMEWORKS, LangGraph, Model, OpenAIAgents, PydanticAI, Tool, script
+from tests.interop.frameworks.drivers import FRAMEWORKS, LangGraph, Model, PydanticAI, Storage, Tool, script
 from zenmesh.agent import Failed, agent
 from zenmesh.testing import run_worker_async
 
@@ -353,31 +352,16 @@ async def test_a_once_only_tool_notices_another_customer_in_the_settings(create,
 # code that runs again
 
 
-@pytest.mark.parametrize("is_stored", [False, True])
-async def test_a_finished_node_that_runs_again_is_reported(is_stored):
-    payments = []
+async def test_a_finished_node_does_not_run_again():
+    payments = Storage()
 
-    @agent(on_warning="warn")
     async def worker(task):
         async def charge(state):
-            await task.step_async("pay", payments.append, 5) if is_stored else payments.append(5)
+            payments.append(5)
 
         def review(state):
             interrupt("Confirm?")
 
         await drive(task, create_graph(charge, review), {"out": []})
 
-    run = await run_worker_async(worker, answers=[True])
-    assert len(payments) == (1 if is_stored else 2)
-    assert [("'charge'" in text, "'review'" in text) for text in run.warnings] == [(True, False)] * (not is_stored)
-
-
-@pytest.mark.parametrize("is_stored", [False, True])
-async def test_a_function_tool_that_runs_again_is_reported(is_stored):
-    @agent(on_warning="warn")
-    async def worker(task):
-        await OpenAIAgents(Model()).run(CONFIRM, [Tool(confirm) if is_stored else agents.function_tool(confirm)])
-        await task.ask_async("Send?")
-
-    run = await run_worker_async(worker, answers=["yes"])
-    assert ["'confirm'" in text and "durable_tool" in text for text in run.warnings] == [True] * (not is_stored)
+    assert ((await run_worker_async(worker, answers=[True])).warnings, payments) == ([], [5])

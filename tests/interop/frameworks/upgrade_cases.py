@@ -57,13 +57,13 @@ async def work_in_a_function(task, framework):
     return result
 
 
-def create_execution(framework, work=work):
-    @agent(on_warning="warn")
+def create_execution(framework, work=work, on_warning="warn", answers=("yes",)):
+    @agent(on_warning=on_warning)
     async def worker(task):
         return await work(task, framework)
 
     empty = {"input": None, "saved": None, "files": {}, "after": (), "agents": {}}
-    return Execution(Submission(agent=worker, key="", allow=(Failed,), max_steps=100, answers=["yes"], **empty))
+    return Execution(Submission(agent=worker, key="", allow=(Failed,), max_steps=100, answers=answers, **empty))
 
 
 async def resume(name, framework, work):
