@@ -115,7 +115,7 @@ class StepData:
         self._variables: dict[str, Variable] = {}  # by description
         self._before: dict[str, Digest] = {}
         self._inputs: dict[str, str] = {}  # the stored hashes, by variable
-        self._values: dict[str, object] = {}  # what they were computed from
+        self._values: dict[str, tuple[object, Digest]] = {}  # when the step was called, except for globals
         self._note_name = note or name
         self._is_checked = function is not None
         self._is_compared = self._is_checked and not is_tool
@@ -129,17 +129,18 @@ class StepData:
         self._seen_at = self._count_events()
 
     def _inspect(self, function: object, args: Sequence[object], uncompared: Sequence[object], is_tool: bool) -> None:
-        shared, finder = self._shared, StepFinder(self._shared.process)
-        shared.inspect_caller()
+        (shared := self._shared).inspect_caller()
+        finder = StepFinder(shared.process, with_globals=bool(shared.globals.variables))
         finder.visit_step(function, args, uncompared)
         if not is_tool and (outer := self._replay.current_key):
             self._inputs[_ENCLOSING] = _hash(outer[-1][0])
         for variable in finder.variables:  # the list grows
             if variable.role is not Role.GLOBAL and not is_tool:
-                functions: list[object] = []
-                name = self._add(variable, shared.hasher.digest(variable.read(), functions))
+                value, functions = variable.read(), list[object]()
+                name = self._add(variable, digest := shared.hasher.digest(value, functions))
+                self._values[name] = value, digest
                 if variable.role is Role.CAPTURED:
-                    self._inputs[name], self._values[name] = self._before[name].stored, variable.read()
+                    self._inputs[name] = digest.stored
                 for one in functions:
                     finder.visit_stored(variable.name, one)
         for variable in _find_shared_globals(finder.variables, shared.globals.variables):
@@ -160,6 +161,8 @@ class StepData:
         if variable.role is Role.GLOBAL:
             return hasher.digest_contents(variable.read())
         value = variable.read()
+        if type(value) in SCALARS and value is self._values[name][0]:
+            return self._values[name][1]
         if known is None or type(value) in SCALARS:
             return hasher.digest(value)
         return known.get(id(value)) or known.setdefault(id(value), hasher.digest(value))
@@ -204,7 +207,7 @@ class StepData:
             )
             self._replay.stop(Coded(Code.OUTCOME_CHANGED, text))
         for label, (name, digest) in self._labelled.items():
-            value = self._values.get(name)
+            value = self._values[name][0] if name in self._values else None
             if name != _ENCLOSING and self._shared.hasher.differs(earlier.get(label, UNKNOWN), digest, value):
                 text = (
                     f"step {self._name!r} uses {name.strip()}, which had another value in an earlier attempt. Compute"

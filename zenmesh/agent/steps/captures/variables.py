@@ -69,9 +69,10 @@ class Finder:
 
     is_inside_step: bool
 
-    def __init__(self, process: ProcessObjects) -> None:
+    def __init__(self, process: ProcessObjects, *, with_globals: bool = True) -> None:
         self.variables: list[Variable] = []
         self._process = process
+        self._with_globals = with_globals
         self._constants: set[object] = set()  # the `read` of each argument that cannot change
         self._seen: dict[object, object] = {}  # holding the objects keeps their IDs unique
 
@@ -79,10 +80,11 @@ class Finder:
         """Follow the globals that `code` uses, and those of its other variables that are in `names`."""
         credentials = find_credentials(tuple(names))
         for use in list_uses(code, with_nested=self.is_inside_step):
-            if use.is_global and use.name in namespace and not is_credential(use.name):
+            if not use.is_global:
+                if use.name in names and use.name not in credentials:
+                    self._follow(names[use.name], use)
+            elif self._with_globals and use.name in namespace and not is_credential(use.name):
                 self._follow(_read_global(use.name, namespace, use.name, partial(namespace.get, use.name)), use)
-            elif not use.is_global and use.name in names and use.name not in credentials:
-                self._follow(names[use.name], use)
 
     def visit_call(
         self, callee: Variable, args: Sequence[Variable] = (), keywords: Mapping[str, Variable] | None = None
@@ -128,7 +130,8 @@ class Finder:
         self.visit_code(code, function.__globals__, names)
         if args and "super" in code.co_names:
             self._visit_inherited(code.co_names, args[0])
-        self._pass_on(args[len(parameters) :], {name: one for name, one in keywords.items() if name not in named})
+        if keywords or len(args) > len(parameters):
+            self._pass_on(args[len(parameters) :], {name: one for name, one in keywords.items() if name not in named})
 
     def _visit_inherited(self, names: Sequence[str], owner: Variable) -> None:
         """Follow the methods that a call of `super()` may reach."""
@@ -149,9 +152,11 @@ class Finder:
         self._process.add_globals(function.__globals__)
         if "<locals>" not in function.__qualname__ or self._process.find_name(function):
             return {}
-        defaults = dict(zip(code.co_varnames[: code.co_argcount][::-1], (function.__defaults__ or ())[::-1]))  # noqa: B905
-        defaults |= function.__kwdefaults__ or {}
-        names = {name: _hold(name, value, Role.CAPTURED) for name, value in defaults.items()}
+        names: dict[str, Variable] = {}
+        if function.__defaults__ or function.__kwdefaults__:
+            last = zip(code.co_varnames[: code.co_argcount][::-1], (function.__defaults__ or ())[::-1], strict=False)
+            defaults = dict(last) | (function.__kwdefaults__ or {})
+            names = {name: _hold(name, value, Role.CAPTURED) for name, value in defaults.items()}
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             if not self._process.find_name(cell):  # otherwise, it belongs to the function that created the agent
                 names[name] = Variable(name, partial(read_cell, cell), Role.CAPTURED)
