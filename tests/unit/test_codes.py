@@ -106,7 +106,8 @@ def test_lend_warns_only_of_its_own_pool(monkeypatch):
 def test_manual_lists_no_unused_code():
     packages = "zenmesh", "wire", "mesh", "lending", "bootstrap", "frontends"
     source = "".join(path.read_text() for name in packages for path in (ROOT / name).rglob("*.py"))
-    assert set(Code.__members__) - set(re.findall(r"\bCode\.(\w+)", source)) == set()
+    only_from_previous_release = {"FIELDS_IGNORED", "INPUT_IGNORED"}
+    assert set(Code.__members__) - set(re.findall(r"\bCode\.(\w+)", source)) == only_from_previous_release
 
 
 def test_a_copy_of_a_serious_warning_has_one_label():
