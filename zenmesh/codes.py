@@ -102,7 +102,7 @@ class Code(StrEnum):
     ANSWER_UNUSED = auto()
     TURN_LOST = auto()
     MESSAGES_UNRECEIVED = auto()
-    FIELDS_IGNORED = auto()
+    FIELDS_IGNORED = auto()  # only in tasks that 0.11 has stored
     MESSAGES_LOST = auto()
     BACKUP_BEHIND = auto()
     LIMIT_UNENFORCED = auto()
