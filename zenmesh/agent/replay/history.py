@@ -62,6 +62,7 @@ class History:
         self.calls: dict[str, Entry] = {}  # of all tries
         self.call_arguments: dict[Key, str] = {}  # `Entry.arguments` of the current try's calls
         self.calls_by_save: dict[str, list[Entry]] = {}  # the same, by `Entry.saved`
+        self.actions_by_save: dict[str, set[str]] = {}  # the once-only steps outside other steps, by `Entry.saved`
         self.after: dict[str, str] = {}  # `Entry.after`, by step
         self.deferred: set[str] = set()  # the calls and once-only steps after a failure that a retry is meant to fix
         self.preceding: dict[str, list[str]] = {}  # by question or wait for a message: the results just before it
@@ -203,6 +204,8 @@ class History:
             self.completed_earlier.discard(entry.name)
             self._follow_failures(key)
             self.once_only.add(entry.name)
+            if entry.saved:
+                self.actions_by_save.setdefault(entry.saved, set()).add(entry.name)
             self.after[entry.name] = entry.after
         elif entry.kind != UNSTORED and key in self._scopes:
             self._retire(key, entry)

@@ -12,7 +12,6 @@ from zenmesh.agent.replay import events
 from zenmesh.agent.replay.events import CALL_GROUP, Entry, Key, Scope, scope_of
 from zenmesh.agent.replay.history import History
 from zenmesh.agent.replay.history_store import HistoryStore
-from zenmesh.agent.replay.places import Place
 from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.variables import Variables
 from zenmesh.agent.replay.warnings import Warnings
@@ -76,8 +75,8 @@ class PathChecks:
         """A resumed attempt must repeat the calls and once-only steps that have followed its saved value."""
         recorded = self._history
         self._expect_calls(recorded.calls_by_save.get(digest, ()) if digest else ())
-        names = () if not digest or self.has_other_state else recorded.once_only - self.asked
-        self._unasked_earlier = {one for one in names if Place.parse(recorded.places.get(one, "")).saved == digest}
+        actions = set[str]() if self.has_other_state else recorded.actions_by_save.get(digest, set())
+        self._unasked_earlier = actions - self.asked
 
     def _expect_calls(self, calls: Iterable[Entry]) -> None:
         self._calls = {}

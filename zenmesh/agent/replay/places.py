@@ -79,7 +79,7 @@ class Places:
         if self._has_state and (self.has_other_state or not place.saved):  # it has skipped unknown steps
             return []
         names = list(self._store.history.at_place.get(str(place), ()))
-        if requests.may_have_unread_steps and not self._is_after_new:
+        if not self._is_after_new and requests.may_have_unread_steps:
             names += (await requests.request("get_step", AT_PLACE + str(place), runner)).get("value", ())
         return names
 

@@ -396,7 +396,7 @@ class Replay:
                 checks.record_wait(turn.key, work.place)
             self._attempt.check()
             if start is not None:
-                start.place = work.place
+                start.place, start.saved = work.place, Place.parse(work.place).saved
             self._add_start(start, is_derivable=False)
             required = self.store.required
         if start is not None or work.group or work.answer:

@@ -6,14 +6,15 @@ reached the question after other steps than before, and its answer may then refe
 
 from __future__ import annotations
 
-from collections import deque
+import sys
 from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from zenmesh.agent.common.program import own_frames
 
 _MAX_VARIABLES = 200
-_MAX_RESULTS = 100  # that are kept alive, in order to recognize them in variables
+_MAX_RESULTS = 100  # that are recognized in variables
+_OWN_REFERENCES = 2  # to a result: from its pair, and as the argument of `getrefcount`
 
 
 class Variables:
@@ -23,10 +24,12 @@ class Variables:
         self.hash_value: Callable[[str, object], str] = lambda name, value: ""  # "" leaves a variable out
         self.differs: Callable[[str, str, object], bool] = lambda earlier, current, value: False
         self.prepare: Callable[[], object] = lambda: None  # lets `hash_value` see the globals of the caller
-        self._results: deque[tuple[str, object]] = deque(maxlen=_MAX_RESULTS)
+        self._results: list[tuple[str, object]] = []
 
     def note_result(self, step: str, value: object) -> None:
-        self._results.append((step, value))
+        """Remember a step's result, and release those that the function no longer has, which may be large."""
+        held = [one for one in self._results[1 - _MAX_RESULTS :] if sys.getrefcount(one[1]) > _OWN_REFERENCES]
+        self._results = [*held, (step, value)]
 
     def describe(self) -> dict[str, Any]:
         """Return the hashes of the caller's variables, and for those that hold a step's result, that step."""
@@ -47,7 +50,7 @@ class Variables:
 
     def _read(self) -> Iterator[tuple[str, object, str, str]]:
         """Yield each variable's name, its value, its hash, and the step whose result it is."""
-        results = {id(value): step for step, value in list(self._results) if value is not None}
+        results = {id(value): step for step, value in self._results if value is not None}
         values: dict[str, object] = {}
         self.prepare()
         for frame in own_frames():

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from tests.support.dry_runs import deploy, predict, suspend
+from tests.support.dry_runs import deploy, edit_before_each_attempt, predict, suspend
 from zenmesh.agent import Failed, agent
 from zenmesh.agent_contract import ACCEPTED, HISTORY, warning_id
 from zenmesh.codes import Code
@@ -336,7 +336,11 @@ def test_no_fallback_can_catch_an_outcome_that_belongs_to_other_input(use, on_wa
 # saved progress
 
 
-def test_a_resumed_attempt_does_not_replace_an_action_after_its_save() -> None:
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_a_resumed_attempt_does_not_replace_an_action_after_its_save(is_edited: bool, monkeypatch) -> None:
+    if is_edited:
+        edit_before_each_attempt(monkeypatch)
+
     def worker(task):
         task.step("prepare", str)
         if not task.saved:
