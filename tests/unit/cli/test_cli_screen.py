@@ -28,6 +28,7 @@ from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Suc
 from mesh.runtime.interfaces import InterfaceAddress
 from tests.support.commands import conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread
+from zenmesh.common.version import VERSION
 
 HIDE_CURSOR, SHOW_CURSOR = "\x1b[?25l", "\x1b[?25h"
 PEER = "12D3KooWHZbUg5gTgVBpHwocqjzGs7DrxSLE8egkzyrwVpmQDYWK"
@@ -38,6 +39,7 @@ def status(**changes: Any) -> dict[str, Any]:
     return {
         "swarm": "alpha",
         "project": "demo",
+        "version": VERSION,
         "peer_id": PEER,
         "addresses": [],
         "federation_name": None,
