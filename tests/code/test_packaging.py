@@ -125,7 +125,7 @@ def imported(*folders: str) -> set[str]:
 )
 def test_every_imported_dependency_is_declared(folders: tuple[str, ...], extras: tuple[str, ...]) -> None:
     distributions = packages_distributions()
-    in_sample_projects = "namespace", "step_rules", "typed_workers"
+    in_sample_projects = "durable", "namespace", "shared_worker", "step_rules", "typed_workers"
     ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks", *in_sample_projects}
     of_the_application = {"opentelemetry"}  # imported only if the user's code has already imported it
     foreign = imported(*folders) - ours - of_the_application - sys.stdlib_module_names
