@@ -117,6 +117,7 @@ class Departures:
                 why = (
                     why
                     or ("its agent is hosted" if offer.hosted else "")
+                    or self._release_objects(request, peer)
                     or self._borrower_objects(request, peer, offer, now)
                 )
                 if not why and offer.total:
@@ -138,6 +139,12 @@ class Departures:
         if "*" in names or (swarm is not None and self._entitlement.is_named(swarm, names)):
             return ""
         return "it is not listed in move_to"
+
+    def _release_objects(self, request: MoveRequest, peer: PeerId) -> str:
+        """The previous release fails a task with certain histories, and only the borrower knows which those are."""
+        if request.order.has_history and self._context.links.runs_previous_release(peer):
+            return "it runs the previous release of zenmesh, which may be unable to replay this task"
+        return ""
 
     def _borrower_objects(self, request: MoveRequest, peer: PeerId, offer: Offer, now: Instant) -> str:
         cost_milli = 0 if peer == request.borrower else offer.cost_milli

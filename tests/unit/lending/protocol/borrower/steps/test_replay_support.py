@@ -11,7 +11,7 @@ from lending.protocol.borrower.api.reruns import TaskFind, TaskRetry
 from lending.protocol.borrower.api.tree import ShowTree
 from lending.protocol.borrower.questions.service import ListQuestions
 from lending.protocol.borrower.scheduling.cleanups import Cleanups
-from lending.protocol.commands.task_commands import CancelBatch, TaskAnswer, TaskList, TaskStop
+from lending.protocol.commands.task_commands import CancelBatch, MoveAgent, TaskAnswer, TaskList, TaskStop
 from lending.protocol.effects.agent_io import (
     Awaited,
     EffectAsked,
@@ -34,6 +34,7 @@ from zenmesh import agent_contract
 from zenmesh.agent.replay.events import ERROR, STARTED, Entry
 from zenmesh.agent.replay.stored_errors import describe_error
 from zenmesh.agent_contract import AT_PLACE, CANCELLED, HAS_HANDLERS, NEEDS_CURRENT_RELEASE, TIMER, page_name
+from zenmesh.common.version import VERSION
 
 SLEEP = TIMER + "trial"
 
@@ -86,6 +87,19 @@ def test_a_history_that_the_previous_release_would_misread_waits_for_a_current_l
     worker.sim.world.crash(worker.sim["beta"])
     worker.sim.world.run(120 * SECOND)
     assert [run.host for run in worker.agents.runs] == (["beta"] if is_exclusive else ["beta", "gamma"])
+
+
+@pytest.mark.parametrize(
+    ("release", "has_history", "moves"), [("0.11.0", True, False), ("0.11.0", False, True), (VERSION, True, True)]
+)
+def test_a_run_with_a_history_migrates_only_to_a_current_lender(release, has_history, moves, monkeypatch):
+    claim_releases(monkeypatch)["gamma"] = f"zenmesh/{release}"
+    worker = start()
+    worker.put(NEEDS_CURRENT_RELEASE if has_history else "a", b"null")
+    outcome = worker.sim.world.ask(worker.sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND)
+    worker.sim.world.run(5 * SECOND)
+    assert ("gamma: it runs the previous release" in str(outcome)) != moves
+    assert show(worker.sim, worker.task)["swarm"] == ("gamma" if moves else "beta")
 
 
 def test_the_history_has_its_own_limit_and_is_not_shown(monkeypatch) -> None:
