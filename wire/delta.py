@@ -8,7 +8,7 @@ import zstandard
 from msgspec import Meta, Struct
 
 from wire.frame import decompress
-from wire.manifest import CHUNK, HASH_SIZE
+from zenmesh.common.manifest import CHUNK, HASH_SIZE
 
 MAX_BASES = 32
 MAX_PARTS = 256  # so a delta unpacks to 256 MiB at most

@@ -53,10 +53,6 @@ class ConfigError(ZenmeshError):
         self.rule = rule
 
 
-class UnknownSwarm(UsageError):
-    """No federation member has this swarm name or ID."""
-
-
 class ProposalTooLarge(UsageError):
     """A value or proposal exceeds its size limit."""
 
@@ -125,20 +121,6 @@ class Equivocation(RemoteError):
     def __init__(self, detail: str, evidence: tuple[bytes, bytes]) -> None:
         super().__init__(detail)
         self.evidence = evidence
-
-
-class NotLeader(Unavailable):
-    """This node is not its swarm's queen. `hint` identifies the node that is."""
-
-    _general_code = Code.NOT_QUEEN
-
-    def __init__(self, message: str, hint: str = "", retry_after_s: float = 1.0) -> None:
-        super().__init__(message, retry_after_s)
-        self.hint = hint
-
-
-class LeaseLost(Unavailable):
-    """The lease that this action depended on has ended."""
 
 
 class Overloaded(Unavailable):

@@ -6,7 +6,7 @@ If a failure counter only appeared at the first failure, an alert on its rate of
 from __future__ import annotations
 
 from crdt.replica import ReceiptStatus
-from lending.protocol.borrower.scheduling.tasks import ENDED
+from lending.protocol.borrower.records.task import ENDED
 from wire.errors import Offence
 from wire.types import Channel, MessageType
 

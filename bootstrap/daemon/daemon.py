@@ -107,7 +107,7 @@ from mesh.runtime.interfaces import InterfaceAddress, Scope
 from mesh.runtime.loop import Halted, Network, NodeLoop
 from mesh.runtime.mdns.codec import Advertisement
 from mesh.runtime.mdns.service import Mdns, open_mdns
-from mesh.runtime.reporting import LOGGER, Reporting, Show, configure_logging
+from mesh.runtime.reporting import LOGGER, Reporting, configure_logging
 from mesh.runtime.traced import TracedNetwork, note_alive
 from mesh.storage.files import POSIX
 from mesh.storage.slow_syncs import slow_disk_warning
@@ -137,8 +137,8 @@ ANNOUNCE_WAIT_S = 0.5  # a shorter wait for once-only actions is not logged
 Between = Callable[[Network], Network]
 
 
-def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, between: Between | None = None) -> None:
-    """Run the node in `home` until it is stopped. `show` is called with every trace record, for a live view.
+def run_daemon(home: Home, options: RunOptions, *, between: Between | None = None) -> None:
+    """Run the node in `home` until it is stopped.
 
     `between` wraps the node's network, for example to inject Byzantine faults.
 
@@ -161,7 +161,7 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
         upgrade_files(home)
         config = lift_agent_limit(home, config)
         trace_file = stack.enter_context(open_trace(options.trace)) if options.trace else None
-        while _run_once(home, config, Reporting(trace_file, show), between):
+        while _run_once(home, config, Reporting(trace_file), between):
             LOGGER.info("restarting in the new federation")
 
 

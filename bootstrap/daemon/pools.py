@@ -37,7 +37,7 @@ from lending.gateway.control import has_open_gateway, open_gateway_warning
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.refused import allow_command
 from lending.protocol.effects.agent_io import AgentReady, Engine, Hold, Pool, SchemaDeployed
-from lending.protocol.effects.check_io import CHECKER, CheckerStarted, StartChecker
+from lending.protocol.effects.check_io import CheckerStarted, StartChecker
 from lending.protocol.effects.notify_io import NotifyConfigured
 from lending.ray.agent import RayAgent
 from lending.ray.cluster import ray_secrets
@@ -56,6 +56,7 @@ from wire.errors import ConfigError, UsageError, ZenmeshError
 from zenmesh.codes import Code, Coded
 from zenmesh.coding.images.names import ANY
 from zenmesh.common import own_files
+from zenmesh.common.checker import CHECKER
 
 if TYPE_CHECKING:  # importing the module costs nearly 1 MB
     from zenmesh.results import PoolImages, PoolStatus, Reloaded

@@ -18,7 +18,7 @@ from lending.protocol.migration.target import Arrivals
 from lending.storage.chunks import MissingChunk
 from mesh.protocol.effects import RecordKind
 from mesh.storage.store import Recovered
-from wire.manifest import Entry
+from zenmesh.common.manifest import Entry
 
 
 class HandoffBeforeFsync(VoteBeforeFsync):

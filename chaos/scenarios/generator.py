@@ -102,7 +102,6 @@ def generate(
     swarms: int,
     *,
     faults_s: int = 60,
-    settle_s: int | None = None,
     govern: bool | None = None,
     backups: tuple[str, ...] | None = None,
     agents: bool | None = None,
@@ -187,16 +186,16 @@ def generate(
         closed = tuple(sorted(network.sample(others, 1 + network.randbelow(len(others)))))
         actions += moved(network.split("addresses"), others, faults_s)
     # A move waits 120 s for a silent destination, which may be outside the healed core.
-    default_s = GOVERNED_SETTLE_S if governed or coders or len(lenders) > 1 else SETTLE_S
+    settle_s = GOVERNED_SETTLE_S if governed or coders or len(lenders) > 1 else SETTLE_S
     if set(lenders) & set(groups["hostile"]):  # a hostile lender can announce files and never serve them
-        default_s += FETCHES * PATIENCE // SECOND
+        settle_s += FETCHES * PATIENCE // SECOND
     return Scenario(
         name=NAME,
         seed=seed,
         swarms=swarms,
         profile=ProfileName.LAN,
         faults_s=faults_s,
-        settle_s=default_s if settle_s is None else settle_s,
+        settle_s=settle_s,
         memo=seed % MEMOLESS != 0,
         agents=lenders,
         costly=costly,

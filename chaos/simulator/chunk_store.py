@@ -29,7 +29,8 @@ from lending.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_
 from lending.storage.deltas import pack_delta, unpack_delta
 from wire import cbor
 from wire.errors import DecodeError, StoreError
-from wire.manifest import VERSION, Entry, Kind, Root, read_page, read_root
+from wire.manifest import read_page, read_root
+from zenmesh.common.manifest import VERSION, Entry, Kind, Root
 
 _PLACE = Path("/chunks")
 

@@ -48,7 +48,6 @@ BODIES: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.VIEW_CHANGE: ViewChange,
     MessageType.NEW_VIEW: NewView,
 }
-MESSAGES = frozenset(BODIES)
 REPEATS_PER_PAUSE = 4  # with many voters, the first `voters / REPEATS_PER_PAUSE` retransmissions are not broadcast
 FOR_ALL = frozenset(4**power for power in range(12))  # these retransmissions (1st, 4th, 16th…) go to all validators
 

@@ -47,7 +47,7 @@ from lending.agents.shared.slot import Slot, SlotGroup
 from lending.agents.shared.suspects import Suspects
 from lending.common.log import delete_lines
 from lending.common.threads import in_thread
-from lending.gateway.control import UpstreamError
+from lending.gateway.messages import UpstreamError
 from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,

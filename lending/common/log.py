@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from lending.protocol.common.task_events import escaped as escaped
+from lending.protocol.common.task_events import escaped
 from zenmesh.common.log_notes import NOTE_TAG
 
 FILE_BYTES = 1024 * 1024  # at this size the log is rotated to `NAME.log.1`

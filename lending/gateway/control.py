@@ -49,17 +49,6 @@ from lending.protocol.effects.agent_io import Mode, Pool, RunUsage
 from zenmesh.common import launch
 from zenmesh.common.own_files import FilesChanged
 
-__all__ = [
-    "Gateway",
-    "UpstreamError",
-    "has_open_gateway",
-    "json_lines",
-    "key_problem",
-    "open_gateway_warning",
-    "uses_gateway",
-    "uses_proxy",
-]
-
 LOGGER = logging.getLogger("zenmesh.agents")
 
 ANSWER_S = 60.0  # the timeout for the process to answer an order, including its startup

@@ -28,13 +28,7 @@ import httpx
 import trio
 
 from lending.gateway import egress, lookups
-from lending.gateway.addresses import MAX_REFUSED as MAX_REFUSED
-from lending.gateway.addresses import WEB_PORTS as WEB_PORTS
-from lending.gateway.addresses import allows_url as allows_url
-from lending.gateway.addresses import is_address
-from lending.gateway.addresses import is_loopback as is_loopback
-from lending.gateway.addresses import joined as joined
-from lending.gateway.addresses import names_for as names_for
+from lending.gateway.addresses import MAX_REFUSED, WEB_PORTS, is_address, joined, names_for
 from lending.gateway.client import tls_context
 from lending.gateway.connection import Connection, Refused
 from lending.gateway.error_pages import has_login
@@ -295,14 +289,9 @@ def path_of(target: SplitResult) -> str:
     return (target.path or "/") + (f"?{target.query}" if target.query else "")
 
 
-async def serve_host(
-    request: h11.Request,
-    connection: Connection,
-    allowed: Iterable[str],
-    on_reached: Callable[[str], None] | None = None,
-) -> None:
+async def serve_host(request: h11.Request, connection: Connection, allowed: Iterable[str]) -> None:
     """Serve a single proxy request outside any run, for example for a connectivity test. Raises Refused.
 
     Hosts that are not in `allowed` are refused, but the refusal is not reported to the node.
     """
-    await Proxy(allowed, lambda host: None, on_reached).serve(request, connection)
+    await Proxy(allowed, lambda host: None).serve(request, connection)

@@ -17,12 +17,12 @@ import msgspec
 import trio
 
 from lending.gateway import egress
-from lending.gateway.addresses import is_address
+from lending.gateway.addresses import is_address, joined
 from lending.gateway.client import tls_context
 from lending.gateway.connection import Connection, Refused
 from lending.gateway.error_pages import is_of_proxy
 from lending.gateway.forwarding import Forwarded
-from lending.gateway.hosts import Proxy, joined, serve_host
+from lending.gateway.hosts import Proxy, serve_host
 
 TRY_S = 15.0
 

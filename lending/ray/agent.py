@@ -17,9 +17,9 @@ import trio
 
 from lending.agents.context import LOGGER, AgentContext, Backoff, first_error
 from lending.agents.run.lines import PROVED_S, RUN_ENDED, Move
-from lending.common.log import escaped
 from lending.common.threads import in_thread
 from lending.gateway.messages import Close
+from lending.protocol.common.task_events import escaped
 from lending.protocol.effects.agent_io import (
     AgentGone,
     AgentReady,

@@ -20,7 +20,7 @@ from lending.common.threads import in_thread
 from lending.ray.messages import READ_BYTES, Answer, GetChunks, RemoteError, decode, encode, take_frames
 from lending.storage.chunks import ChunkStore, missing
 from wire.errors import ZenmeshError
-from wire.manifest import CHUNK
+from zenmesh.common.manifest import CHUNK
 
 BATCH = (4 << 20) // CHUNK  # chunks in one answer
 BACKLOG_BYTES = 4 << 20  # a channel with this many unsent bytes is congested

@@ -45,12 +45,9 @@ class ChunkWorker:
     Unreferenced chunks are cached, and may use up to `room` bytes.
     """
 
-    def __init__(
-        self, store: ChunkStore, report: Callable[[msgspec.Struct], None], idle_s: float = IDLE_S, room: int = 0
-    ) -> None:
+    def __init__(self, store: ChunkStore, report: Callable[[msgspec.Struct], None], room: int = 0) -> None:
         self._store = store
         self._report = report
-        self._idle_s = idle_s
         self._room = room
         self._served: dict[bytes, set[bytes]] = {}  # chunks of recently requested directories
         # unbounded, because the node limits its outstanding orders.
@@ -148,7 +145,7 @@ class ChunkWorker:
 
     def _drop(self, keep: tuple[bytes, ...]) -> None:
         try:
-            self._store.drop(chunks_of_all(keep, self._store), self._idle_s, self._room)
+            self._store.drop(chunks_of_all(keep, self._store), IDLE_S, self._room)
         except StoreError:
             return  # the next sweep tries again; a reader will notice an unreadable chunk
 

@@ -31,8 +31,9 @@ from threading import Lock
 
 from mesh.storage.files import POSIX, FileSystem, disk_errors, remove_temporaries
 from wire.errors import DecodeError, DiskFull, ZenmeshError
-from wire.manifest import CHUNK, HASH_SIZE, MAX_SIZE, chunks_of_page, hashes_of, read_root
+from wire.manifest import chunks_of_page, read_root
 from wire.types import MIB
+from zenmesh.common.manifest import CHUNK, HASH_SIZE, MAX_SIZE, hashes_of
 from zenmesh.files.trees.errors import DirectoryError
 
 UNSETTLED = 32  # maximum number of chunks waiting for one fsync

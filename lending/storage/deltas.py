@@ -28,9 +28,9 @@ from wire.delta import (
     unpacked,
 )
 from wire.errors import DecodeError
-from wire.manifest import CHUNK, Entry, Kind, Root, hashes_of, read_page, read_root, start_of_page
+from wire.manifest import read_page, read_root, start_of_page
 from wire.types import KIB
-from zenmesh.common.manifest import FILES, order
+from zenmesh.common.manifest import CHUNK, FILES, Entry, Kind, Root, hashes_of, order
 
 # The maximum bytes of chunks with no earlier version, which the receiver may already have from elsewhere.
 MAX_PLAIN = 128 * KIB

@@ -15,12 +15,11 @@ from __future__ import annotations
 from lending.storage.chunks import ChunkStore, MissingChunk
 from mesh.protocol.commands import Failure, FailureKind
 from wire.errors import DiskFull, StoreError
-from wire.manifest import CHUNK, HASH_SIZE, hashes_of
+from zenmesh.common.manifest import CHUNK, HASH_SIZE, hashes_of
 from zenmesh.files.trees.node import AHEAD, GET, MISSING, PUT
 
 OPERATIONS = (MISSING, PUT, GET)
 LOCAL_OPERATIONS = (*OPERATIONS, *AHEAD.values())
-MAX_NAMES = CHUNK // HASH_SIZE  # in one request
 
 
 class Refused(Exception):

@@ -9,11 +9,10 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Annotated
 
-import msgspec
 from msgspec import Meta, Struct
 
 from wire import cbor
-from wire.manifest import CHUNK, HASH_SIZE
+from zenmesh.common.manifest import CHUNK, HASH_SIZE
 
 Bytes16 = Annotated[bytes, Meta(min_length=16, max_length=16)]
 Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -320,23 +319,3 @@ class Report(Struct, frozen=True, array_like=True):
     availability: ReportedAvailability | None = None
     metrics: ReportedMetrics | None = None
     agents: ReportedAgents | None = None
-
-
-MESSAGE_STRUCTS: tuple[type[msgspec.Struct], ...] = (
-    Hello,
-    Refusal,
-    Ping,
-    Heartbeat,
-    Discovery,
-    Sought,
-    Seek,
-    ProbeRequest,
-    ProbeReport,
-    ChainRequest,
-    ChainBlocks,
-    JoinForward,
-    JoinOutcome,
-    Held,
-    ChunkRequest,
-    Chunk,
-)

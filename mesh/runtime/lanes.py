@@ -28,7 +28,6 @@ import trio
 
 from mesh.runtime.hardening.short_path import SMALL, ShortPath, short_path_of
 from wire.frame import encode_frame
-from wire.ids import PeerId
 from wire.types import KIB, MIB, Channel
 
 MESSAGES_PER_FRAME = 50
@@ -67,8 +66,7 @@ def has_block(channel: Channel, message: bytes) -> bool:
 class Lane:
     """The outbound queue and stream for one peer and channel."""
 
-    def __init__(self, peer: PeerId, channel: Channel, stats: Counter[str], blocks: bool = False) -> None:
-        self._peer = peer
+    def __init__(self, channel: Channel, stats: Counter[str], blocks: bool = False) -> None:
         self._channel = channel
         self.blocks = blocks
         self._policy = BLOCKS if blocks else POLICIES[channel]

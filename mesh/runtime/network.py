@@ -218,7 +218,7 @@ class Libp2pNetwork:
         blocks = has_block(channel, message)
         lane = link.lanes.get((channel, blocks))
         if lane is None:
-            lane = link.lanes[channel, blocks] = Lane(peer, channel, self.stats, blocks)
+            lane = link.lanes[channel, blocks] = Lane(channel, self.stats, blocks)
             self._nursery.start_soon(self._run_lane, peer, link, channel, lane)
         if self._corked is not None:
             self._corked[lane] = None

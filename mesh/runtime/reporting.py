@@ -1,8 +1,8 @@
-"""Sends a node's trace records to the structured log, a trace file, and the console.
+"""Sends a node's trace records to the structured log and a trace file.
 
 The pure state machines emit typed records and never log. This module turns each record into a log line (text or
-JSON), a line in the trace file if there is one, and a call to the console's `show`. A record's log level is looked up
-by its kind in `LEVELS`, rather than chosen by the code that emits it.
+JSON), and a line in the trace file if there is one. A record's log level is looked up by its kind in `LEVELS`, rather
+than chosen by the code that emits it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import IO
@@ -70,8 +70,6 @@ LEVELS: dict[TraceKind, int] = {
     TraceKind.MOVE: logging.INFO,
     TraceKind.UNSENDABLE: logging.ERROR,
 }
-
-Show = Callable[[TraceRecord], None]
 
 
 class JsonFormatter(logging.Formatter):
@@ -209,15 +207,14 @@ def _repeats_a_task(record: TraceRecord) -> bool:
 
 
 class Reporting:
-    """The node loop's `Reporter`, which sends trace records to the log, the trace file and the console."""
+    """The node loop's `Reporter`, which sends trace records to the log and the trace file."""
 
-    def __init__(self, trace_file: IO[str] | None = None, show: Show | None = None) -> None:
+    def __init__(self, trace_file: IO[str] | None = None) -> None:
         self._trace_file = trace_file
-        self._show = show
         self.offences: Counter[str] = Counter()
 
     def trace(self, record: TraceRecord, now: int) -> None:
-        """Send a record to the log, the trace file and the console."""
+        """Send a record to the log and the trace file."""
         kind = str(record.kind)
         level = logging.DEBUG if _repeats_a_task(record) else LEVELS[record.kind]
         if LOGGER.isEnabledFor(level):
@@ -226,8 +223,6 @@ class Reporting:
             entry.trace = record
             LOGGER.handle(entry)  # `log` would search the stack for its caller
         self.write_line(now, kind, record.fields)
-        if self._show is not None:
-            self._show(record)
 
     @property
     def has_file(self) -> bool:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from tests.support.trees import MemoryChunks
 from wire import cbor
-from wire.manifest import CHUNK, SMALL, VERSION, Entry, Kind, Page, Root
+from zenmesh.common.manifest import CHUNK, SMALL, VERSION, Entry, Kind, Page, Root
 from zenmesh.files import DirectoryError, pack, unpack
 
 Tree = dict[bytes, tuple[str, bytes]]  # path → (what it is, its content or target)

@@ -98,7 +98,8 @@ def test_link_lookups_equal_a_full_scan(story: list[tuple[str, PeerId]]) -> None
         assert sorted(link.peer for link in links.members()) == sorted(link.peer for link in established)
         assert links.established == len(established)
         waiting = [link for link in every if not link.established]
-        assert sorted(link.peer for link in links.unestablished()) == sorted(link.peer for link in waiting)
+        eventually_late = links.overdue(now + CONFIG.stranger_deadline)
+        assert sorted(link.peer for link in eventually_late) == sorted(link.peer for link in waiting)
         late = [link.peer for link in waiting if now >= link.since + CONFIG.stranger_deadline]
         assert sorted(link.peer for link in links.overdue(now)) == sorted(late)
         assert links.next_deadline() == min(map(due, every), default=None)

@@ -8,7 +8,6 @@ import cbor2
 import trio
 
 from mesh.runtime.lanes import Lane
-from wire.ids import PeerId
 from wire.types import Channel
 
 
@@ -22,7 +21,7 @@ async def test_a_written_message_is_released():
     async def open_stream():
         return SimpleNamespace(write=write)
 
-    lane = Lane(PeerId("peer"), Channel.BULK, Counter())
+    lane = Lane(Channel.BULK, Counter())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(lane.run, open_stream)
         lane.put(message)
@@ -43,7 +42,7 @@ async def test_waiting_messages_leave_in_frames_of_fifty():
     async def open_stream():
         return SimpleNamespace(write=write)
 
-    lane = Lane(PeerId("peer"), Channel.PRIORITY, Counter())
+    lane = Lane(Channel.PRIORITY, Counter())
     for number in range(120):
         lane.put(bytes([number]))
     async with trio.open_nursery() as nursery:

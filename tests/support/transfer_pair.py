@@ -31,10 +31,10 @@ from wire.delta import Delta
 from wire.errors import RemoteError
 from wire.frame import unpack_message
 from wire.ids import PeerId
-from wire.manifest import CHUNK, VERSION, Entry, Kind, Page, Root
 from wire.rng import Rng
 from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MessageType
+from zenmesh.common.manifest import CHUNK, VERSION, Entry, Kind, Page, Root
 
 PLACE = Path("chunks")
 BODIES = {MessageType.CHUNK: Chunk, MessageType.CHUNK_REQUEST: ChunkRequest, MessageType.DELTA: Delta}

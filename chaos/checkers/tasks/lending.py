@@ -17,7 +17,8 @@ from chaos.simulator.world import World
 from chaos.workloads.workers import POOL, answer_to
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
-from lending.protocol.borrower.scheduling.tasks import Tasks, TaskState
+from lending.protocol.borrower.scheduling.tasks import Tasks
+from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import AnswerEffect, DropRun, RunEnded, RunTask
 from lending.protocol.lender.roster import borrower_of
 from mesh.protocol.commands import Success

@@ -36,7 +36,6 @@ from lending.gateway.control import has_open_gateway, key_problem, open_gateway_
 from lending.gateway.mirrors.names import mirror_problem
 from lending.gateway.private.tokens import token_problem
 from lending.protocol.effects.agent_io import Engine, Lack, Pool
-from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.messages.fixed_texts import pool_names
 from lending.sandbox.images.pulling import INSTALL, missing_programs
 from lending.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
@@ -46,6 +45,7 @@ from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.codes import Code
 from zenmesh.coding.images.registry import has_login
 from zenmesh.coding.presets import PRESETS
+from zenmesh.common.checker import CHECKER
 from zenmesh.common.coded_rows import warning_fields, warnings_in
 from zenmesh.common.version import node_too_old
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from zenmesh import Client
 
 _NO_COPY = {
-    "too_old": "no copy: the backup must upgrade zenmesh",
+    "too_old": "no copy: the backup must upgrade zenmesh",  # only from a 0.11 node
     "expired": "no copy: the backup's registration has expired",
 }
 _STATES = {

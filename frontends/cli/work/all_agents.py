@@ -18,7 +18,7 @@ _NO_HOLDERS = {
     "asking": "no response yet",
     "unreachable": "no response",
     "refused": "this swarm's policy has `read: false`",
-    "unsupported": "the lender must upgrade zenmesh",
+    "unsupported": "the lender must upgrade zenmesh",  # only from a 0.11 node
 }
 
 

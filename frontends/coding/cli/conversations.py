@@ -31,6 +31,7 @@ _COPIES = {
     "deleted": "has deleted its copies",
     "asked": "has not confirmed the deletion yet. Your node will keep retrying",
     "unreachable": "is unreachable. Your node will request the deletion when it is back online",
+    # Only from a 0.11 node.
     "too_old": "must upgrade zenmesh to delete its copies. Your node will request the deletion once it has",
     "left": "cannot be asked to delete its copies: the node that has them is no longer in the federation",
 }

@@ -5,6 +5,7 @@ import { duration, plural, visible } from "./format.js";
 import { badge, muted, table } from "./widgets.js";
 
 const MAX_LISTED = 8; // for each borrower
+// Only a 0.11 node answers `unsupported`.
 const UNKNOWN = { asking: "no response yet", refused: "hidden by policy", unsupported: "old version" };
 
 export function directory(members) {

@@ -192,13 +192,6 @@ class ProjectSteps:
             self._tell(f"running the check again because it modified {', '.join(outcome.tree.edited)}")
             return await self._set_up_for(await in_thread(self._files.changes)) or await self._check_once()
 
-    async def name_of_setup(self) -> str:
-        """Return the cache key for the setup command's result, derived from its inputs.
-
-        Empty if there is no setup.
-        """
-        return (await in_thread(self._inputs, self._order.changes)).key if self.commands.setup else ""
-
     def name_hidden_changes(self, tell: Tell) -> None:
         """Warn if the agent changed files that the setup command created, since those changes are not returned.
 

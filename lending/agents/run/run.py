@@ -34,8 +34,8 @@ from lending.agents.run.saved_progress import pack_progress, restore_progress, s
 from lending.agents.run.states import NEXT, RunState, Start
 from lending.agents.run.talk import BorrowerInput
 from lending.common.threads import in_thread
-from lending.gateway.control import UpstreamError, uses_gateway
-from lending.gateway.messages import NOT_ASKED
+from lending.gateway.control import uses_gateway
+from lending.gateway.messages import NOT_ASKED, UpstreamError
 from lending.gateway.refused import with_refused
 from lending.gateway.waits import SLOW
 from lending.protocol.common.task_events import Wait

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import secrets
 
-from lending.protocol.common.streams import MAX_STREAM, Written, check_lines
-from zenmesh.agent_contract import exceeded_limit
+from lending.protocol.common.streams import Written, check_lines
+from zenmesh.agent_contract import MAX_STREAM, exceeded_limit
 
 
 class RunStream:

@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 from acp import schema
 
-from lending.coding.acp.tool_calls import MAX_TITLE as MAX_TITLE
 from lending.coding.acp.tool_calls import ToolCall, Update
 from lending.protocol.common.task_events import MAX_TODOS, Event, Partial, Plan, Question, Todo, Todos, decode, encode
 from zenmesh.coding.presets.preset import PLAIN_ACP, Dialect

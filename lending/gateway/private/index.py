@@ -13,9 +13,10 @@ import httpx
 import trio
 
 from lending.gateway import egress
+from lending.gateway.addresses import joined
 from lending.gateway.connection import Refused
 from lending.gateway.error_pages import is_of_proxy
-from lending.gateway.hosts import Proxy, joined
+from lending.gateway.hosts import Proxy
 from lending.gateway.messages import PrivateIndex
 from lending.gateway.mirrors.pages import Page
 from lending.gateway.private.refusals import IndexRefusal, raise_refusal

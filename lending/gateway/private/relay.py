@@ -14,8 +14,9 @@ import h11
 import httpx
 import msgspec
 
+from lending.gateway.addresses import joined
 from lending.gateway.connection import Connection, Refused
-from lending.gateway.hosts import Proxy, joined, path_of, target_of
+from lending.gateway.hosts import Proxy, path_of, target_of
 from lending.gateway.messages import Access, PrivateIndex, UpstreamError
 from lending.gateway.mirrors import npm, pypi
 from lending.gateway.mirrors.names import intercepted_hosts

@@ -13,7 +13,6 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from lending.protocol.effects.agent_io import Pool
-from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.messages.task_messages import MAX_ABOUT, Offer, ProjectName
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import OwnEntryWanted
@@ -22,6 +21,7 @@ from mesh.protocol.messages import Name, Natural
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import SwarmId
+from zenmesh.common.checker import CHECKER
 
 COLLECTION, KEY = "catalog", "pools"
 MAX_POOLS = 64

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import msgspec
 
-from zenmesh.common.checker import CHECKER as CHECKER
-
 
 class StartChecker(msgspec.Struct, frozen=True, kw_only=True):
     """An order to start the built-in pool. It is answered by `CheckerStarted`."""

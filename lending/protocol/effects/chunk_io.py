@@ -9,7 +9,7 @@ import msgspec
 
 from wire.delta import Delta
 from wire.ids import PeerId
-from wire.manifest import MAX_SIZE
+from zenmesh.common.manifest import MAX_SIZE
 
 
 class FindMissing(msgspec.Struct, frozen=True, kw_only=True):

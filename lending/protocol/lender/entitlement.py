@@ -16,13 +16,11 @@ from consensus.governance.state import Policy
 from lending.protocol.commands.priorities import lease_priority
 from lending.protocol.commands.task_commands import PRIORITIES
 from lending.protocol.effects.agent_io import Pool
-from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.lender.blocks import Blocks
 from lending.protocol.lender.roster import LentLease, Roster
 from lending.protocol.messages.fixed_texts import pool_names
 from lending.protocol.messages.task_messages import LeaseRequest
-from mesh.protocol.config import DEFAULT_AGENTS as DEFAULT_AGENTS
-from mesh.protocol.config import DEFAULT_DURATION_S as DEFAULT_DURATION_S
+from mesh.protocol.config import DEFAULT_DURATION_S
 from mesh.protocol.core.agent_limit import max_agents_of
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_PEER, FLEET_SWARM
@@ -30,6 +28,7 @@ from mesh.protocol.core.names import ambiguity, near_miss, swarm_named, unique_n
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from zenmesh.codes import Code, Coded
+from zenmesh.common.checker import CHECKER
 
 
 class Allocation(NamedTuple):

@@ -24,11 +24,11 @@ from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId, SwarmId
-from wire.manifest import MAX_SIZE
 from wire.time import SECOND, Instant
 from wire.types import MIB
 from zenmesh import results
 from zenmesh.codes import Code
+from zenmesh.common.manifest import MAX_SIZE
 
 STOP_GRACE = 60 * SECOND  # for the runtime to kill a run that has timed out, and to pack its files
 

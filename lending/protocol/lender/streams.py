@@ -13,7 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import partial
 
-from lending.protocol.common.streams import MAX_WRITE, Written
+from lending.protocol.common.streams import Written
 from lending.protocol.lender.roster import Run, run_name
 from lending.protocol.messages.stream_batches import MAX_PARTS, StreamAcks, StreamPart, StreamParts
 from lending.protocol.messages.task_messages import OutputAck
@@ -23,6 +23,7 @@ from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MessageType
+from zenmesh.agent_contract import MAX_WRITE
 
 MAX_ENDED = 32  # ended runs whose streams are not fully acknowledged; only a run that has moved has no result
 AGAIN = seconds(2)

@@ -31,7 +31,7 @@ from lending.protocol.borrower.scheduling.queue import requirements_of
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import MAX_BEST_OF, Id, Key, TaskState
 from lending.protocol.effects.agent_io import Command, Project
-from lending.protocol.effects.check_io import CHECKER, MeasureResult, ResultMeasured
+from lending.protocol.effects.check_io import MeasureResult, ResultMeasured
 from lending.protocol.plans.checks import NO_SANDBOX, Checks
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
@@ -41,6 +41,7 @@ from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
+from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import Derived
 
 MEASURING = 4  # concurrent measurements, each for a different comparison, so that a slow result delays only its own

@@ -19,13 +19,14 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import After
-from lending.protocol.effects.check_io import CHECKER, CheckerStarted, StartChecker
+from lending.protocol.effects.check_io import CheckerStarted, StartChecker
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 from zenmesh.codes import Code, Coded
+from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import Derived
 
 NO_SANDBOX = "this machine has no closed sandbox: "  # followed by the reason

@@ -22,9 +22,9 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.shared_log.service import SharedLog
 from wire.ids import PeerId
-from wire.manifest import MAX_SIZE
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
+from zenmesh.common.manifest import MAX_SIZE
 
 ROOT_BYTES = 32
 WAIT_FOR_VOTERS = seconds(5)

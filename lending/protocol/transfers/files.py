@@ -8,8 +8,8 @@ from typing import Protocol
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
-from wire.manifest import MAX_SIZE
 from wire.time import Instant
+from zenmesh.common.manifest import MAX_SIZE
 
 # Receives the error, which is empty once the whole directory is stored durably.
 Arrived = Callable[[str, Instant, Outbox], None]

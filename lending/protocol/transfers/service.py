@@ -54,9 +54,9 @@ from mesh.protocol.peers.links import Link
 from wire.delta import Delta
 from wire.errors import Offence, ProtocolViolation, StoreError
 from wire.ids import PeerId
-from wire.manifest import CHUNK, MAX_SIZE
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
+from zenmesh.common.manifest import CHUNK, MAX_SIZE
 
 PATIENCE = seconds(60)  # a transfer without progress is given up after this
 SILENCE = seconds(20)  # a missing chunk is requested again after this, while the pace is unknown

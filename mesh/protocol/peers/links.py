@@ -270,10 +270,6 @@ class Links:
     def non_members(self) -> list[Link]:
         return [link for link in self._waiting.values() if link.swarm is None]
 
-    def unestablished(self) -> list[Link]:
-        """Return the links that are still waiting for a member's HELLO, in order of longest wait."""
-        return list(self._waiting.values())
-
     def overdue(self, now: Instant) -> list[Link]:
         """Return the links that have waited too long for a member's HELLO."""
         patience = self.stretched(self._config.stranger_deadline)

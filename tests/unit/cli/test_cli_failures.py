@@ -24,9 +24,9 @@ from wire.errors import (
     NoQuorum,
     NotMember,
     NotRunning,
+    ProposalTooLarge,
     Rejected,
     Unavailable,
-    UnknownSwarm,
     UsageError,
 )
 
@@ -43,7 +43,7 @@ def alpha(tmp_path: Path) -> Machine:
         (Unavailable("not now"), 1, "not now"),
         (DecodeError("garbage"), 1, "garbage"),
         (UsageError("not so"), 2, "not so"),
-        (UnknownSwarm("who?"), 2, "who?"),
+        (ProposalTooLarge("too large"), 2, "too large"),
         (HomeInUse("in use"), 8, "in use"),
         (ConfigError("swarm", "?", "a name"), 2, "swarm = '?': a name"),
         (ConfigError("/h/node.key", "damaged", "restore it"), 2, "/h/node.key is damaged: restore it"),

@@ -12,7 +12,7 @@ from mesh.protocol.commands import FailureKind
 from tests.support.api_client import CallFailed, Client
 from tests.support.directories import check_out, download, upload
 from tests.support.fakecontrol import FakeControl, serving_in_thread
-from wire.manifest import CHUNK
+from zenmesh.common.manifest import CHUNK
 from zenmesh.files import DirectoryError
 
 

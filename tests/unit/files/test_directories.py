@@ -10,8 +10,8 @@ import pytest
 
 from lending.storage.chunks import ChunkStore, MissingChunk
 from tests.support.outcomes import raises
-from wire.manifest import CHUNK
 from wire.types import MIB
+from zenmesh.common.manifest import CHUNK
 from zenmesh.files import Caps, DirectoryError, pack, unpack
 
 

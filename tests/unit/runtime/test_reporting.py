@@ -19,15 +19,14 @@ from mesh.runtime.reporting import LOGGER, Reporting
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("kind", TraceKind)
-def test_every_kind_of_record_is_logged_written_and_shown(kind: TraceKind, caplog: pytest.LogCaptureFixture) -> None:
-    file, shown = io.StringIO(), list[TraceRecord]()
+def test_every_kind_of_record_is_logged_and_written(kind: TraceKind, caplog: pytest.LogCaptureFixture) -> None:
+    file = io.StringIO()
     record = TraceRecord(kind=kind, fields={"swarm": "alpha", "height": 3})
     with caplog.at_level(logging.DEBUG, LOGGER.name):
-        Reporting(file, shown.append).trace(record, 17)
+        Reporting(file).trace(record, 17)
     (line,) = caplog.records
     assert line.getMessage() == f"{kind.value} swarm=alpha height=3"
     assert json.loads(file.getvalue()).items() >= {"at_us": 17, "kind": kind.value, "swarm": "alpha"}.items()
-    assert shown == [record]
 
 
 LOG_A_HUNDRED = """

@@ -6,8 +6,8 @@ from random import Random
 
 from wire import cbor
 from wire.delta import MAX_BASES, MAX_PACKED, MAX_PARTS, MAX_SLICES, Delta, DeltaPart, Slice, packed, unpacked
-from wire.manifest import CHUNK
 from wire.types import REGISTRY, MessageType
+from zenmesh.common.manifest import CHUNK
 
 
 def test_a_file_that_begins_like_a_zstd_dictionary_is_a_base_like_any_other() -> None:

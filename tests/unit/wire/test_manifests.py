@@ -12,19 +12,18 @@ from hypothesis import strategies as st
 from tests.support.outcomes import raises
 from wire import cbor
 from wire.errors import DecodeError
-from wire.manifest import (
+from wire.manifest import read_page, read_root, start_of_page
+from zenmesh.common.manifest import (
     HASH_SIZE,
     MAX_ENTRIES,
     MAX_SIZE,
     VERSION,
     Entry,
     Kind,
+    ManifestError,
     Page,
     Root,
     in_order,
-    read_page,
-    read_root,
-    start_of_page,
     stays_inside,
 )
 
@@ -65,7 +64,7 @@ def test_an_invalid_root_is_refused_with_the_reason(field: str, value: int | byt
     ],
 )
 def test_an_entry_that_repeats_or_precedes_its_directory_is_refused(entries: list[Entry], why: str) -> None:
-    with pytest.raises(DecodeError, match=why):
+    with pytest.raises(ManifestError, match=why):
         list(in_order(entries))
 
 

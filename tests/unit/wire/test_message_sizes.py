@@ -32,7 +32,6 @@ from mesh.protocol.messages import (
 from mesh.protocol.shared_log import messages as shared_log
 from mesh.runtime.lanes import Lane, has_block
 from wire.frame import MAX_BODY, encode_frame, pack_message
-from wire.ids import PeerId
 from wire.types import REGISTRY, Channel, MessageType
 
 BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
@@ -108,7 +107,7 @@ def test_the_largest_message_of_a_type_is_allowed(kind: MessageType, body: type[
 def test_two_messages_of_maximum_size_fit_the_queue_and_one_fits_a_frame(kind: MessageType, channel: Channel) -> None:
     messages = [pack_message(kind, bytes([number]) * REGISTRY[kind].limit) for number in range(2)]
     stats: Counter[str] = Counter()
-    lane = Lane(PeerId("peer"), channel, stats, has_block(channel, messages[0]))
+    lane = Lane(channel, stats, has_block(channel, messages[0]))
     assert [lane.put(message) for message in messages] == [True, True]
     assert not stats, "nothing was dropped"
     assert len(encode_frame(messages[:1], compress=False)) < MAX_BODY

@@ -18,9 +18,7 @@ from wire.errors import (
     DecodeError,
     DiskFull,
     Equivocation,
-    LeaseLost,
     NoQuorum,
-    NotLeader,
     NotMember,
     NotRunning,
     Offence,
@@ -32,16 +30,15 @@ from wire.errors import (
     Stale,
     StoreError,
     Unavailable,
-    UnknownSwarm,
     UsageError,
     ZenmeshError,
     no_listening,
 )
 
 FAMILIES = {
-    UsageError: (UnknownSwarm, ProposalTooLarge, NotMember, Rejected),
+    UsageError: (ProposalTooLarge, NotMember, Rejected),
     RemoteError: (DecodeError, BadSignature, ProtocolViolation, Stale, Equivocation),
-    Unavailable: (NoQuorum, NotLeader, LeaseLost, Overloaded, NotRunning, Busy),
+    Unavailable: (NoQuorum, Overloaded, NotRunning, Busy),
     StoreError: (CorruptLog, DiskFull),
     ConfigError: (),
 }
@@ -49,11 +46,10 @@ TEXTS = {
     "config": (ConfigError("port", 70_000, "at most 65535"), "port = 70000: at most 65535"),
     "config, of text": (ConfigError("name", "", "1 to 64 characters"), "name = '': 1 to 64 characters"),
     "config, nothing": (ConfigError("name", None, "1 to 64 characters"), "name is missing: 1 to 64 characters"),
-    "usage": (UnknownSwarm("no swarm is named gamma"), "no swarm is named gamma"),
+    "usage": (UsageError("no swarm is named gamma"), "no swarm is named gamma"),
     "remote": (DecodeError("not CBOR"), "not CBOR"),
     "equivocation": (Equivocation("two blocks at 7", (b"a", b"b")), "two blocks at 7"),
     "unavailable": (NoQuorum("2 of 4 members are reachable"), "2 of 4 members are reachable"),
-    "leader": (NotLeader("ask alpha-2", hint="alpha-2"), "ask alpha-2"),
     "store": (CorruptLog(PurePosixPath("logs/a.log"), "record 3"), "logs/a.log: record 3"),
     "store, of text": (DiskFull("logs/a.log", "no space"), "logs/a.log: no space"),
 }
@@ -110,8 +106,6 @@ def test_errors_expose_their_details_as_attributes() -> None:
     assert Equivocation("x", (b"a", b"b")).evidence == (b"a", b"b")
     assert Unavailable("x").retry_after_s == 1.0
     assert Unavailable("x", 0.5).retry_after_s == 0.5
-    leader = NotLeader("x", hint="alpha-2", retry_after_s=2.0)
-    assert (leader.hint, leader.retry_after_s) == ("alpha-2", 2.0)
     store = StoreError(PurePosixPath("a.log"), "record 3")
     assert (store.path, store.detail) == ("a.log", "record 3")
 

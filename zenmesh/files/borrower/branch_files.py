@@ -100,11 +100,7 @@ class BranchFiles:
         return self.taken({one.path: data.blob(one) for one in commit.changes if one.path not in self._refused})
 
     def of_working_tree(
-        self,
-        edits: Mapping[bytes, Edit],
-        committed: Collection[bytes],
-        differing: Iterable[bytes],
-        include: Sequence[str] = ANY,
+        self, edits: Mapping[bytes, Edit], committed: Collection[bytes], differing: Iterable[bytes]
     ) -> Changes:
         """Return the files in the agent's working tree that may differ from the agent's last commit.
 
@@ -117,7 +113,7 @@ class BranchFiles:
 
         paths = sorted({*edits, *self._tree.older, *self.user_changes, *differing}.difference(committed))
         others = {path: final(path) for path in paths if final(path) or self._was_sent(path)}
-        return self.taken({path: final(path) for path in committed}) | self.taken(others, include)
+        return self.taken({path: final(path) for path in committed}) | self.taken(others)
 
     def kept(self) -> Changes:
         """Return the paths that must keep their version from the user's commit, even if the agent changed them."""

@@ -16,9 +16,9 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.steps.starts import copy_schedule
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import Limits
-from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.messages.task_messages import MAX_REVISIONS
 from mesh.protocol.commands import FailureKind
+from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import SETTINGS, Derived, Gets, Setting, inherit
 
 MAX_SENT_BACK = MAX_REVISIONS  # turns in a row that an owner's comments may start

@@ -46,7 +46,6 @@ from lending.protocol.commands.task_commands import (
 from lending.protocol.costs.spending import Limits, dollars, micro_usd
 from lending.protocol.effects.agent_io import Ability, Project
 from lending.protocol.effects.archive_io import SESSION_PREFIX, Search, subtask_prefix
-from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.messages.packed_options import MAX_PACKED
 from lending.protocol.messages.task_messages import MAX_VALUE, TEXT_ONLY, Checkpoint, Remark, ReviewState
 from mesh.protocol.commands import Failure, FailureKind
@@ -59,6 +58,7 @@ from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MIB
 from zenmesh import results
 from zenmesh.codes import Code, Coded
+from zenmesh.common.checker import CHECKER
 from zenmesh.common.keys import is_default_key
 from zenmesh.common.settings import Derived
 from zenmesh.tracing.headers import normalize_headers

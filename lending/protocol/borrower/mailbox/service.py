@@ -33,8 +33,9 @@ from lending.protocol.borrower.mailbox.records import (
     read_receipt,
 )
 from lending.protocol.borrower.notices import TaskEnded
-from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
+from lending.protocol.borrower.questions.forms import Form, InvalidAnswer
 from lending.protocol.borrower.questions.service import DurableQuestions
+from lending.protocol.borrower.questions.typed_text import decode_json
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks

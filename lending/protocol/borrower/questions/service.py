@@ -28,10 +28,11 @@ from msgspec.structs import replace
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.api.same_input import digest_json
 from lending.protocol.borrower.notices import TaskAsks, TaskEnded, TaskSuspended
-from lending.protocol.borrower.questions.forms import Form, InvalidAnswer, decode_json
+from lending.protocol.borrower.questions.forms import Form, InvalidAnswer
 from lending.protocol.borrower.questions.index import AskedQuestion
 from lending.protocol.borrower.questions.outcomes import Outcome, QuestionOutcomes
 from lending.protocol.borrower.questions.rows import listed_question, question_event
+from lending.protocol.borrower.questions.typed_text import decode_json
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import SUMMARY, Answerer, Task
 from lending.protocol.borrower.scheduling.tasks import Tasks

@@ -13,13 +13,13 @@ from lending.protocol.borrower.scheduling.control import TaskControl
 from lending.protocol.borrower.scheduling.obstacles import Obstacles
 from lending.protocol.borrower.scheduling.queue import Group, Queue, requirements_of
 from lending.protocol.commands.task_commands import TaskState
-from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.messages.task_messages import MAX_AHEAD, TaskResult
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded, code_in, coded
+from zenmesh.common.checker import CHECKER
 
 LOOK_AGAIN = seconds(2)  # the polling interval while tasks are queued
 

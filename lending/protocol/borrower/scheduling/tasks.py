@@ -48,7 +48,7 @@ from lending.protocol.borrower.notices import (
 from lending.protocol.borrower.questions.index import OpenQuestions
 from lending.protocol.borrower.records.attempt import NODE_LOST, task_of
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.borrower.records.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
+from lending.protocol.borrower.records.task import ORPHANED, SUMMARY, TASKS, Task
 from lending.protocol.borrower.scheduling.budgets import TaskBudgets
 from lending.protocol.borrower.scheduling.continuations import Continuations
 from lending.protocol.borrower.scheduling.deadlines import Deadlines
@@ -80,8 +80,6 @@ from wire.ids import PeerId
 from wire.time import MILLISECOND, Instant, seconds
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, code_in, coded
-
-__all__ = ["ENDED", "Effect", "Task", "TaskState", "Tasks"]
 
 LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it

@@ -14,8 +14,9 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from lending.protocol.borrower.records.task import Line
-from lending.protocol.common.streams import MAX_STREAM, check_lines
+from lending.protocol.common.streams import check_lines
 from lending.protocol.common.task_events import STREAM
+from zenmesh.agent_contract import MAX_STREAM
 
 MAX_SEGMENTS = 256
 _OWN_IDS = 1 << 48  # above the IDs that lenders choose

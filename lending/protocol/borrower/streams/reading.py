@@ -20,13 +20,13 @@ from lending.protocol.borrower.records.task import Line, Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.streams.log import Item, StreamLog
 from lending.protocol.commands.task_commands import TaskStream
-from lending.protocol.common.streams import MAX_WRITE
 from lending.protocol.common.task_events import encode
 from mesh.protocol.commands import FailureKind, Success
 from mesh.protocol.effects import Reply
 from mesh.protocol.outbox import Outbox
 from wire.time import SECOND, Instant
 from zenmesh import results
+from zenmesh.agent_contract import MAX_WRITE
 from zenmesh.codes import plain
 
 PAGE_ITEMS = 2000

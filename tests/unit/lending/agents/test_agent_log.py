@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from lending.common.log import FILE_BYTES, LINE_BYTES, TAIL_CHARS, AgentLog, escaped
+from lending.common.log import FILE_BYTES, LINE_BYTES, TAIL_CHARS, AgentLog
+from lending.protocol.common.task_events import escaped
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,9 @@ import socket
 
 import pytest
 
+from lending.gateway.addresses import MAX_REFUSED
 from lending.gateway.connection import Refused
-from lending.gateway.hosts import MAX_REFUSED, NotAllowed, allowed_addresses
+from lending.gateway.hosts import NotAllowed, allowed_addresses
 from tests.support.gateways import gateway
 from tests.support.outcomes import raises
 

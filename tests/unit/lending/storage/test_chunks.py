@@ -15,8 +15,8 @@ from chaos.simulator.disk import Crash, SimulatedDisk
 from lending.storage.chunks import FETCHED_GRACE_S, OWN_GRACE_S, UNSETTLED, ChunkStore, MissingChunk, missing
 from wire import cbor
 from wire.errors import DecodeError, DiskFull, StoreError
-from wire.manifest import CHUNK, VERSION, Entry, Kind, Page, Root
 from wire.rng import Rng
+from zenmesh.common.manifest import CHUNK, VERSION, Entry, Kind, Page, Root
 
 PLACE = Path("chunks")
 CHUNKS = [bytes([n]) * 100 for n in range(3)]

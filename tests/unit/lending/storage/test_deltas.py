@@ -13,7 +13,7 @@ from lending.storage.deltas import pack_delta, unpack_delta
 from tests.support.transfer_pair import Machine, Nodes
 from wire.delta import Delta, DeltaPart, Slice, packed
 from wire.errors import DecodeError
-from wire.manifest import CHUNK, MAX_SIZE, Entry, Kind
+from zenmesh.common.manifest import CHUNK, MAX_SIZE, Entry, Kind
 from zenmesh.files.trees.packer import Packer
 
 SIZE = 5000  # of a file, at least. Random bytes do not compress, so only a delta can be smaller

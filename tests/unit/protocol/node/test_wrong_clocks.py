@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from lending.protocol.borrower.scheduling.tasks import Task
+from lending.protocol.borrower.records.task import Task
 from mesh.protocol.commands import Invite, MemoryGet, MemoryPut
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.events import AddressesChanged

@@ -15,14 +15,7 @@ from lending.protocol.commands.task_commands import (
 )
 from lending.protocol.costs.spending import Usage
 from lending.protocol.effects.agent_io import Check, Mode
-from lending.protocol.effects.check_io import (
-    CHECKER,
-    CheckerStarted,
-    MeasureResult,
-    ResultMeasured,
-    Size,
-    StartChecker,
-)
+from lending.protocol.effects.check_io import CheckerStarted, MeasureResult, ResultMeasured, Size, StartChecker
 from lending.protocol.effects.chunk_io import CombineResults, ResultsCombined
 from lending.protocol.messages.task_messages import TaskProgress
 from lending.protocol.plans.best_of import TaskCheck
@@ -30,6 +23,7 @@ from mesh.protocol.events import Notice
 from tests.support.borrower import ask, name_of, pool, restart, says, show, sim_of, submit, wait
 from wire.time import SECOND
 from wire.types import MessageType
+from zenmesh.common.checker import CHECKER
 
 SENT = {"repo": True, "files": "aa" * 32, "check": "test", "best_of": 3}
 STEP = PlanStep(name="a", text="a", options=TaskOptions(type="indexer", **SENT))

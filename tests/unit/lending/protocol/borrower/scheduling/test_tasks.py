@@ -24,7 +24,6 @@ from lending.protocol.commands.task_commands import (
 )
 from lending.protocol.config import NodeConfig
 from lending.protocol.effects.agent_io import AgentGone, Pool
-from lending.protocol.effects.check_io import CHECKER
 from lending.protocol.effects.chunk_io import FindMissing
 from mesh.protocol.commands import FailureKind, Propose, Vote
 from mesh.protocol.config import VotingPolicy
@@ -40,6 +39,7 @@ from tests.support.small_swarms import SimFederation
 from tests.unit.protocol.members.test_absences import close, set_day, start
 from tests.unit.protocol.members.test_departures import leave
 from wire.time import SECOND
+from zenmesh.common.checker import CHECKER
 
 
 def test_an_idle_agent_of_another_swarm_does_the_work() -> None:
