@@ -118,6 +118,7 @@ class Code(StrEnum):
     OUTCOME_CHANGED = auto()
     MESSAGE_IGNORED = auto()
     MESSAGE_SKIPPED = auto()
+    INPUT_IGNORED = auto()
     TOOL_CHANGE_LOST = auto()
     TOOL_RESULT_REUSED = auto()
     TOOL_ERROR_HIDDEN = auto()
