@@ -73,7 +73,7 @@ def test_the_index_lists_every_page() -> None:
 
 def test_every_module_that_the_internals_name_exists() -> None:
     pages = [ROOT / "CONTRIBUTING.md", *(ROOT / "docs/internals").glob("*.md")]
-    pattern = rf"(?<![\w/])(?:{'|'.join(FOLDERS)}|tests)/[\w/-]*(?:\.(?:py|txt|lock))?"
+    pattern = rf"(?<![\w/])(?:{'|'.join(FOLDERS)}|tests)/[\w/-]*(?:\.(?:py|txt|lock|md))?"
     named = {path for page in pages for path in re.findall(pattern, page.read_text())}
     assert named
     assert [path for path in named if not (ROOT / path).exists()] == []

@@ -1,5 +1,5 @@
 """Tasks, sessions and hosted requests that the previous release left waiting finish on the same path, as each node
-is upgraded. The nodes can then be rolled back."""
+is upgraded. Those that this release leaves waiting finish after a rollback."""
 
 from __future__ import annotations
 
@@ -49,6 +49,7 @@ def count(task):
     task.session.state = (task.session.state or 0) + 1
     return task.session.state
 """
+RESULTS = {"draft": "small sent", "pay": ["amex"], "hosted": ["amex"]}
 
 
 def await_question(task: zenmesh.Task, text: str) -> None:
@@ -59,6 +60,29 @@ def await_question(task: zenmesh.Task, text: str) -> None:
         return is_suspended and [question["text"] for question in task.questions()] == [text]
 
     assert any(is_waiting() for _ in patiently(TURN_S)), task.info
+
+
+def start_waiting_tasks(node: zenmesh.Client, ledgers: Path, number: int) -> dict[str, zenmesh.Task]:
+    """Submit a task of each type, and wait until each is suspended for its last question."""
+    options = {"draft": {"retries": 1}, "pay": {"session": str(number)}, "hosted": {"session": str(number)}}
+    tasks = {type_: node.submit(type_, str(ledgers / f"{type_} {number}"), **options[type_]) for type_ in options}
+    await_question(tasks["draft"], "Send?")
+    tasks["draft"].answer(value=True)
+    await_question(tasks["draft"], "Now?")  # in a retry
+    await_question(tasks["pay"], "Ship?")
+    await_question(tasks["hosted"], "Ship?")
+    return tasks
+
+
+def finish_on_their_paths(node: zenmesh.Client, waiting: dict[str, zenmesh.Task], ledgers: Path, number: int) -> None:
+    tasks = {type_: node.task(task.id) for type_, task in waiting.items()}
+    for task in tasks.values():
+        task.answer(value=True)
+    assert {type_: task.result(TURN_S) for type_, task in tasks.items()} == RESULTS
+    for type_ in "pay", "hosted":
+        assert (ledgers / f"{type_} {number}").read_text().split() == ["visa!", "amex"]
+        assert tasks[type_].info["warnings"] == []
+    assert node.submit("count", session="chat").result(TURN_S) == number + 2
 
 
 def restart(home: Home, launch: Launch) -> None:
@@ -87,38 +111,16 @@ def test_waiting_tasks_finish_after_an_upgrade(tmp_path: Path, previous: Earlier
         borrower.wait_offered("hosted")
         with zenmesh.connect(borrower.directory) as node:
             assert node.submit("count", session="chat").result(TURN_S) == 1
-            rounds = [
-                {
-                    type_: node.submit(type_, str(tmp_path / f"{type_} {number}"), **options)
-                    for type_, options in {
-                        "draft": {"retries": 1},
-                        "pay": {"session": str(number)},
-                        "hosted": {"session": str(number)},
-                    }.items()
-                }
-                for number in range(2)
-            ]
-            for tasks in rounds:
-                await_question(tasks["draft"], "Send?")
-                tasks["draft"].answer(value=True)
-                await_question(tasks["draft"], "Now?")  # in a retry
-                await_question(tasks["pay"], "Ship?")
-                await_question(tasks["hosted"], "Ship?")
+            rounds = [start_waiting_tasks(node, tmp_path, number) for number in range(2)]
         for number, name in enumerate(sorted(homes, key=lambda name: name != first)):
             restart(homes[name], QUICK)
             with zenmesh.connect(borrower.directory) as node:
-                tasks = {type_: node.task(task.id) for type_, task in rounds[number].items()}
-                for task in tasks.values():
-                    task.answer(value=True)
-                results = {type_: task.result(TURN_S) for type_, task in tasks.items()}
-                assert node.submit("count", session="chat").result(TURN_S) == number + 2
-            assert results == {"draft": "small sent", "pay": ["amex"], "hosted": ["amex"]}
-            for type_ in "pay", "hosted":
-                assert (tmp_path / f"{type_} {number}").read_text().split() == ["visa!", "amex"]
-                assert tasks[type_].info["warnings"] == []
+                finish_on_their_paths(node, rounds[number], tmp_path, number)
+        with zenmesh.connect(borrower.directory) as node:
+            waiting = start_waiting_tasks(node, tmp_path, 2)
         for home in homes.values():
             restart(home, previous.launch)
         borrower.wait_offered("count")
         with zenmesh.connect(borrower.directory) as node:
-            assert {type_: node.task(task.id).result(TURN_S) for type_, task in tasks.items()} == results
-            assert node.submit("count", session="chat").result(TURN_S) == 4
+            assert {type_: node.task(task.id).result(TURN_S) for type_, task in rounds[1].items()} == RESULTS
+            finish_on_their_paths(node, waiting, tmp_path, 2)
