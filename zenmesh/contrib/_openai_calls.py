@@ -37,18 +37,24 @@ def list_stored_calls(task: Task) -> set[str]:
 
 async def prepare_step(task: Task, tool: str, call_id: str, *, is_agent: bool = False) -> bool:
     """Return whether a call of a tool without `durable_tool` must run as a step. Stop before a repetition."""
-    is_stored = call_id in list_stored_calls(task)
-    if not is_stored and ENCLOSING_STEPS.get():
+    if call_id not in list_stored_calls(task) and ENCLOSING_STEPS.get():
         return False  # the program has put the whole run in a step
     if await is_replaying_0_11(task):
         if not is_agent:  # the calls of its own tools are checked
             stop_replay_of_0_11(f"the tool {tool!r}")
         return False  # the names of the steps inside it must not change
-    if not is_stored:
-        message = f"a replay would run the tool {tool!r} again, because its model has made a new call"
-        await stop_unless_same(tool, name_step("", call_id), f"{message}. Wrap that model in DurableModel")
     exclude_0_11(task)
     return True
+
+
+async def check_call(task: Task, tool: str, call_id: str) -> None:
+    """Stop a replay in which a model that is not stored has called a tool again, under a new ID."""
+    if call_id in list_stored_calls(task) or ENCLOSING_STEPS.get():
+        return
+    if await is_replaying_0_11(task):
+        stop_replay_of_0_11(f"the tool {tool!r}, unless its model is stored")
+    message = f"a replay would run the tool {tool!r} again, because its model has made a new call"
+    await stop_unless_same(tool, name_step("", call_id), f"{message}. Wrap that model in DurableModel")
 
 
 def _describe(name: str, call_id: str | None, body: Body, function: object, context: Any) -> Invocation:
@@ -75,6 +81,7 @@ async def _call(name: str, tool_call: Any, context: Any, kind: Any, function: Ca
     async def run() -> object:
         return encode_result(await resolve_awaitable(function(*args)), kind)
 
+    await check_call(task, name, call_id)
     record = await run_tool(f"tool:{name}", call_id, _describe(name, call_id, run, function, context))
     return decode_result(f"the tool {name!r}", record["result"], kind)
 

@@ -259,6 +259,7 @@ class _DurableInvoker(_FailureHandlingFunctionToolInvoker):
         if self._options.once:
             identity = text if parsed is None else parsed
             return self._load(context, await run_once(identity, call, self._options, partial(self._dump, context)))
+        await _openai_calls.check_call(task, tool.qualified_name, context.tool_call_id)
         try:
             while True:
                 record = await run_tool(f"tool:{tool.qualified_name}", (context.tool_call_id, text), call)

@@ -19,6 +19,7 @@ from mcp.server.mcpserver import MCPServer
 from pydantic_ai.mcp import MCPToolset
 
 from tests.interop.frameworks.pattern_cases import OpenAIModel, World, create_graph, create_pydantic_agent
+from tests.interop.frameworks.unwrapped_cases import model_and_tools, resume, run_and_ask
 from zenmesh.agent import Failed
 from zenmesh.contrib import declare_stateless
 from zenmesh.contrib.openai_agents import DurableModel
@@ -108,6 +109,29 @@ async def test_a_replay_makes_a_new_call_only_if_the_session_does_not_matter(sho
         assert f"declare_stateless({name!r})" in str(task.error)
     else:
         assert (world.actions, task.error, task.warnings) == (["add", "order"], None, [])
+
+
+async def test_each_approved_call_is_made_once():
+    async def worker(task):
+        options = {"require_approval": "always", "client_session_timeout_seconds": 60}
+        async with MCPServerStreamableHttp({"url": url}, **options) as server:
+            model = DurableModel(OpenAIModel(world, [("order", {"number": 1}), ("order", {"number": 2})]))
+            await run_and_ask(world, agents.Agent("buyer", model=model, mcp_servers=[server]))
+
+    with serving(world := World(), "shop", has_sessions=False) as url:
+        await run_worker_async(worker, answers=world.answer)
+    assert (world.actions, len(world.questions)) == (["order", "order"], 3)
+
+
+async def test_any_tool_that_0_11_has_stored_may_have_called_the_server():
+    async def run(world):
+        await model_and_tools(world)
+        async with mcp.Client(url) as client:
+            await client.call_tool("order", {})
+
+    with serving(world := World(), "shop", has_sessions=True) as url:
+        task = await resume("model_and_tools", world, run)
+    assert (world.actions, [text.code for text in task.warnings]) == (["charge"], ["session_lost"])
 
 
 async def test_a_stdio_server_has_a_session_also_in_the_steps_of_the_program():

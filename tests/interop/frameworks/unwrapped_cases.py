@@ -32,7 +32,7 @@ from tests.interop.frameworks.upgrade_cases import create_execution
 from zenmesh.agent import Failed
 from zenmesh.agent.current import CURRENT_TASK
 from zenmesh.contrib.langgraph import call_model
-from zenmesh.contrib.openai_agents import DurableModel
+from zenmesh.contrib.openai_agents import DurableModel, durable_tool
 from zenmesh.testing import run_with_crashes_async, run_worker_async
 
 pytestmark = pytest.mark.anyio
@@ -204,9 +204,10 @@ async def test_a_replay_does_not_click_on_a_new_screen():
     assert (world.actions, "declare_stateless('Browser')" in error) == (["click"], True)
 
 
-async def test_a_replay_stops_before_the_tool_of_a_model_that_is_not_stored():
+@pytest.mark.parametrize("adapt", [lambda tool: tool, durable_tool])
+async def test_a_replay_stops_before_the_tool_of_a_model_that_is_not_stored(adapt):
     world, error = await run_until_stopped(
-        lambda world: run_and_ask(world, create_clerk(world, [create_refund(world)], wrap=lambda model: model))
+        lambda world: run_and_ask(world, create_clerk(world, [adapt(create_refund(world))], lambda model: model))
     )
     assert (world.actions, "DurableModel" in error) == (["refund 1", "refund 2"], True)
 
@@ -423,6 +424,18 @@ async def test_a_replay_stops_before_a_node_that_it_cannot_skip_unless_that_is_r
     assert (len(world.actions), problem in error) == ((2, False) if metadata else (1, True))
 
 
+async def test_a_whole_graph_can_be_repeatable():
+    async def run(world):
+        def look_up(state):
+            world.act("look up")
+
+        await chain(Log, look_up).ainvoke({"log": []}, {"metadata": REPEATABLE})
+        await world.ask("Close?")
+
+    world, error = await run_until_stopped(run)
+    assert (world.actions, error) == (["look up"] * 2, "None")
+
+
 async def test_what_a_node_writes_to_the_stream_is_replayed():
     def report(state):
         CURRENT_TASK.get().write(uuid.uuid4().hex)
@@ -465,13 +478,17 @@ WAITING = [
 ]
 
 
-@pytest.mark.parametrize(("run", "actions", "must_stop"), WAITING)
-async def test_a_task_of_0_11_continues_or_stops_without_repeating_a_call(run, actions, must_stop):
-    world = World()
+async def resume(name, world, run):
+    """Continue the task that 0.11 has stored for the program `name`."""
     world.requests = 100  # the IDs of new calls must differ from the stored ones
     execution = create_execution(None, lambda task, _: run(world), on_warning="fail", answers=world.answer)
-    for step in json.loads(Path(__file__).with_name("steps_of_0_11.json").read_bytes())[run.__name__]:
+    for step in json.loads(Path(__file__).with_name("steps_of_0_11.json").read_bytes())[name]:
         execution.store(False, step["name"], step)
-    task = await anyio.to_thread.run_sync(execution.execute)
+    return await anyio.to_thread.run_sync(execution.execute)
+
+
+@pytest.mark.parametrize(("run", "actions", "must_stop"), WAITING)
+async def test_a_task_of_0_11_continues_or_stops_without_repeating_a_call(run, actions, must_stop):
+    task = await resume(run.__name__, world := World(), run)
     assert (world.actions, "version 0.11 has started this task" in str(task.error)) == (actions, must_stop)
     assert must_stop or task.error is None
