@@ -28,7 +28,7 @@ CALL_RESULT_TOO_LARGE = "its result exceeds the limit of 1 MiB for `task.call`"
 MAX_DELAY_S = 366 * 24 * 3600  # of a started task
 
 # The steps that zenmesh stores for its own use. They are ordinary step records, so every borrower, voter and backup
-# since 0.9 keeps them, even if it does not know what they mean.
+# keeps them, even if it does not know what they mean.
 _RESERVED = "\x1fzenmesh:"
 TIMER = f"{_RESERVED}timer:"  # starts the name of a question that only waits for its timeout
 SESSION_STATE = f"{_RESERVED}session"  # reads the session's state, or offers the state to commit with the result

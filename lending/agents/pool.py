@@ -1,6 +1,6 @@
 """Manages all of a node's agents: dispatches orders to them, and starts and stops their processes.
 
-    agents = Agents(pools, home / "agents", lambda body: loop.post(Notice(body=body)), chunks)
+    agents = Agents(pools, home / "agents", lambda body: loop.post(Notice(body=body)), chunks, sandbox)
     loop = NodeLoop(…, workers=agents.workers)
     nursery.start_soon(agents.run)
 
@@ -132,12 +132,12 @@ class Agents:
         directory: Path,
         report: Report,
         chunks: ChunkStore,
-        sandbox: Sandbox | None = None,
+        sandbox: Sandbox,
         call_server: CallServer | None = None,
         make_shared: Callable[[Host, Pool, Sandbox], PoolContext] = PoolContext,
     ) -> None:
         self.pools = tuple(pools)
-        self.sandbox = sandbox or Sandbox()
+        self.sandbox = sandbox
         self._host = Host(directory, chunks, self._report, call_server)
         self._tell = report
         self._make_shared = make_shared

@@ -55,12 +55,12 @@ class Inference:
         budget: Budget,
         client: httpx.AsyncClient,
         on_failed: Callable[[UpstreamError], None],
-        pace: OutputRate | None = None,
-        on_wait: Callable[[Wait], None] = lambda _: None,
-        key_header: KeyHeader | None = None,
-        on_omitted: OnOmitted = lambda kind, name: None,
-        under_way: trio.Semaphore | None = None,
-        await_stop: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        pace: OutputRate,
+        on_wait: Callable[[Wait], None],
+        key_header: KeyHeader,
+        on_omitted: OnOmitted,
+        under_way: trio.Semaphore,
+        await_stop: Callable[[], Awaitable[None]],
     ) -> None:
         self.models: list[str] = []  # the models that the run has spent tokens on
         self.unreported: list[tuple[str, Usage]] = []  # usage per model that has not been reported to the node yet
@@ -71,9 +71,9 @@ class Inference:
         self._access = access
         self._budget = budget
         self._prices = Prices(access.url, access.prices)
-        self._billing = Billing(self._prices, pace or OutputRate())
+        self._billing = Billing(self._prices, pace)
         self._server = ModelServer(client, key_header)
-        self._under_way = under_way or trio.Semaphore(MAX_REQUESTS)
+        self._under_way = under_way
 
     @property
     def trouble(self) -> UpstreamError | None:

@@ -27,7 +27,7 @@ class WorkStatus(Service):
         lending: Lending,
         offers: ReceivedOffers,
         reservations: Reservations,
-        projects: Projects | None = None,
+        projects: Projects,
     ) -> None:
         self._context = context
         self._lending = lending
@@ -73,7 +73,7 @@ class WorkStatus(Service):
             "agents": self._lending.rows(),
             "draining": self._lending.draining,
             "offers": offers,
-            "projects": [project.row() for project in self._projects.all()] if self._projects else [],
+            "projects": [project.row() for project in self._projects.all()],
             "allowed_types": None if allowed is None else list(allowed),
             "without_access": [{"swarm": swarm, "type": type_} for swarm, type_ in self._offers.without_access()],
             "runs": self._lending.recent_runs(),

@@ -80,13 +80,11 @@ class KeptTrees:
     `is_filtered` means that the pool's agents run under the seccomp filter (see `trees.check`).
     """
 
-    def __init__(
-        self, directory: Path, trash: Trash, pool: Pool, cache: Cache | None = None, is_filtered: bool = False
-    ) -> None:
+    def __init__(self, directory: Path, trash: Trash, pool: Pool, cache: Cache, is_filtered: bool = False) -> None:
         self._directory = directory
         self._trash = trash
         self._type, self.is_filtered = pool.type, is_filtered
-        self._cache = cache or Cache(directory, trash, [pool])
+        self._cache = cache
         self._limit = Limit(directory, MAX_TREES, min(MAX_SIZE, pool.disk_mib << 20 or MAX_SIZE), FREE_SHARE)
         self._in_background = trio.Lock()
         self._flag = directory / "arriving"

@@ -92,10 +92,10 @@ class _Spare(_Workspace):
 class KeptWorkspaces:
     """The cached workspaces and setup results under `directory`. Disk errors are ignored."""
 
-    def __init__(self, directory: Path, trash: Trash, cache: Cache | None = None) -> None:
+    def __init__(self, directory: Path, trash: Trash, cache: Cache) -> None:
         self._directory = directory
         self._trash = trash
-        self._cache = cache or Cache(directory, trash)
+        self._cache = cache
         self._in_background = trio.Lock()
 
     def load(self) -> None:

@@ -107,7 +107,7 @@ def no_operation(name: str) -> Coded:
 def encode(operation: Operation) -> tuple[str, bytes]:
     """Return the name and the body from which `parse` builds `operation`.
 
-    Fields with their default value are omitted, so that a node of an earlier release can parse the body too.
+    Fields with their default value are omitted, so that a node of the previous release can parse the body too.
     """
     kind: type = type(operation)
     values = {

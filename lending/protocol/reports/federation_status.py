@@ -69,9 +69,9 @@ class _Source:
 
 
 class FederationStatus(Service):
-    """Answers `federation/status`. If a `directory` is given, it also answers `federation/agents`."""
+    """Answers `federation/status` and `federation/agents`."""
 
-    def __init__(self, context: Context, reporting: Reporting, directory: Directory | None = None) -> None:
+    def __init__(self, context: Context, reporting: Reporting, directory: Directory) -> None:
         self._context = context
         self._reporting = reporting
         self._directory = directory
@@ -87,10 +87,10 @@ class FederationStatus(Service):
         }
 
     def commands(self) -> Mapping[type, OnCommand]:
-        commands: dict[type, OnCommand] = {GetFederationStatus: partial(self._get, self._status)}
-        if self._directory is not None:
-            commands[GetFederationAgents] = partial(self._get, partial(self._agents, self._directory))
-        return commands
+        return {
+            GetFederationStatus: partial(self._get, self._status),
+            GetFederationAgents: partial(self._get, self._agents),
+        }
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {LinkClosed: lambda closed, now, out: self._forget(closed.link.peer, now, out)}
@@ -183,12 +183,12 @@ class FederationStatus(Service):
         parts = {name: found for name, part in PARTS.items() if (found := self._cache.get(link.peer, part.kind))}
         return self._sources.get(link.peer, _Source()).answer, parts
 
-    def _agents(self, directory: Directory, now: Instant) -> results.FederationAgents:
+    def _agents(self, now: Instant) -> results.FederationAgents:
         rows = []
         for member in self._members():
             answer, parts = self._report_of(member, now)
             agents = parts["agents"].value if "agents" in parts else None
-            rows.append(directory.row(member, answer, agents))
+            rows.append(self._directory.row(member, answer, agents))
         return {"members": rows}
 
     def _status(self, now: Instant) -> results.FederationStatus:

@@ -2,7 +2,7 @@
 
     active ──silent for `missed_probes` periods──► suspected, by this node
     suspected ──accused by more than half of the weight──► failed, wherever that is known
-    failed ──an older node's SUSPEND on the chain──► suspended
+    failed ──a SUSPEND on the chain──► suspended
     contradicted itself ──a QUARANTINE on the chain──► quarantined
     its certificate has ended ──an EXPIRE on the chain──► expired
 

@@ -50,9 +50,9 @@ class Admission(Service):
         authority: Authority,
         secrets: Secrets,
         tickets: Tickets,
-        relays: Relays | None = None,
+        relays: Relays,
     ) -> None:
-        self._relays = relays or Relays(context)
+        self._relays = relays
         self._context = context
         self._signing = signing
         self._authority = authority

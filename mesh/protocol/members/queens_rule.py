@@ -63,8 +63,8 @@ class _Applicant:
 class QueensRule(Service):
     """Submits transactions and join requests to the queens' consensus."""
 
-    def __init__(self, context: Context, driver: ReplicaDriver, voting: Voting, fleet: Holder | None = None) -> None:
-        self._fleet = fleet or Holder(context)
+    def __init__(self, context: Context, driver: ReplicaDriver, voting: Voting, fleet: Holder) -> None:
+        self._fleet = fleet
         self._context = context
         self._driver = driver
         self._voting = voting

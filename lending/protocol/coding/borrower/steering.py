@@ -76,8 +76,8 @@ class Steering(Service):
         tasks: Tasks,
         answers: Answers,
         submission: Submission,
-        consents: Consents | None = None,
-        answer_durable: Callable[[Task, TaskAnswer, Instant, Outbox], bool] = lambda *_: False,
+        consents: Consents,
+        answer_durable: Callable[[Task, TaskAnswer, Instant, Outbox], bool],
     ) -> None:
         self._context = context
         self._direct = direct
@@ -87,7 +87,7 @@ class Steering(Service):
         self._tasks = tasks
         self._answers = answers
         self._submission = submission
-        self._consents = consents or Consents(context, store, tasks)
+        self._consents = consents
         tasks.on_end = self._carry_over
         # Returns True if it has handled the answer, because the question came from `task.ask`.
         self._answer_durable = answer_durable
