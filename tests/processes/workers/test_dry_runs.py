@@ -68,6 +68,10 @@ def test_a_renamed_payment_is_found_before_it_is_repeated(tmp_path: Path, monkey
         shared.answer(value=1)
         assert shared.wait(timeout=PATIENCE_S)["warning_codes"] == ["action_skipped"]
         assert ledger.read_text().count("paid") == 2
+        repeated = shared.retry(accept_warnings=True)
+        assert "stale_answer" in repeated.wait(timeout=PATIENCE_S)["warning_codes"]
+        accepted = repeated.retry(accept_warnings=True)
+        assert (accepted.result(timeout=PATIENCE_S), ledger.read_text().count("paid")) == (1, 3)
 
         code.write_text(f"open({str(ledger)!r}).close()\n{CODE}")
         refused = run(home, "task", "replay", "order", own.id)
