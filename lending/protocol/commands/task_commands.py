@@ -262,7 +262,8 @@ class TaskSubmit(TaskOptions):
         return float(self.wait_s)
 
 
-class TaskItem(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+# Defaults are omitted as in `parsing.encode`, so that a leader of the previous release accepts a forwarded batch.
+class TaskItem(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """The fields that differ between the tasks of a batch."""
 
     input: Raw = field(default_factory=lambda: Raw(b"null"))

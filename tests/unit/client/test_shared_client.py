@@ -67,6 +67,7 @@ def test_a_message_has_four_items_and_an_id():
     [
         ("task/submit", b'{"type":"a","priority":"high","swarms":["b"],"input":[1.10],"rerun":false}'),
         ("task/submit", b'{"type":"a","data":"/wA="}'),
+        ("task/submit-many", b'{"type":"a","items":[{"input":1,"key":"k"},{"input":{},"hints":"h"}]}'),
         ("task/answer", b'{"task":"ab","answers":{"a":["b"]},"value":null}'),
     ],
 )
