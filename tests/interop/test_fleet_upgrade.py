@@ -156,6 +156,8 @@ def test_a_fleet_is_upgraded_under_load_with_failovers(
             wait_for_more_tasks()
             leave_waiting(second)
             assert fail_over() is not first  # an old voter continues from what the new one has written
+            items = [{"input": str(bank), "key": "batch"}]  # a new node forwards it to the old leader
+            (batched,) = call(first, "submit-many", type="pay", items=items)["tasks"]
             wait_for_more_tasks()
             upgrade(last)
             leave_waiting(last)
@@ -167,7 +169,8 @@ def test_a_fleet_is_upgraded_under_load_with_failovers(
         for key, task in waiting.items():
             call(first, "answer", task=task, value="yes")
             assert call(first, "wait", task=task, wait_s=25)["result"] == key
-        keys = [*load.done, *waiting]
+        assert call(first, "wait", task=batched["id"], wait_s=25)["result"] == "batch"
+        keys = [*load.done, *waiting, "batch"]
         assert Counter(row["key"] for row in call(first, "list", limit=10_000)["tasks"]) == Counter(keys)
         assert not [home.name for home in homes if "offence" in home.log_path.read_text()]
     actions = Counter(f"{key}/{action}" for key in keys for action in ("pay", "ship"))
