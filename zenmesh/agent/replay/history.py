@@ -97,10 +97,9 @@ class History:
         """Return the preferred position of a result that is not in `ordered`, if an earlier attempt received it."""
         return self._ranks.get(name)
 
-    @property
-    def has_unfollowed_failure(self) -> bool:
-        """Whether a step has failed since the last once-only action."""
-        return bool(self._unfollowed)
+    def has_unfollowed_failure(self, received: Iterable[Key]) -> bool:
+        """Return True if no once-only action has followed one of the failures that the function has received."""
+        return bool(self._unfollowed) and not {one.key for one in self._unfollowed}.isdisjoint(received)
 
     def has_entries_in(self, scope: Key) -> bool:
         return scope in self._scopes

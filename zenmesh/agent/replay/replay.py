@@ -186,7 +186,7 @@ class Replay:
                 self._check_stopped()
             if is_outermost:
                 self.places.note_outcome(((key, 0),), "", is_failure=False, is_new=is_new)
-            if self.history.has_unfollowed_failure and not self.is_cleanup:
+            if self.history.has_unfollowed_failure(self._failures) and not self.is_cleanup:
                 self.store.add(Entry(events.ACTED, (*self.current_key, (key, 0)), self._list_handled()))
         await runner.wait(self._attempt.changes, lambda: self.store.flush() or self._attempt.is_stopping)
 
@@ -542,7 +542,9 @@ class Replay:
     def _explain_kept_failure(self, end: Entry) -> None:
         """Say why a retry has failed again without running a failed step."""
         raised = [name for name in self._kept if name in end.raised]
-        if end.is_final or end.unreached or not (raised or (self._kept and not (self._has_new_work or end.raised))):
+        if end.is_final or end.is_batch or end.unreached:
+            return
+        if not (raised or (self._kept and not (self._has_new_work or end.raised))):
             return
         text = (
             f"the retry has replayed the failure of step {(raised or self._kept)[-1]!r}, because the function had"

@@ -244,6 +244,20 @@ def test_a_retry_explains_why_it_has_not_run_a_failed_step() -> None:
     assert (run.step_calls, codes(run)) == (["index", "report"], [Code.FAILURE_RETRIED])
 
 
+def test_a_replayed_action_does_not_follow_a_later_failure() -> None:
+    def worker(task):
+        task.once("mail", str)
+        try:
+            task.step("index", lambda: 1 / (not world.is_first()))
+        except ZeroDivisionError:
+            task.sleep(60, name="pause")
+            raise
+
+    world = World()
+    run = run_worker(worker, retries=1)
+    assert (run.step_calls, run.warnings) == (["index", "index"], [])
+
+
 # names
 
 
