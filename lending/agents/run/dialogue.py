@@ -96,6 +96,7 @@ class _Line(msgspec.Struct):
     concurrency: Any = 0
     creates_directories: Any = False
     hosted: Any = False
+    checks_input: Any = False
     public: Any = False
     task: Any = ""
     key: Any = ""
@@ -442,6 +443,7 @@ class Dialogue:
             schema=self._valid_schema(bytes(said.schema)),
             concurrency=max(0, said.concurrency) if type(said.concurrency) is int else 0,
             hosted=said.hosted is True,
+            checks_input=said.checks_input is True,
         )
         self.uses_state, self.creates_directories = said.state is True, said.creates_directories is True
         context.changes.notify()

@@ -816,6 +816,7 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     schema: bytes = b""  # JSON text; see `lending.protocol.schemas`
     concurrency: int = 0  # the concurrency that the agent declares; 0 if it cannot share its process
     hosted: bool = False  # the agent declares that it must be hosted
+    checks_input: bool = False  # it refuses the unknown fields of an input, unless the task has no hints
 
 
 class SchemaDeployed(msgspec.Struct, frozen=True, kw_only=True):

@@ -565,7 +565,7 @@ class Lending(Service):
             return
         agent.ready, agent.worked, agent.problem = True, False, ""
         self._roster.shared.update(agent)
-        agent.release = notice.release
+        agent.release, agent.checks_input = notice.release, notice.checks_input
         is_new_schema = self._roster.schemas.publish(agent.pool.type, notice.schema, out)
         agent.version, agent.dependencies = (
             clipped(notice.version, 64),

@@ -2,23 +2,29 @@
 
 A pool *honors* its current schema, and each earlier one that the current one is compatible with. A task that was
 submitted for a schema runs only in a pool that honors it. A task that began under a schema may also continue in
-another pool, provided that its input fits there.
+another pool, provided that its input fits there. If the agent will not refuse an input's unknown fields itself, the
+input is checked for fields that the pool has removed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import islice
 
 from msgspec import Struct
 
+from lending.protocol.common.task_events import escaped
 from lending.protocol.effects.agent_io import Pool
 from lending.protocol.messages.task_messages import TaskOrder
-from lending.protocol.schemas import MAX_EARLIER, hash_schema
+from lending.protocol.schemas import MAX_EARLIER, hash_schema, parse_schema
 from lending.protocol.schemas.compatibility import is_compatible
-from lending.protocol.schemas.inputs import input_problems
+from lending.protocol.schemas.inputs import MAX_PROBLEM, input_problems
+from lending.protocol.schemas.removed_fields import RemovedFields
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor
+
+NAMED_FIELDS = 3  # in one message
 
 
 class SchemaRecord(Struct, frozen=True, array_like=True):
@@ -35,6 +41,7 @@ class PublishedSchemas:
         self._current: dict[str, bytes] = {}  # empty if the agent is untyped; missing while it is unknown
         self._honored: dict[str, tuple[bytes, ...]] = {}  # hashes, the current one first
         self._history: dict[str, list[bytes]] = {}  # the newest first
+        self._removed: dict[str, RemovedFields] = {}  # if the current schema does not honor all earlier ones
 
     def restore(self, body: bytes) -> None:
         record = cbor.decode_as(body, SchemaRecord)
@@ -65,7 +72,11 @@ class PublishedSchemas:
             self._remember(type_, text)
             out.persist(RecordKind.SCHEMA, cbor.encode_struct(SchemaRecord(type_, text)))
         self._current[type_] = text
-        self._honored[type_] = honored_by(text, self.history(type_))
+        self._honored[type_] = honored = honored_by(text, self.history(type_))
+        self._removed.pop(type_, None)
+        if text and (replaced := [one for one in self.history(type_) if hash_schema(one) not in honored]):
+            current, *earlier = (parse_schema(one).input or {} for one in (text, *replaced))
+            self._removed[type_] = RemovedFields(current, earlier)
         return True
 
     def current(self, type_: str) -> bytes | None:
@@ -94,6 +105,20 @@ class PublishedSchemas:
             return f"its agents of type {type_} have not reported their schema yet" if began else ""
         problems = input_problems(text, None if order.input_files else order.input, raw=order.raw)
         return f"its agents of type {type_} have a different schema: {problems[0]}" if problems else ""
+
+    def why_outdated(self, type_: str, order: TaskOrder, began: bytes | None) -> str:
+        """Return which fields of an order's input an earlier release declared and the current one lacks, or ""."""
+        if order.raw or type_ not in self._removed or not self.current(type_) or began in self.honored(type_):
+            return ""
+        found = islice(self._removed[type_].find(order.input), NAMED_FIELDS + 1)
+        paths = [escaped(path[:MAX_PROBLEM]) for path in found]
+        fields = ", ".join(paths[:NAMED_FIELDS]) + (", …" if paths[NAMED_FIELDS:] else "")
+        return fields and f"the input has fields that the agent no longer declares: {fields}"
+
+    def ignores_undeclared(self, type_: str) -> bool:
+        """Return True if a pool's agent is certain not to read the input fields that its schema lacks."""
+        text = self.current(type_)
+        return not parse_schema(text).reads_undeclared if text else False
 
 
 def honored_by(text: bytes, history: Iterable[bytes]) -> tuple[bytes, ...]:

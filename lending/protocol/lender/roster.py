@@ -77,6 +77,7 @@ class Agent:
     booked: tuple[bytes, SwarmId] | None = None  # the open booking for which it is set aside, and its swarm
     problem_code: str = ""
     release: str = ""  # as in `AgentReady`
+    checks_input: bool = False  # likewise
 
     @property
     def free(self) -> bool:
@@ -172,6 +173,7 @@ class Run:
     preface: int = 0  # bytes of instructions for the agent that this node has put before the input
     release: str = ""  # that of its agent, once it has started
     schema: bytes | None = None  # the hash of its agent's schema. Until it starts: `began` for `why_unfit`
+    warning: str = ""  # about its input
     steps: tuple[RunningStep, ...] = ()  # as the agent has reported them at `steps_at`
     steps_at: Instant = 0
 

@@ -80,7 +80,7 @@ class RunOutcomes:
             files=ended.files,
             others_wait=self._wanted_back(run, now),
             exit_status=ended.exit_status,
-            warning=ended.warning[:512],
+            warning="; ".join(filter(None, (run.warning, ended.warning)))[:512],
             output=ended.output,
             output_files=ended.output_files,
             check=ended.check,

@@ -295,6 +295,13 @@ class Runs(Service):
             error = Coded(Code.SCHEMA_MISMATCH, f"the lender refused the task: {why}")
             self._finish(run, RunEnded(run=run.name, error=error, lost=True, interrupted=True), now, out)
             return
+        if order.hints is None or not agent.checks_input:
+            run.warning = self._roster.schemas.why_outdated(run.pool.type, order, run.schema)
+        is_strict = (is_hosted or order.session) and not (order.cleanup or order.schema)
+        if run.warning and is_strict and self._roster.schemas.ignores_undeclared(run.pool.type):
+            error, run.warning = Coded(Code.INVALID_INPUT, run.warning), ""
+            self._finish(run, RunEnded(run=run.name, error=error, error_type="InvalidInput"), now, out)
+            return
         run.schema = self._roster.schema_hash(agent.pool)
         run.started = True
         agent.ready = False

@@ -44,6 +44,7 @@ class Schema:
     description: str = ""
     input: dict[str, Any] | None = None
     output: dict[str, Any] | None = None
+    reads_undeclared: bool = False  # an alias or a validator may read fields that `input` does not show
 
 
 def hash_schema(text: bytes) -> bytes:

@@ -113,7 +113,7 @@ def json_schema(annotation: Any, *, mark_decimals: bool = False) -> dict[str, An
 def reads_undeclared(annotation: Any) -> bool:
     """Return True if `from_json` may read a field that `json_schema` does not show, such as a second alias.
 
-    A 0.11 lender needs this. It is also part of a schema's hash, which callers have stored.
+    A lender needs this to check an input for removed fields.
     """
     converter = None if is_any(annotation) else _converter(annotation)
     return isinstance(converter, _Pydantic) and _reads_undeclared(converter.core_schema)

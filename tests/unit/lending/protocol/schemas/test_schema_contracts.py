@@ -67,6 +67,30 @@ def rollout(monkeypatch):
     return start
 
 
+@pytest.mark.parametrize(
+    ("checks_input", "is_from_previous_release", "session", "input_", "expected"),
+    [
+        (True, True, "s", INPUT, ("FAILED", "invalid_input", [])),
+        (False, False, "s", INPUT, ("FAILED", "invalid_input", [])),
+        (True, True, None, INPUT, ("DONE", None, ["user"])),
+        (True, True, "s", b'{"customer": "u1", "trace": 1}', ("DONE", None, [])),
+        (True, False, "s", INPUT, ("DONE", None, [])),  # the agent decides, since the field may be unset
+    ],
+)
+def test_the_lender_reports_a_removed_field_unless_the_agent_checks_the_input(
+    rollout, checks_input, is_from_previous_release, session, input_, expected
+):
+    sim = rollout(beta=OLD).sim
+    ask(sim, "beta", Drain())
+    task = submit(sim, input=input_, session=session)
+    if is_from_previous_release:
+        sim.node("alpha").services.find(TaskStore).get(task["id"]).input_hints = None
+    tell(sim, "beta", AgentReady(agent="indexer-1", type="indexer", schema=IGNORING, checks_input=checks_input))
+    ask(sim, "beta", Drain(undo=True))
+    task = ended(sim, task)
+    assert (task["state"], task["error_code"], [one.rpartition(": ")[2] for one in task["warnings"]]) == expected
+
+
 def test_a_task_waits_for_the_lender_with_its_schema(rollout):
     world = rollout(beta=OLD, gamma=IGNORING)
     tasks = [submit(world.sim, input=INPUT, schema=PIN) for _ in range(3)]
