@@ -36,7 +36,7 @@ def adapt_function(function: Callable[..., object]) -> Callable[[Task], object]:
 
     def call(task: Task) -> object:
         __tracebackhide__ = True
-        value = function(task, types.load_input(task.input, task._context.input_hints))
+        value = function(task, types.load_input(task.input, task._context.use_input_hints()))
         return finish(task, value) if inspect.isawaitable(value) else types.dump_result(task, value)
 
     async def call_async(task: Task) -> object:
@@ -65,7 +65,7 @@ def describe_function(function: Callable[[Task], object]) -> dict[str, object]:
     Raises TypeError if the function has an unsupported annotation.
     """
     types = getattr(function, _TYPES, None)
-    return {} if types is None else {"schema": types.schema}
+    return {} if types is None else {"schema": types.schema, "checks_input": True}
 
 
 class _Types:

@@ -11,10 +11,13 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import BaseModel, Field, SecretStr
 
+from zenmesh.agent import agent
 from zenmesh.agent.conversion.round_trip import Use, decode, encode
 from zenmesh.agent.steps.calls import Call, describe_input
 from zenmesh.agent.steps.step_inspection import hash_arguments
 from zenmesh.agent.steps.step_results import load_result
+from zenmesh.agent_contract import NEEDS_CURRENT_RELEASE
+from zenmesh.testing import attempts, run_worker
 
 
 class Change(BaseModel):
@@ -78,6 +81,54 @@ def test_call_has_the_same_input_and_name(change, name):
 
 
 def test_stored_result_is_read_as_its_first_attempt_received_it():
-    change = load_result("step", {"value": CHANGE_DATA}, Change)
+    change = load_result("step", CHANGE_DATA, "", Change)
     assert change.model_fields_set == CHANGE_DATA.keys()
-    assert load_result("step", {"value": {"usd": 5, "reason": "broken"}}, Payment) == Payment(usd=5)
+    assert load_result("step", {"usd": 5, "reason": "broken"}, "", Payment) == Payment(usd=5)
+
+
+def is_kept_from_previous_release(work, **options):
+    execution = attempts.Execution(
+        attempts.Submission(
+            **{"input": {}, "saved": None, "files": {}, "after": (), "key": "test", "max_steps": 10, "agents": {}}
+            | {"agent": agent(work), "allow": (), **options}
+        )
+    )
+    execution.execute()
+    return (False, NEEDS_CURRENT_RELEASE) in execution.steps
+
+
+@pytest.mark.parametrize(("change", "has_hints"), [(Change(name="Anna"), True), (Change(**CHANGE_DATA), False)])
+def test_progress_that_depends_on_hints_does_not_continue_on_the_previous_release(change, has_hints):
+    def with_step(task, value: Change):
+        task.step("a", lambda: 1)
+
+    def with_action(task, value: Change):
+        task.once("a", lambda: None)
+
+    def with_save(task, value: Change):
+        task.save(1)
+
+    def without_progress(task, value: Change):
+        pass
+
+    kept = [is_kept_from_previous_release(one, input=change) for one in (with_step, with_action, with_save)]
+    kept += [
+        is_kept_from_previous_release(lambda task: task.step("a", lambda: change, result_type=Change).name),
+        is_kept_from_previous_release(lambda task: task.ask("?", answer_type=Change).name, answers=[change]),
+        is_kept_from_previous_release(
+            lambda task: task.receive("m", message_type=Change).name, messages={"m": [change]}
+        ),
+        is_kept_from_previous_release(
+            lambda task: task.call_sync("b", 1, result_type=Change).name, agents={"b": lambda value: change}
+        ),
+    ]
+    assert kept == [has_hints] * 7
+    assert not is_kept_from_previous_release(without_progress, input=change)
+
+
+def test_task_that_the_previous_release_has_run_ignores_the_hints_of_its_answers():
+    def work(task):
+        task._context.input_hints = None
+        return sorted(task.ask("Which?", answer_type=Change).model_fields_set)
+
+    assert run_worker(work, answers=[Change(name="Anna")]).result == sorted(CHANGE_DATA)

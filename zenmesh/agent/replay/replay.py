@@ -106,6 +106,7 @@ class Replay:
         self.outcomes = 0  # how many the function has received, outside of steps
         self.on_outcome: Callable[[Key], None] = lambda key: None  # called with the lock, before the function reacts
         self.uses_saved_state = False
+        self.uses_input_hints = False  # a 0.11 worker would receive another input
         self.polling = 0  # how many calls are in `_await_other_branches`
         self.causes = FailureCauses()
         self.store = HistoryStore(requests, attempt.task_id, self._on_store_changed)
@@ -163,6 +164,11 @@ class Replay:
                 self._when_loaded.append(callback)
                 self.store.load()
 
+    def _note_progress(self) -> None:
+        """Keep a 0.11 worker from building on this attempt, if its input would differ."""
+        if self.uses_input_hints:
+            self.when_loaded(self.store.exclude_previous_release)
+
     async def await_loaded(self, runner: Runner) -> None:
         """Wait until the history has been read, it cannot be read, or the attempt must stop."""
         self.when_loaded(lambda: None)
@@ -172,6 +178,7 @@ class Replay:
     async def prepare_action(self, key: str, runner: Runner, record: Callable[[str], None]) -> None:
         """Before `Task.once`, store the failures that have led to it, so that no later attempt forgets them."""
         note_step(key)
+        self._note_progress()
         await self.await_loaded(runner)  # the history may have a warning
         is_outermost = not (self.current_key or self._is_thread(runner)) and self.store.is_loaded
         place = str(self.places.current) if is_outermost and not self.turns.count_open() else ""
@@ -196,6 +203,7 @@ class Replay:
         if self.is_closed and not IN_HANDLER.get():
             raise Interrupted
         note_step(name)
+        self._note_progress()
         key, handling = self.current_key, self._list_handled()
         with self._attempt.changes:
             own = (*key, (name, self._uses[key, name]))
@@ -498,6 +506,7 @@ class Replay:
 
     def note_save(self) -> None:
         """Record a call of `Task.save`, whose state may make a later attempt skip the failures so far."""
+        self._note_progress()
         with self._attempt.changes:
             if self.history.has_unsaved_failure:
                 self.store.add(Entry(events.SAVED))

@@ -101,7 +101,7 @@ async def run_call(context: TaskContext, call: Call, runner: Runner) -> Any:
         raise failure
     context.check_same(name, stored, "call", arguments)
     try:
-        return decode(stored["value"], call.result_type, stored.get("hints", ""))
+        return decode(stored["value"], call.result_type, context.use_hints(stored))
     except InvalidValue as error:
         message = f"the result of {call.type!r} does not match its type: {error}"
         raise TaskFailed(Coded(Code.INVALID_RESULT, message)) from None

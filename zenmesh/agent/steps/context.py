@@ -44,7 +44,7 @@ class TaskContext:
         self.is_request: bool = message.get("request", False)  # of another swarm, to a hosted agent
         self.is_strict = True  # the default for ordinary steps
         self.has_history: bool = message.get("has_history", False)  # if false, it may still have one
-        # None if a 0.11 node has accepted the task. Its steps then have no hints, which that node might not store.
+        # None if a 0.11 node has accepted or run the task. Every attempt then ignores all hints, as that node does.
         self.input_hints: str | None = message.get("hints")
         self.typed_result: Encoded | None = None  # what a typed function has returned
         self.once = OnceActions(attempt, hooks)
@@ -77,6 +77,18 @@ class TaskContext:
         if numbered != name:
             replay.when_loaded(replay.store.exclude_previous_release)
         return numbered
+
+    def use_input_hints(self) -> str | None:
+        """Return the input's hints, and keep a task that makes progress with them from continuing without them."""
+        self.replay.uses_input_hints = bool(self.input_hints)
+        return self.input_hints
+
+    def use_hints(self, stored: Answer) -> str:
+        """Likewise, return the hints of a stored result, answer or message."""
+        if self.input_hints is None or not (hints := stored.get("hints", "")):
+            return ""
+        self.replay.when_loaded(self.replay.store.exclude_previous_release)
+        return str(hints)
 
     def check_same(self, name: str, stored: Answer, kind: str, arguments: str, way_out: str = "") -> None:
         """Stop the task if a stored step is the outcome of other input, or of another kind of step."""

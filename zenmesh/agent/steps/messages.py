@@ -302,7 +302,7 @@ class _Receive:
         """Convert a message to its type. Return False after reporting that it is invalid."""
         what = f"message {self._position + 1} with the name {self._name!r}"
         try:
-            self.value = decode_answer(message["value"], self._type, message.get("hints", ""))
+            self.value = decode_answer(message["value"], self._type, self._context.use_hints(message))
         except InvalidValue as error:
             problem = str(error)[:1000]
         else:

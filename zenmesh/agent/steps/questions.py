@@ -120,7 +120,7 @@ class _Question:
         if stored.get("failed"):
             return True
         try:
-            self.value = decode_answer(stored["value"], self._type, stored.get("hints", ""))
+            self.value = decode_answer(stored["value"], self._type, self._context.use_hints(stored))
         except InvalidValue as error:  # a schema cannot express every rule, such as a custom validator
             self._fields["text"] = self._text + INVALID_NOTE + str(error)[:1000]
             self._step = next(self._later_steps)

@@ -42,10 +42,10 @@ def _check_size(name: str, value: object) -> None:
         )
 
 
-def load_result(name: str, stored: Answer, result_type: Any) -> Any:
-    """Return the result in a stored step as a `result_type`."""
+def load_result(name: str, data: object, hints: str, result_type: Any) -> Any:
+    """Return a step's stored result as a `result_type`."""
     try:
-        return decode(split_value(stored)[0], result_type, stored.get("hints", ""), Use.STEP)
+        return decode(data, result_type, hints, Use.STEP)
     except InvalidValue as error:
         raise InvalidValue(f"the stored result of step {name!r} does not match its type: {error}") from None
 

@@ -211,7 +211,7 @@ class _Use:
             if step.happened is not None and not self._results:
                 await self._context.hooks.before_happened(step.name, self._runner)
             return self._results[0] if self._results else await _recover(step, self._runner, step.result_type, result)
-        return load_result(step.name, stored, step.result_type)
+        return load_result(step.name, result, self._context.use_hints(stored), step.result_type)
 
     def _check_paths(self, paths: str) -> None:
         if paths and paths != self._fingerprint.paths:
@@ -303,7 +303,7 @@ class _Use:
             if self._step.once or isinstance(error, Failed):  # the action has happened, or a limit is exceeded
                 unstored(error)
             raise
-        if self._context.input_hints is None:  # every attempt must receive the same value
+        if self._context.input_hints is None:  # a rerun with the same key must receive the same value
             fields.pop("hints", None)
         hashes = {"captures": self._data.captures, "place": self._work.place}
         return {**fields, **{name: text for name, text in hashes.items() if text}}

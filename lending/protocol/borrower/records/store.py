@@ -374,7 +374,9 @@ class TaskStore(Service):
         return False
 
     def needs_current_release(self, task: Task) -> bool:
-        """Return True if a worker has stored a history that one of the previous release refuses."""
+        """Return True if the task has started with hints, or has a history that the previous release refuses."""
+        if task.attempts and task.input_hints:
+            return True
         with suppress(StoreError):
             return task.may_have_steps and self.effect(task.key, task.step_key(NEEDS_CURRENT_RELEASE)) is not None
         return False

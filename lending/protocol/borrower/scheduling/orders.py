@@ -49,8 +49,10 @@ class TaskOrders:
             self._budgets.count_turns(task)
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
-        if not task.attempts and self._context.links.runs_previous_release(borrowed.lender):
-            task.input_hints = None  # that lender drops them, and a replay must receive the same values as this run
+        if self._context.links.runs_previous_release(borrowed.lender):
+            # That lender drops all hints, and a replay must receive the same values as this run. A task that has
+            # started with hints is never sent there.
+            task.input_hints = None
         order = task.order(self._context.wall_ms(now), ahead=bool(borrowed.run))
         if order.cleanup or self._store.has_history(task):
             order = replace(order, has_history=True)

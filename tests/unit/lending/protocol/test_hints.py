@@ -2,6 +2,7 @@
 
 import zlib
 
+import pytest
 from msgspec import msgpack
 from msgspec.structs import astuple, replace
 
@@ -9,6 +10,7 @@ from lending.protocol.borrower.records.store import TaskStore, checksum
 from lending.protocol.commands.task_commands import MoveAgent, TaskSubmit
 from lending.protocol.effects.agent_io import Mode, Pool
 from tests.support.borrower import ask, refused, sim_of, submit, wait
+from tests.support.claimed_releases import claim_releases
 from tests.support.lenders import start_at
 from wire.time import SECOND
 
@@ -30,6 +32,28 @@ def test_hints_follow_a_task_that_moves():
         ("beta", "of the input"),
         ("gamma", "of the input"),
     ]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("hints", "hosts"), [("of the input", ["beta"]), ("", ["beta", "gamma"])])
+def test_task_that_has_started_with_hints_waits_for_a_current_lender(hints, hosts, monkeypatch):
+    claim_releases(monkeypatch)["gamma"] = "zenmesh/0.11.0"
+    sim, agents = two_lenders()
+    agents.takes = 600 * SECOND
+    start_at(sim, "beta", hints=hints)
+    sim.world.crash(sim["beta"])
+    sim.world.run(120 * SECOND)
+    (task,) = sim.node("alpha").services.find(TaskStore).all_active()
+    assert ([run.host for run in agents.runs], task.input_hints) == (hosts, hints or None)
+
+
+def test_run_with_hints_does_not_move_to_the_previous_release(monkeypatch):
+    claim_releases(monkeypatch)["gamma"] = "zenmesh/0.11.0"
+    sim, agents = two_lenders()
+    agents.takes = 600 * SECOND
+    start_at(sim, "beta", hints="of the input")
+    outcome = sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1"), 60 * SECOND)
+    assert "gamma: it runs the previous release" in str(outcome)
 
 
 def test_task_that_the_previous_release_has_stored_stays_exempt():
