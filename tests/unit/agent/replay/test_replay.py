@@ -1053,7 +1053,7 @@ def test_a_crash_test_finds_a_race_that_is_decided_inside_steps() -> None:
             finished.append(name)  # a replay skips this
 
         finished = []
-        await asyncio.gather(*(task.step_async(name, quote, name) for name in "ab"))
+        await asyncio.gather(*(task.step_async(name, quote, name, strict=False) for name in "ab"))
         await task.step_async(f"book {finished[:1]}", list, once=True, happened=lambda: None)
 
     with pytest.raises(CrashTestFailed, match="book"):
