@@ -6,6 +6,7 @@ import inspect
 import json
 import os
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager
 from contextvars import Context
 from functools import cached_property, partial
 from pathlib import Path
@@ -22,6 +23,7 @@ from zenmesh.agent.saved_state import SavedState, dump_saved, is_own_file
 from zenmesh.agent.session import TaskSession
 from zenmesh.agent.steps.blocking import off_loop
 from zenmesh.agent.steps.calls import Call, run_call
+from zenmesh.agent.steps.captures.actions import check_repetition
 from zenmesh.agent.steps.captures.step_data import StepData
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.messages import Inbox, Sender
@@ -330,8 +332,13 @@ class Task:
         data = StepData(context.captures, key, action, is_once=True, note=f"once:{key}")
         await context.replay.prepare_action(key, runner, partial(context.actions.begin, key, data))
         allowed = action if context.replay.may_start else None
+
+        def around_action() -> AbstractContextManager[object]:
+            check_repetition(context.captures, key, happened)
+            return data.running()
+
         with context.hooks.reporting(context.attempt, Try.after(key)), data.checking():
-            has_run = await context.once.run(key, allowed, happened, limit, runner, around_action=data.running)
+            has_run = await context.once.run(key, allowed, happened, limit, runner, around_action=around_action)
         return await context.replay.park(runner) if has_run is None else has_run
 
     def step(

@@ -370,7 +370,8 @@ class _SimulatedNode:
         self.steps = 0
         self._directory = directory
         submission, task_id = execution.submission, execution.run.task_id
-        message = {"id": task_id, "key": submission.key, "idempotency_key": task_id, "caller": submission.caller}
+        message = {"id": task_id, "key": submission.key, "caller": submission.caller}
+        message["idempotency_key"] = hashlib.sha256(submission.key.encode()).hexdigest()[:32]
         message |= {name: str(directory / name) for name in ("dir", "out", "state")}
         sent = value_fields("input", submission.input)
         message["hints"] = str(sent.get("hints", ""))

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, Answer, StepRequests, size_of
-from zenmesh.agent.replay.events import EXCLUSIVE, Entry
+from zenmesh.agent.replay.events import ERROR, EXCLUSIVE, OK, ONCE, STARTED, Entry
 from zenmesh.agent.replay.history import History
 from zenmesh.agent_contract import ACCEPTED, CANCELLED, NEEDS_CURRENT_RELEASE, page_name
 
@@ -35,6 +35,7 @@ class HistoryStore:
         self.is_read_only = False
         self.was_cancelled = False  # the task's key belongs to a task whose cancellation handlers were started
         self.accepted: set[str] = set()  # the warnings that a person has allowed the task to continue after
+        self.first_tasks: dict[str, str] = {}  # by once-only action that may be unfinished: the task that began it
         self.error = ""  # why the history cannot be read or written
         self.required = 0  # how many of this attempt's entries must be stored before the function continues
         self.stored = 0
@@ -155,6 +156,10 @@ class HistoryStore:
             if entry.times > _MAX_TIMES:
                 raise ValueError("an entry is repeated too often")
             self.history.add(entry)
+            if entry.kind in (ONCE, STARTED):
+                self.first_tasks.setdefault(entry.name, str(page["task"]))
+            elif entry.kind in (OK, ERROR):
+                self.first_tasks.pop(entry.name, None)
 
     def _finish_loading(self, cancellation: Answer) -> None:
         if "error" in cancellation:

@@ -12,9 +12,10 @@ from functools import partial
 import pytest
 
 from tests.support.dry_runs import deploy, edit_before_each_attempt, predict, suspend
-from zenmesh.agent import Failed, agent
+from zenmesh.agent import Failed, UnknownOutcome, agent
 from zenmesh.agent_contract import ACCEPTED, HISTORY, warning_id
 from zenmesh.codes import Code
+from zenmesh.contrib import not_stored
 from zenmesh.testing import Crash, attempts, run_with_crashes, run_worker
 
 
@@ -416,3 +417,76 @@ def test_only_a_history_that_0_11_would_misread_excludes_it(names: list[str], is
     pages = [step["value"] for (_, name), step in execution.steps.items() if name.removeprefix(HISTORY).isdigit()]
     uses = [use for page in pages for entry in page["entries"] for _, use in entry.get("key", ())]
     assert any(not isinstance(use, int) for use in uses) == is_excluded  # 0.11 converts each with `int`
+
+
+# a retry has another task ID
+
+ACTIONS = {
+    "action": lambda task, act, happened: task.once("charge", act, happened=happened),
+}
+
+
+def find_directly(task, bank):
+    return task.id, lambda: bank.has(task.id)
+
+
+def find_by_reference(task, bank):
+    payment = {"reference": f"order/{task.id}"}
+    return payment["reference"], lambda: bank.has(payment["reference"])
+
+
+def find_by_key(task, bank):
+    return task.idempotency_key("charge"), lambda: bank.has(task.idempotency_key("charge"))
+
+
+@not_stored
+class Bank:
+    """Is down during the first task. With `takes_first`, only the reply to that task's charge is lost."""
+
+    def __init__(self, *, takes_first: bool) -> None:
+        self.charges, self.is_down, self._takes_first = [], True, takes_first
+
+    def charge(self, reference: str) -> bool:
+        if self._takes_first or not self.is_down:
+            self.charges.append(reference)
+        return self.has(reference)
+
+    def has(self, reference: str) -> bool:
+        if self.is_down:
+            raise ConnectionError
+        return reference in self.charges
+
+
+def fail_to_charge(kind: str, find: Callable, bank: Bank) -> attempts.Execution:
+    def worker(task):
+        reference, happened = find(task, bank)
+        ACTIONS[kind](task, lambda: bank.charge(reference), happened)
+
+    execution = start(worker, allow=(Failed, UnknownOutcome))
+    assert isinstance(execution.run.error, UnknownOutcome)
+    bank.is_down = False
+    return execution
+
+
+@pytest.mark.parametrize("find", [find_directly, find_by_reference])
+@pytest.mark.parametrize("kind", ACTIONS)
+def test_a_retry_does_not_repeat_an_action_that_it_looks_up_by_task_id(kind: str, find: Callable) -> None:
+    execution = fail_to_charge(kind, find, bank := Bank(takes_first=True))
+    first = execution.run.task_id
+    for _ in range(2):
+        assert (codes(run := retry(execution)), len(bank.charges)) == ([Code.OUTCOME_CHANGED], 1)
+        assert f"task {first} may have completed" in str(run.error)
+
+
+@pytest.mark.parametrize("kind", ACTIONS)
+def test_accepting_runs_an_action_that_the_first_task_did_not_complete(kind: str) -> None:
+    execution = fail_to_charge(kind, find_directly, bank := Bank(takes_first=False))
+    assert (codes(retry(execution)), bank.charges) == ([Code.OUTCOME_CHANGED], [])
+    assert (retry(execution, accepts=True).error, bank.charges) == (None, [execution.run.task_id])
+
+
+@pytest.mark.parametrize("takes_first", [True, False])
+@pytest.mark.parametrize("kind", ACTIONS)
+def test_a_retry_finds_an_action_by_its_idempotency_key(kind: str, takes_first: bool) -> None:
+    run = retry(fail_to_charge(kind, find_by_key, bank := Bank(takes_first=takes_first)))
+    assert (run.error, run.warnings, len(bank.charges)) == (None, [], 1)

@@ -1,13 +1,22 @@
 """Records each `Task.once` in the history, because the borrower stores only its key.
 
-Without that record, a key that differs in every attempt would look like a new action each time.
+Without that record, a key that differs in every attempt would look like a new action each time. This module
+also stops a retry that would repeat an action because `happened` looks for it under the wrong task ID.
 """
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Any
+
 from zenmesh.agent.replay.events import ONCE, Entry, scope_of
+from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.replay import Replay
-from zenmesh.agent.steps.captures.step_data import StepData
+from zenmesh.agent.steps.captures.bytecode import Use
+from zenmesh.agent.steps.captures.hashing import Hasher
+from zenmesh.agent.steps.captures.ownership import read_namespace
+from zenmesh.agent.steps.captures.step_data import Captures, StepData
+from zenmesh.agent.steps.captures.variables import StepFinder, Variable
 from zenmesh.codes import Code, Coded
 
 
@@ -54,3 +63,33 @@ class ActionRecords:
 
 def _are_together(one: Entry, other: Entry) -> bool:
     return scope_of(one.key) == scope_of(other.key) and one.saved == other.saved
+
+
+def check_repetition(shared: Captures, key: str, happened: object) -> None:
+    """Before an action runs, stop if another task has begun it, and `happened` has looked for this task's ID."""
+    task_id = shared.attempt.task_id
+    first = shared.replay.store.first_tasks.get(key, task_id)
+    if happened is None or first == task_id or not _uses_task_id(shared, happened):
+        return
+    text = (
+        f"task {first} may have completed the once-only action {key!r}, but `happened` uses `task.id`, and a retry"
+        f" has a new ID. Identify the action with `task.idempotency_key({key!r})` instead"
+    )
+    shared.replay.stop(Coded(Code.OUTCOME_CHANGED, text), is_lasting=True, remedy=Remedy("run the action again"))
+
+
+def _uses_task_id(shared: Captures, function: object) -> bool:
+    """Return whether a function reads `task.id`, or captures data that contains it."""
+    with shared.attempt.changes:
+        (finder := _IdFinder(shared.process, with_globals=False)).visit_step(function, (), ())
+        hashers = [Hasher(shared.process, {shared.attempt.task_id: stand_in}) for stand_in in ("one", "another")]
+        return any(len({one.digest_contents(each.read()).full for one in hashers}) > 1 for each in finder.variables)
+
+
+class _IdFinder(StepFinder):
+    """Also follows the `id` of a `Task`, which is otherwise an object without data."""
+
+    def _enter(self, variable: Variable, owner: Any, name: str, use: Use) -> Variable | None:
+        if name == "id" and str(type(owner).__module__).startswith("zenmesh."):
+            return variable._replace(read=partial(read_namespace(owner).get, name))
+        return super()._enter(variable, owner, name, use)
