@@ -26,7 +26,8 @@ _BY_CODE = {
     Code.FAILURE_RETRIED: Remedy("run the failed step again, without repeating any step that was undone"),
     Code.OUTCOME_CHANGED: Remedy(
         "continue with the stored outcome, which may belong to other data",
-        f"{_RESTORE}, or add strict=False as advised",
+        f"A value that has varied is lost, so a new step for it helps only new tasks. {_RESTORE}, or add"
+        " strict=False to an ordinary step whose data does not matter",
     ),
     Code.MESSAGE_IGNORED: Remedy("continue without that message", _CORRECT),
 }
@@ -39,4 +40,7 @@ def describe_remedy(code: str, task_id: str, remedy: Remedy | None, *, is_lastin
     accept = f"check what it has done, and run `{command} --accept-warnings` to {accepting}"
     if retry_after and not is_lasting:
         return f"The task was stopped. {retry_after}, then run `{command}`. Otherwise, {accept}"
-    return f"The task was stopped, and a correction helps only new tasks. Submit it with a new key, or {accept}"
+    return (
+        "The task was stopped, and a correction helps only new tasks. Submit it with a new key, which repeats even"
+        f" its once-only actions, or {accept}"
+    )

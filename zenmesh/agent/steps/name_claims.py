@@ -59,7 +59,7 @@ class StepNames:
                     message
                     or f"the step name {name!r} is already used in this task: give each step its own name, as in"
                     f' `f"{name} {{number}}"`. Only ordinary steps are numbered, and not inside a step, in a thread'
-                    " or with saved progress"
+                    " or with saved progress. To retry this task, keep the name of the first use"
                 )
             self._names.add(name)
             self._enclosing.update(ENCLOSING_STEPS.get())
