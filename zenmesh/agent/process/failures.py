@@ -9,6 +9,7 @@ import sys
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -33,6 +34,10 @@ _RELATIVE_PATH = (
 _HIDDEN_PATH = (
     ". The closed sandbox hides the lender's files. To expose one, pass its path to `lend` as read= or --read"
 )
+_PLAIN_JSON = (
+    "has returned plain JSON data, in which an object is a dict and its keys are strings. To keep the type, annotate"
+    " the function's return value, or pass result_type"
+)
 
 
 def _is_network_unreachable(error: BaseException) -> bool:
@@ -48,8 +53,18 @@ def _is_network_unreachable(error: BaseException) -> bool:
     return False
 
 
+def _is_explained_by_json(error: BaseException, result: object) -> bool:
+    """Return True if `error` comes from using a step's result as the object that it was before its conversion."""
+    if isinstance(error, AttributeError):
+        return type(result) is dict and getattr(error, "obj", None) is result
+    key = error.args[0] if isinstance(error, KeyError) and error.args else ""
+    return type(result) is dict and type(key) is int and key not in result and str(key) in result
+
+
 def advice_for(error: BaseException, task: Task) -> str:
     """Return a hint to append to the message of an error that the agent's environment may have caused, or ""."""
+    if step := task._context.replay.checks.variables.find_step(partial(_is_explained_by_json, error)):
+        return f". Step {step!r} {_PLAIN_JSON}"
     state = task._directories["state"]
     is_closed = _CLOSED_STATE in (state, state.parent)  # a shared process has one for each task
     if is_closed and _is_network_unreachable(error):

@@ -31,6 +31,10 @@ class Variables:
         held = [one for one in self._results[1 - _MAX_RESULTS :] if sys.getrefcount(one[1]) > _OWN_REFERENCES]
         self._results = [*held, (step, value)]
 
+    def find_step(self, matches: Callable[[object], bool]) -> str:
+        """Return the latest step whose result matches, among those that the function still has, or ""."""
+        return next((step for step, value in reversed(self._results) if matches(value)), "")
+
     def describe(self) -> dict[str, Any]:
         """Return the hashes of the caller's variables, and for those that hold a step's result, that step."""
         found = list(self._read())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from zenmesh.agent.attempt.directories import Directories
@@ -60,6 +60,7 @@ class TaskContext:
         self.actions = ActionRecords(self.replay, has_state=has_state)
         self.show_session_state: Callable[[], str] = str
         self.state_uses: Counter[Key] = Counter()  # how often each step has used `session.state`; () is the function
+        self._has_state = has_state
 
     def number_name(
         self, name: str, runner: Runner, hash_data: Callable[[], str] | None = None, *, is_strict: bool = True
@@ -90,19 +91,25 @@ class TaskContext:
         self.replay.when_loaded(self.replay.store.exclude_previous_release)
         return str(hints)
 
-    def check_same(self, name: str, stored: Answer, kind: str, arguments: str, way_out: str = "") -> None:
-        """Stop the task if a stored step is the outcome of other input, or of another kind of step."""
+    def check_same(
+        self, name: str, stored: Answer, kind: str, arguments: str, way_out: str = "", args: Sequence[object] = ()
+    ) -> None:
+        """Stop the task if a stored step is the outcome of other input than `args`, or of another kind of step."""
         if stored.get("kind", "step") != kind:
             problem = f"an earlier attempt used the name {name!r} for another kind of step: give this one a new name"
             self.attempt.abort(Failed(problem, retry=False))
             self.attempt.check()
         if split_arguments(stored)[0] != arguments:
-            text = (
-                f"an earlier attempt stored the step {name!r} with different arguments. Compute whatever varies in a"
-                f' step of its own, as in `now = task.step("now", time.time)`{way_out}. If a new release has'
-                " changed their fields or default values, restore those"
-            )
-            self.replay.refuse_outcome(Coded(Code.OUTCOME_CHANGED, text))
+            problem = f"an earlier attempt stored the step {name!r} with different arguments"
+            self.replay.refuse_outcome(Coded(Code.OUTCOME_CHANGED, f"{problem}. {self._advise(way_out, args)}"))
+
+    def _advise(self, way_out: str, args: Sequence[object]) -> str:
+        advice = 'Compute whatever varies in a step of its own, as in `now = task.step("now", time.time)`'
+        if self._has_state and self.replay.uses_saved_state:  # strict=False would let it do that work twice
+            return f"The task has resumed from `task.saved`, so skip the work that is saved there. {advice}"
+        if any(type(one) is str and self.attempt.task_id in one for one in args):
+            advice = f"`task.id` changes in a retry, so pass `task.key` instead. {advice}"
+        return f"{advice}{way_out}. If a new release has changed their fields or default values, restore those"
 
     def _hash_variable(self, name: str, value: object) -> str:
         return "" if is_credential(name) else self.captures.hasher.digest(value).stored

@@ -18,6 +18,7 @@ from zenmesh.agent.common.waiting import Runner, running_trio
 from zenmesh.agent.conversion.round_trip import find_certain_change
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, is_storable, unstored, unwrap_group
 from zenmesh.agent.replay.replay import Work
+from zenmesh.agent.steps.captures.actions import check_repetition
 from zenmesh.agent.steps.captures.step_data import SESSION_STATE, Changes, StepData
 from zenmesh.agent.steps.context import TaskContext
 from zenmesh.agent.steps.once import fail_as_unknown, refuse_generator
@@ -199,7 +200,7 @@ class _Use:
         arguments = self._fingerprint.data if step.strict else split_arguments(stored)[0]
         way_out = "" if step.once else ", or pass strict=False if they do not matter"
         expected = kind if kind in (WITH_WRITES, INEXACT) else "step"
-        self._context.check_same(step.name, stored, expected, arguments, way_out)
+        self._context.check_same(step.name, stored, expected, arguments, way_out, step.args)
         if step.strict:
             self._check_paths(split_arguments(stored)[1])
             self._data.compare(stored.get("captures", ""))
@@ -356,7 +357,7 @@ class _Use:
         context, step, runner = self._context, self._step, self._runner
         if earlier := context.replay.history.unfinished.get(step.name):  # `happened` would look for another action
             arguments, _, captures = earlier.partition(" ")
-            context.check_same(step.name, {"arguments": arguments}, "step", self._fingerprint.data)
+            context.check_same(step.name, {"arguments": arguments}, "step", self._fingerprint.data, args=step.args)
             self._data.compare(captures)
         action = self._run_action if context.replay.may_start else None
         happened = step.happened and self._has_happened
@@ -385,6 +386,7 @@ class _Use:
         return answer if answer["found"] else self._sent[1]
 
     async def _run_action(self) -> None:
+        check_repetition(self._context.captures, self._step.name, self._step.happened)
         # The permission to act must not be released while a thread is still acting.
         self._shield.enter_context(self._context.attempt.shielded())
         function = self._runner.adapt(self._step.function, self._store_despite_cancellation)

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 import pytest
@@ -423,6 +423,7 @@ def test_only_a_history_that_0_11_would_misread_excludes_it(names: list[str], is
 
 ACTIONS = {
     "action": lambda task, act, happened: task.once("charge", act, happened=happened),
+    "step": lambda task, act, happened: task.step("charge", act, once=True, happened=happened),
 }
 
 
@@ -490,3 +491,55 @@ def test_accepting_runs_an_action_that_the_first_task_did_not_complete(kind: str
 def test_a_retry_finds_an_action_by_its_idempotency_key(kind: str, takes_first: bool) -> None:
     run = retry(fail_to_charge(kind, find_by_key, bank := Bank(takes_first=takes_first)))
     assert (run.error, run.warnings, len(bank.charges)) == (None, [], 1)
+
+
+@pytest.mark.parametrize(("attribute", "expected"), [("id", [Code.OUTCOME_CHANGED]), ("key", [])])
+def test_a_stop_for_the_task_id_among_the_arguments_names_the_key(attribute: str, expected: list) -> None:
+    def worker(task):
+        task.step("draft", len, f"trace {getattr(task, attribute)}")
+        if world.is_first():
+            raise Failed("busy")
+
+    world = World()
+    run = retry(start(worker))
+    assert (codes(run), "pass `task.key` instead" in str(run.error)) == (expected, bool(expected))
+
+
+# the advice for other mistakes
+
+
+def test_a_stop_after_a_resume_blames_the_saved_value() -> None:
+    def worker(task):
+        history = [*(task.saved or []), "question"]
+        task.save([*history, task.step("reply", len, history)])
+        task.ask("Send?")
+
+    (warning,) = start(worker).run.warnings
+    assert "resumed from `task.saved`" in warning
+    assert "strict=False" not in warning
+
+
+@dataclass
+class Order:
+    number: int
+
+
+@pytest.mark.parametrize(
+    ("result", "use", "is_explained"),
+    [
+        (Order(7), lambda found: found.number, True),
+        ({7: 10}, lambda found: found[7], True),
+        ({7: 10}, lambda found: found[8], False),
+        ({7: 10}, lambda found: {}.number, False),
+    ],
+)
+def test_an_error_from_the_conversion_to_json_names_the_step(
+    result: object, use: Callable, is_explained: bool
+) -> None:
+    def worker(task):
+        found = task.step("load", lambda: result)
+        task.ask("Continue?")
+        use(found)
+
+    run = run_worker(worker, answers=["yes"], allow=(AttributeError, KeyError))
+    assert ("Step 'load' has returned plain JSON" in str(getattr(run.error, "__notes__", ""))) == is_explained
