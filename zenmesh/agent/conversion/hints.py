@@ -5,9 +5,16 @@ A hint mirrors its JSON value. It is an object with these optional members:
     unset    the keys of a model's fields that were never set
     fields   the hints of a model's fields, by key
     items    the hints of the items of an array or another object, in order
-    zone     the name of a datetime's `ZoneInfo`
+    zone     the name of the `ZoneInfo` of a datetime or a time
     type     the name of the type, if no annotation declares it. Only a step's result has it
     keys     likewise, the name of the type of a dictionary's keys
+
+A custom serializer may leave a part without a key of its own. These members describe such parts:
+
+    named        the hints of those fields of a model by name, or of those items of a dictionary by key
+    unset_names  the names of those fields that were never set
+    set_names    the names of those that were set, but are read back as unset
+    class        the name of the model's class. `set_names` applies only to it, since another may have other defaults
 
 The text is that object as JSON or, if that is long, in base64 after compression with zlib. It is empty if there is
 nothing to say. Hints may come from another swarm, so one that does not fit its value is ignored.
@@ -17,40 +24,26 @@ from __future__ import annotations
 
 import json
 from collections import deque
-from collections.abc import Callable, Mapping, MutableMapping
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from functools import cache
 from typing import Any
 
-from zenmesh.agent.conversion.parts import (
-    ABSENT,
-    SEQUENCES,
-    SETS,
-    fields_of,
-    is_root_model,
-    item_at,
-    pair_fields,
-    pair_items,
-    pair_keys,
-)
-from zenmesh.agent.conversion.typed_json import sort_as_json
+from zenmesh.agent.conversion.parts import ABSENT
 from zenmesh.agent.values import InvalidValue
 from zenmesh.agent_contract import MAX_HINTS
 
+MALFORMED = "the hints that were sent with the value are malformed"
 _MAX_UNCOMPRESSED = 200  # characters
-_MAX_UNPACKED = 32 << 20  # bytes
+# The JSON of a hint may have this many bytes, plus a multiple of its value's, so a small message needs little memory.
+_BASE_SIZE = 1 << 20
+_SIZE_FACTOR = 8
 
 Hint = dict[str, Any]
 
 
-class ReceivedFields(set[str]):
-    """The `model_fields_set` of a model that has received values for fields that its sender never set."""
-
-    unset: frozenset[str] = frozenset()  # those fields. No default factory has run for them in this process
-
-
-def pack(hint: Hint) -> str:
+def pack(hint: Hint, data: object) -> str:
     """Return the text of a value's hint. Raises InvalidValue if it is too long."""
     if not hint:
         return ""
@@ -59,7 +52,7 @@ def pack(hint: Hint) -> str:
         import zlib
 
         size, text = len(text), base64.b64encode(zlib.compress(text.encode())).decode()
-        if len(text) > MAX_HINTS or size > _MAX_UNPACKED:
+        if len(text) > MAX_HINTS or (size > _BASE_SIZE and size > _max_size(data)):
             raise InvalidValue(
                 f"the record of its unset fields, time zones and undeclared types exceeds {MAX_HINTS >> 10} KiB:"
                 " split the value, or convert it to plain JSON data first"
@@ -67,7 +60,7 @@ def pack(hint: Hint) -> str:
     return text
 
 
-def unpack(text: str) -> Hint:
+def unpack(text: str, data: object) -> Hint:
     """Reverse `pack`. Raises InvalidValue."""
     if not text:
         return {}
@@ -75,14 +68,18 @@ def unpack(text: str) -> Hint:
     import zlib
 
     with suppress(ValueError, RecursionError, zlib.error):
-        plain = text if text[0] == "{" else zlib.decompressobj().decompress(base64.b64decode(text), _MAX_UNPACKED)
+        plain = text if text[0] == "{" else zlib.decompressobj().decompress(base64.b64decode(text), _max_size(data))
         if isinstance(hint := json.loads(plain), dict):
             return hint
-    raise InvalidValue("the hints that were sent with the value are malformed")
+    raise InvalidValue(MALFORMED)
 
 
-def unset_keys(hint: Hint) -> list[str]:
-    return [key for key in _member(hint, "unset", list) if isinstance(key, str)]
+def _max_size(data: object) -> int:
+    return _BASE_SIZE + _SIZE_FACTOR * len(json.dumps(data))
+
+
+def names_in(hint: Hint, name: str) -> set[str]:
+    return {one for one in member(hint, name, list) if isinstance(one, str)}
 
 
 def inner_hints(hint: Hint, data: object) -> dict[Any, Hint]:
@@ -90,19 +87,28 @@ def inner_hints(hint: Hint, data: object) -> dict[Any, Hint]:
     if not (hint and isinstance(data, (dict, list))):
         return {}
     places = data if isinstance(data, dict) else range(len(data))
-    found = {**dict(zip(places, _member(hint, "items", list), strict=False)), **_member(hint, "fields", dict)}
-    return {place: inner for place, inner in found.items() if inner and isinstance(inner, dict)}
+    found = {**dict(zip(places, member(hint, "items", list), strict=False)), **member(hint, "fields", dict)}
+    return {place: inner for place in places if (inner := found.get(place)) and isinstance(inner, dict)}
 
 
-def without_unset_nulls(data: Any, hint: Hint) -> Any:
-    """Return a copy of JSON data without the nulls that stand for unset fields."""
-    if not (hint and isinstance(data, (dict, list))):
-        return data
-    inner, unset = inner_hints(hint, data), set(unset_keys(hint))
-    if isinstance(data, list):
-        return [without_unset_nulls(item, inner.get(index, {})) for index, item in enumerate(data)]
-    kept = {key: item for key, item in data.items() if item is not None or key not in unset}
-    return {key: without_unset_nulls(item, inner.get(key, {})) for key, item in kept.items()}
+def without_unset_nulls(data: Any, hint: Hint) -> tuple[Any, Hint]:
+    """Return JSON data without the nulls that stand for unset fields, and its hint. If it has none, return both."""
+    if not (("unset" in hint or "fields" in hint or "items" in hint) and isinstance(data, (dict, list))):
+        return data, hint
+    parts = {place: without_unset_nulls(data[place], inner) for place, inner in inner_hints(hint, data).items()}
+    unset = names_in(hint, "unset")
+    nulls = {key for key in unset if key in data and data[key] is None} if isinstance(data, dict) else set()
+    if not nulls and all(part is data[place] for place, (part, _) in parts.items()):
+        return data, hint
+    places = [key for key in data if key not in nulls] if isinstance(data, dict) else range(len(data))
+    kept = {place: parts.get(place) or (data[place], {}) for place in places}
+    rest = {**hint, "unset": sorted(unset - nulls), "fields": {}, "items": []}
+    if "fields" in hint:
+        rest["fields"] = {place: inner for place, (_, inner) in kept.items() if inner}
+    elif any(inner for _, inner in kept.values()):
+        rest["items"] = [inner for _, inner in kept.values()]
+    items = {place: part for place, (part, _) in kept.items()}
+    return items if isinstance(data, dict) else list(items.values()), {name: one for name, one in rest.items() if one}
 
 
 @cache
@@ -128,87 +134,5 @@ def restore_type(name: object, data: object) -> Any:
     return ABSENT
 
 
-def restore(value: Any, data: object, hint: Hint, *, with_types: bool) -> Any:
-    """Apply a hint to a value that has just been read from `data`. The value may be changed in place."""
-    if not hint:
-        return value
-    if is_root_model(value):
-        value.__dict__["root"] = restore(value.root, data, hint, with_types=with_types)
-        return value
-    inner = inner_hints(hint, data)
-
-    def restore_part(part: object, place: Any) -> object:
-        return restore(part, item_at(data, place), inner[place], with_types=with_types) if place in inner else part
-
-    if fields_of(type(value)) is not None:
-        _restore_model(value, data, set(unset_keys(hint)), restore_part)
-    elif isinstance(value, MutableMapping):
-        value.update({key: restore_part(value[key], place) for key, place in pair_keys(value, data)})
-        if with_types and "keys" in hint:
-            keys = [restore_type(hint["keys"], key) if type(key) is str else key for key in value]
-            value = value if ABSENT in keys else dict(zip(keys, value.values(), strict=True))
-    elif inner and isinstance(value, (*SEQUENCES, *SETS)):
-        items = sort_as_json(value) if isinstance(value, SETS) else list(value)
-        if ABSENT not in pair_items(items, data):
-            value = _rebuild(value, [restore_part(item, index) for index, item in enumerate(items)])
-    if with_types and "type" in hint and type(value) in (str, list):
-        value = value if (typed := restore_type(hint["type"], value)) is ABSENT else typed
-    if isinstance(value, datetime) and value.tzinfo is not None and (zone := _member(hint, "zone", str)):
-        value = _move_to_zone(value, zone)
-    return value
-
-
-def _restore_model(model: Any, data: object, unset: set[str], restore_part: Callable[[object, Any], object]) -> None:
-    unset_names = set()
-    for field, key in pair_fields(type(model), data):
-        if key is None:
-            continue
-        if (part := restore_part(old := getattr(model, field.name, None), key)) is not old:
-            _force_setattr(model, field.name, part)
-        if key in unset:
-            unset_names.add(field.name)
-    extra: Mapping[str, object] = getattr(model, "__pydantic_extra__", None) or {}
-    if isinstance(extra, dict) and isinstance(data, dict):
-        extra.update({key: restore_part(part, key) for key, part in extra.items() if key in data})
-        unset_names |= unset & extra.keys()
-    if unset_names and hasattr(model, "__pydantic_fields_set__"):
-        received = ReceivedFields(model.__pydantic_fields_set__ - unset_names)
-        received.unset = frozenset(unset_names)
-        object.__setattr__(model, "__pydantic_fields_set__", received)
-
-
-def _force_setattr(model: object, name: str, value: object) -> None:
-    """Set a field without validation, even if the model is frozen."""
-    if hasattr(model, "__struct_fields__"):
-        from msgspec.structs import force_setattr
-
-        force_setattr(model, name, value)  # type: ignore[arg-type]
-    else:
-        object.__setattr__(model, name, value)
-
-
-def _rebuild(container: Any, items: list[object]) -> object:
-    if isinstance(container, deque):
-        return deque(items, container.maxlen)
-    return container._make(items) if hasattr(container, "_make") else type(container)(items)
-
-
-def _move_to_zone(moment: datetime, name: str) -> datetime:
-    from zoneinfo import ZoneInfo
-
-    try:
-        zone = ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
-        raise InvalidValue(
-            f"the time zone {name[:64]!r} is unknown in this Python environment: install tzdata"
-        ) from None
-    for fold in (0, 1):  # `astimezone` would move a time that a change of the clocks skips
-        if (local := moment.replace(tzinfo=zone, fold=fold)).utcoffset() == moment.utcoffset():
-            return local
-    with suppress(OverflowError):
-        return moment.astimezone(zone)  # the sender has other rules for the zone
-    return moment
-
-
-def _member(hint: Hint, name: str, kind: type) -> Any:
-    return member if isinstance(member := hint.get(name), kind) else kind()
+def member(hint: Hint, name: str, kind: type) -> Any:
+    return found if isinstance(found := hint.get(name), kind) else kind()

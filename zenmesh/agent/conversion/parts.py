@@ -94,13 +94,13 @@ def is_plain_dataclass(kind: type) -> bool:
 def pair_keys(mapping: Mapping[Any, Any], other: object) -> Iterator[tuple[Any, Any]]:
     """Yield each key of a mapping with its counterpart in another form of it, or with `ABSENT`.
 
-    A key that the conversion has changed, such as a number, is found by its position.
+    A key that the conversion has changed, such as a date, is found by its position.
     """
     if not isinstance(other, Mapping):
         other = {}
     positions = list(other) if len(other) == len(mapping) else [ABSENT] * len(mapping)
     for key, at_position in zip(mapping, positions, strict=True):
-        yield key, key if key in other else at_position
+        yield key, key if key in other else str(key) if type(key) is int and str(key) in other else at_position
 
 
 def pair_items(items: list[Any], other: object) -> list[Any]:

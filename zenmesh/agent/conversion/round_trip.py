@@ -11,8 +11,9 @@ import marshal
 import math
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, time
 from enum import Enum, auto
+from functools import partial
 from typing import Any, NamedTuple
 
 from zenmesh.agent.conversion import hints, typed_json
@@ -32,7 +33,8 @@ from zenmesh.agent.conversion.parts import (
     pair_items,
     pair_keys,
 )
-from zenmesh.agent.conversion.typed_json import PLAIN, is_any
+from zenmesh.agent.conversion.restoring import read_with_hint, read_without_unset_nulls
+from zenmesh.agent.conversion.typed_json import NOT_FINITE, PLAIN, is_any
 from zenmesh.agent.values import InvalidValue
 
 _MAX_DEPTH = 5  # of the nested models that are checked in advance; a model may contain itself
@@ -42,7 +44,6 @@ _SECRET = (
     "a secret would be sent as asterisks: obtain it where it is used, give the field exclude=True, or declare it as"
     " a plain `str`"
 )
-_NOT_FINITE = "JSON has no infinity or NaN: use None instead, and annotate it as `float | None`"
 _CHANGED = "the value would change in its conversion to JSON and back: check its aliases, validators and serializers"
 
 
@@ -85,7 +86,7 @@ def encode(value: object, use: Use, annotation: Any = Any) -> Encoded:
     hint = _Comparison(use).compare_whole(value, data := json.loads(text), annotation)
     json.dumps(data, allow_nan=False)  # a serializer may have produced what the comparison has not seen
     is_read_as_json = use is Use.STATE or (use is Use.STEP and is_any(annotation) and annotation is not PLAIN)
-    return Encoded(data, "" if is_read_as_json else hints.pack(hint))
+    return Encoded(data, "" if is_read_as_json else hints.pack(hint, data))
 
 
 def check_state(value: object, data: object) -> None:
@@ -119,29 +120,20 @@ def decode(data: object, annotation: Any = Any, hints_text: str = "", use: Use =
     """
     if is_any(annotation) and not (annotation is PLAIN and hints_text):
         return data
-    hint = hints.unpack(hints_text)
-    value = (
-        json.loads(json.dumps(data)) if annotation is PLAIN else _load(data, hint, typed_json.from_json, annotation)
-    )
-    return hints.restore(value, data, hint, with_types=use is Use.STEP)
+    read = _copy_json if annotation is PLAIN else partial(typed_json.from_json, annotation=annotation)
+    return read_with_hint(read, data, hints.unpack(hints_text, data), with_types=use is Use.STEP)
 
 
 def decode_answer(data: object, annotation: Any, hints_text: str = "") -> Any:
     """Like `decode`, for an answer or a message, which a person may have typed. See `typed_json.read_answer`."""
     if is_any(annotation):
         return data
-    hint = hints.unpack(hints_text)
-    return hints.restore(_load(data, hint, typed_json.read_answer, annotation), data, hint, with_types=False)
+    read = partial(typed_json.read_answer, annotation=annotation)
+    return read_with_hint(read, data, hints.unpack(hints_text, data), with_types=False)
 
 
-def _load(data: object, hint: Hint, read: Any, annotation: Any) -> Any:
-    """Read data, including the values of its unset fields, which a default factory could not produce again."""
-    try:
-        return read(data, annotation)
-    except InvalidValue:  # a model may reject an explicit null, although its default is None
-        if (pruned := hints.without_unset_nulls(data, hint)) == data:
-            raise
-    return read(pruned, annotation)
+def _copy_json(data: object) -> Any:
+    return json.loads(json.dumps(data))
 
 
 def copy_if_plain(value: object) -> Any:
@@ -192,6 +184,9 @@ class _Comparison:
             except InvalidValue as error:
                 if self._use is not Use.RESULT:
                     raise InvalidValue(f"its JSON form is invalid for its type: {error}") from None
+            except Exception:  # a validator need not accept a result that a serializer has masked
+                if self._use is not Use.RESULT:
+                    raise
         return self._compare(value, data, loaded, ())
 
     def _load(self, value: object, data: object, annotation: Any) -> object:
@@ -200,7 +195,7 @@ class _Comparison:
         except InvalidValue:
             # This finds the cause if it is a secret or an infinity, and the fields that were never set.
             hint = _Comparison(Use.RESULT if self._use is Use.RESULT else Use.STEP).compare_whole(value, data, Any)
-        return _load(data, hint, typed_json.from_json, annotation)
+        return read_without_unset_nulls(partial(typed_json.from_json, annotation=annotation), data, hint)[0]
 
     def _compare(self, value: Any, data: Any, loaded: Any, path: Path) -> Hint:
         kind = type(value)
@@ -208,6 +203,8 @@ class _Comparison:
             return {}
         if kind in (list, dict) and is_same_json(value, data, loaded):
             return {}
+        if kind is tuple and type(loaded) is list and self._use is Use.STEP and _is_same_row(value, loaded):
+            return {"type": "tuple"}
         if is_secret(value):
             is_kept = data != _MASK if loaded is ABSENT else is_secret(loaded) and loaded == value
             if not is_kept and self._use is not Use.RESULT:
@@ -215,7 +212,7 @@ class _Comparison:
             return {}
         is_not_finite = isinstance(value, float) and not (math.isfinite(value) or self._allows_infinity)
         if is_not_finite and (isinstance(data, float) or (data is None and loaded != value)):
-            raise InvalidValue(describe_at(path, _NOT_FINITE))
+            raise InvalidValue(describe_at(path, NOT_FINITE))
         if fields_of(kind) is not None:
             return self._compare_model(value, data, loaded, path)
         if isinstance(value, Mapping):
@@ -243,10 +240,10 @@ class _Comparison:
         if kind not in self._unreadable and not getattr(kind, "__parameters__", ()):
             try:
                 return self._load(value, data, kind)
-            except InvalidValue:
-                pass
             except TypeError:
                 self._unreadable.add(kind)
+            except Exception:  # a validator may raise anything
+                pass
         return ABSENT
 
     def _is_same_class(self, value: object, loaded: object) -> bool:
@@ -276,20 +273,27 @@ class _Comparison:
             loaded_extra = getattr(loaded, "__pydantic_extra__", None) or {}
             keys = data if isinstance(data, dict) else ()
             parts += [(key, key, item, loaded_extra.get(key, ABSENT)) for key, item in extra.items() if key in keys]
-        unset, inner = [], {}
+            assigned = None if assigned is None else assigned | extra.keys()  # an assignment does not record them
+        hint: Hint = {"unset": [], "fields": {}, "unset_names": [], "set_names": [], "named": {}}
+        is_masked = loaded is ABSENT or self._use is Use.RESULT  # a serializer may hide a field on purpose
+        if loaded is ABSENT and data is not ABSENT and any(key is None for _, key, _, _ in parts):
+            with suppress(Exception):  # its validators need not accept what its serializer has written
+                loaded = typed_json.from_json(data, type(value))
+        assigned_later = getattr(loaded, "__pydantic_fields_set__", None)
         for name, key, part, loaded_part in parts:
             is_unset = assigned is not None and name not in assigned
-            if key is None and (loaded is ABSENT or self._use is Use.RESULT):
-                continue  # a serializer or the annotation has left it out
+            if key is None and is_masked and not _is_equal(part, loaded_part := getattr(loaded, name, ABSENT)):
+                hint["unset_names"] += [name] * (is_unset and (assigned_later is None or name in assigned_later))
+                continue
             if is_unset and isinstance(part, Enum) and _is_equal(part.value, loaded_part):
                 part = loaded_part  # pydantic does not apply `use_enum_values` to a default
-            hint = self._compare(part, item_at(data, key), loaded_part, (*path, name))
-            if key is None and hint.keys() - {"unset"}:
-                raise InvalidValue(describe_at((*path, name), _CHANGED))
+            if inner := self._compare(part, item_at(data, key), loaded_part, (*path, name)):
+                hint["named" if key is None else "fields"][name if key is None else key] = inner
             if key is not None:
-                inner[key] = hint
-                unset += [key] * is_unset
-        return _without_empty({"unset": unset, "fields": _without_empty(inner)})
+                hint["unset"] += [key] * is_unset
+            elif assigned_later is not None and is_unset == (name in assigned_later):
+                hint["unset_names" if is_unset else "set_names"].append(name)
+        return _without_empty({**hint, "class": hint["set_names"] and type(value).__name__})
 
     def _compare_mapping(self, value: Mapping[Any, Any], data: Any, loaded: Any, path: Path) -> Hint:
         if loaded is not ABSENT and not isinstance(loaded, Mapping):
@@ -301,14 +305,15 @@ class _Comparison:
             raise InvalidValue(describe_at(path, _CHANGED))
         places, counterparts = dict(pair_keys(value, data)), dict(pair_keys(value, loaded))
         inner = {
-            places[key]: self._compare(
-                item, item_at(data, places[key]), item_at(loaded, counterparts[key]), (*path, key)
-            )
+            key: self._compare(item, item_at(data, places[key]), item_at(loaded, counterparts[key]), (*path, key))
             for key, item in value.items()
             if places[key] is not ABSENT or counterparts[key] is not ABSENT
         }
-        items = [inner.get(place, {}) for place in data] if isinstance(data, dict) else []
-        return _without_empty({"keys": self._compare_keys(value, loaded, path), "items": items * any(items)})
+        by_place = {places[key]: hint for key, hint in inner.items()}
+        items = [by_place.get(place, {}) for place in data] if isinstance(data, dict) else []
+        named = {str(key): hint for key, hint in inner.items() if hint and places[key] is ABSENT}
+        keys = self._compare_keys(value, loaded, path)
+        return _without_empty({"keys": keys, "items": items * any(items), "named": named})
 
     def _compare_keys(self, value: Mapping[Any, Any], loaded: Any, path: Path) -> str:
         """Return the name of the type to which the keys must be restored, or ""."""
@@ -316,7 +321,11 @@ class _Comparison:
             raise InvalidValue(describe_at(path, _SECRET))
         if loaded is ABSENT and self._use is not Use.STATE:
             return ""
-        if loaded is not ABSENT and any(map(_has_zone, value)) and any(isinstance(key, datetime) for key in loaded):
+        if (
+            loaded is not ABSENT
+            and any(map(_has_zone, value))
+            and any(isinstance(k, (datetime, time)) for k in loaded)
+        ):
             raise InvalidValue(describe_at(path, "the time zones of its keys would be lost: use UTC in keys"))
         kept = {key for key in value if isinstance(key, str)} if loaded is ABSENT else set(loaded)
         exact = {key: key for key in kept}
@@ -366,12 +375,12 @@ class _Comparison:
                 self._refuse_type(value, loaded, path)
             elif self._use is not Use.RESULT:
                 raise InvalidValue(describe_at(path, _CHANGED))
-            if isinstance(loaded, datetime):  # a serializer has masked it
+            if isinstance(loaded, (datetime, time)):  # a serializer has masked it
                 return hint
         if _has_zone(value):
             if isinstance(zone := getattr(value.tzinfo, "key", None), str):
                 hint["zone"] = zone
-            elif isinstance(loaded, datetime):
+            elif isinstance(loaded, (datetime, time)):
                 problem = "its time zone would become a fixed offset: use a `zoneinfo.ZoneInfo`"
                 raise InvalidValue(describe_at(path, problem))
         return hint
@@ -394,6 +403,13 @@ def is_same_json(value: object, *others: object) -> bool:
     return False
 
 
+def _is_same_row(value: tuple[Any, ...], loaded: list[Any]) -> bool:
+    """Return True if a tuple of JSON scalars has been read back as the same list. This is only a shortcut."""
+    kinds = list(map(type, value))
+    is_plain = set(kinds).issubset((*_JSON_SCALARS, float)) and kinds == list(map(type, loaded))
+    return is_plain and list(value) == loaded and math.inf not in loaded and -math.inf not in loaded
+
+
 def _is_same_scalar(value: Any, loaded: Any) -> bool:
     """An instance of a subclass, such as numpy's float, may come back as its base class. An enum may not."""
     if type(value) is type(loaded):
@@ -414,8 +430,8 @@ def _is_equal(value: Any, loaded: Any) -> bool:
 
 
 def _has_zone(value: object) -> bool:
-    """Return True for a datetime whose offset depends on its date."""
-    return isinstance(value, datetime) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None
+    """Return True for a datetime or a time whose offset depends on the date."""
+    return isinstance(value, (datetime, time)) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None
 
 
 def _origin(model: object) -> type:

@@ -7,16 +7,18 @@ requires only the standard library.
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any
 
-from zenmesh.agent.conversion.parts import describe_at, use_validation_names
+from zenmesh.agent.conversion.parts import Path, describe_at, use_validation_names
 from zenmesh.agent.conversion.timestamps import find_timestamp, has_digit_string, needs_strict_mode
 from zenmesh.agent.values import InvalidValue
 
+NOT_FINITE = "JSON has no infinity or NaN: use None instead, and annotate it as `float | None`"
 _MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
 _OBJECTS = ("model", "model-fields", "dataclass", "dataclass-args", "typed-dict", "definition-ref")  # core schemas
 _QUOTED_VALUE = re.compile(r"(input_value=|with value `).*")  # how pydantic's serializer quotes a value
@@ -171,6 +173,13 @@ def _sort_sets(data: object, original: object) -> None:
             _sort_sets(item, original[index])
 
 
+def _find_infinity(data: object, path: Path) -> Path | None:
+    if isinstance(data, float):
+        return None if math.isfinite(data) else path
+    parts = data.items() if isinstance(data, dict) else enumerate(data) if isinstance(data, (list, tuple)) else ()
+    return next((found for key, item in parts if (found := _find_infinity(item, (*path, key))) is not None), None)
+
+
 def has_pydantic() -> bool:
     try:
         from pydantic import TypeAdapter  # noqa: F401  pydantic 1 does not have it
@@ -290,7 +299,9 @@ class _Msgspec:
         return self.load(json.dumps(data), strict=has_digit_string(data))  # its schemas do not identify datetimes
 
     def dump(self, value: object) -> tuple[Any, Any]:
-        loaded = self.load(json.dumps(self._msgspec.to_builtins(value)))
+        if (path := _find_infinity(data := self._msgspec.to_builtins(value), ())) is not None:
+            raise InvalidValue(describe_at(path, NOT_FINITE))
+        loaded = self.load(json.dumps(data))
         with suppress(self._msgspec.ValidationError):  # it refuses an instance of another class, even a subclass
             value = self._msgspec.convert(value, self._annotation, strict=False)
         return value, self._msgspec.to_builtins(loaded)

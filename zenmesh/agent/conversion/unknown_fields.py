@@ -11,6 +11,7 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 from zenmesh.agent.conversion import hints
 from zenmesh.agent.conversion.hints import Hint
+from zenmesh.agent.conversion.item_order import locate_items
 from zenmesh.agent.conversion.parts import (
     ABSENT,
     SEQUENCES,
@@ -21,7 +22,6 @@ from zenmesh.agent.conversion.parts import (
     find_key,
     is_plain_dataclass,
     is_root_model,
-    pair_items,
     pair_keys,
 )
 from zenmesh.agent.conversion.round_trip import is_same_json
@@ -38,7 +38,7 @@ def refuse_unknown_fields(value: object, data: object, hints_text: str, annotati
     A class that sets `extra` decides for itself. As in pydantic, that setting also applies to the dataclasses and
     `TypedDict`s in it, but not to other models.
     """
-    found = _Search(annotation).find(value, data, hints.unpack(hints_text), (), is_decided=False)
+    found = _Search(annotation).find(value, data, hints.unpack(hints_text, data), (), is_decided=False)
     if paths := [".".join(map(str, path))[:_MAX_PATH] for path in islice(found, _MAX_NAMED + 1)]:
         names = ", ".join(paths[:_MAX_NAMED]) + ", …" * (len(paths) > _MAX_NAMED)
         raise InvalidValue(
@@ -78,11 +78,12 @@ class _Search:
                 is_decided |= all("extra" in config_of(one) for one in matching)
         elif isinstance(data, list) and isinstance(value, (*SEQUENCES, *SETS)):
             items = sort_as_json(value) if isinstance(value, SETS) else list(value)
-            parts = list(enumerate(items)) if ABSENT not in pair_items(items, data) else []
+            is_uniform = len(items) == len(data) and len(set(map(type, items))) == 1  # then order is irrelevant
+            parts = list(zip(range(len(data)) if is_uniform else locate_items(items, data), items, strict=True))
         else:
             return
         if isinstance(data, dict) and not is_decided:
-            unset = set(hints.unset_keys(hint))
+            unset = hints.names_in(hint, "unset")
             yield from ((*path, key) for key in data if key not in known and key not in unset)
         inner = hints.inner_hints(hint, data)
         for place, part in parts:

@@ -88,13 +88,15 @@ def describe_action(
         )
     candidates: list[list[object]] = [[record, list(writes)], [record, []]]
     with suppress(Exception):
-        size_of(form := _describe_json_form(result))  # raises for invalid Unicode
+        size_of(form := _describe_json_form(result, result_type))  # raises for invalid Unicode
         candidates.insert(0, [record | form, list(writes)])
     value = next(one for one in candidates if size_of(one) <= MAX_RESULT)
     return {**describe_result(name, Any, arguments, [], None, began), "value": value, "kind": INEXACT}
 
 
-def _describe_json_form(result: object) -> Answer:
+def _describe_json_form(result: object, result_type: Any) -> Answer:
+    with suppress(Exception):
+        result = serialize(result, result_type)[0]  # its annotation may declare that some text is a secret
     try:
         return {"json": encode(result, Use.STEP).data}
     except InvalidValue:
