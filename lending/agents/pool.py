@@ -1,6 +1,6 @@
 """Manages all of a node's agents: dispatches orders to them, and starts and stops their processes.
 
-    agents = Agents(pools, home / "agents", lambda body: loop.post(Notice(body=body)), chunks, sandbox)
+    agents = Agents(pools, home / "agents", lambda body: loop.post(Notice(body=body)), chunks)
     loop = NodeLoop(…, workers=agents.workers)
     nursery.start_soon(agents.run)
 
@@ -132,12 +132,12 @@ class Agents:
         directory: Path,
         report: Report,
         chunks: ChunkStore,
-        sandbox: Sandbox,
+        sandbox: Sandbox | None = None,
         call_server: CallServer | None = None,
         make_shared: Callable[[Host, Pool, Sandbox], PoolContext] = PoolContext,
     ) -> None:
         self.pools = tuple(pools)
-        self.sandbox = sandbox
+        self.sandbox = sandbox or Sandbox()
         self._host = Host(directory, chunks, self._report, call_server)
         self._tell = report
         self._make_shared = make_shared
