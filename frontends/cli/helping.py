@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from difflib import get_close_matches
 from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
@@ -58,6 +59,17 @@ class Group(TyperGroup):
             ctx.meta[_ALL] = True
             args = ["--help"]
         return super().parse_args(ctx, args)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> tuple[str | None, Any, list[str]]:
+        """For an unknown command, suggest the same name in a group, or else a similar name, or list the choices."""
+        name = args[0]
+        if name not in self.commands and not name.startswith("-") and not ctx.resilient_parsing:
+            groups = {group: one.commands for group, one in self.commands.items() if isinstance(one, Group)}
+            if paths := [f"'{group} {name}'" for group, commands in groups.items() if name in commands]:
+                ctx.fail(f"No such command {name!r}. Did you mean {', '.join(paths)}?")
+            if ctx.parent is not None and not get_close_matches(name, self.commands):
+                ctx.fail(f"No such command {name!r}. Its commands are {', '.join(self.commands)}")
+        return super().resolve_command(ctx, args)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         """Write the command list for `--help`.

@@ -108,6 +108,8 @@ def test_node_failure_determines_the_exit_code(alpha: Machine, kind: FailureKind
 
 MISUSES: list[tuple[tuple[str, ...], str]] = [
     (("statsu",), "zenmesh: no such command 'statsu'. Did you mean 'status', 'task'? See `zenmesh help --all`"),
+    (("expel", "bob"), "zenmesh: no such command 'expel'. Did you mean 'federation expel'? See"),
+    (("ticket", "destroy"), "ticket: no such command 'destroy'. Its commands are list, revoke; see"),
     (("--bogus",), "zenmesh: no such option --bogus; see `zenmesh help --all`"),
     (("--all",), "zenmesh: no such option --all"),
     (("--home", "x", "status"), "--home must come after the command, as in `zenmesh status --home`; see"),
