@@ -972,7 +972,7 @@ def read_fields(path: Path) -> dict[str, Any]:
         raise ConfigError(str(path), "unreadable", error.strerror or str(error)) from None
     except UnicodeDecodeError as error:
         line = 1 + error.object.count(b"\n", 0, error.start)
-        raise ConfigError(str(path), f"line {line}", f"the file {NOT_UTF8}") from None
+        raise ConfigError(str(path), "unreadable", f"line {line} {NOT_UTF8}") from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(str(path), "not TOML", f"{error}{_where(str(error), text)}; {remedy}") from None
 

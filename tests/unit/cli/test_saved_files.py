@@ -70,7 +70,7 @@ def test_a_configuration_in_utf16_is_converted(tmp_path: Path, save: Save, read:
     target.chmod(0o640)
     home.config_file.unlink()
     home.config_file.symlink_to(target)
-    with raises(ConfigError, "config.toml", "save it with UTF-8"):
+    with raises(ConfigError, "config.toml", "line 1 is not UTF-8 text: save it with UTF-8"):
         load_config(home.config_file)
     read(home)
     assert (target.read_text("utf-8"), target.stat().st_mode & 0o777) == (text, 0o640)
