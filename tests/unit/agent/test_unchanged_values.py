@@ -2,12 +2,13 @@
 
 import math
 import random
-from collections import deque
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, fields, is_dataclass
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from enum import StrEnum
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypedDict
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -407,3 +408,44 @@ def test_hints_from_another_swarm_cannot_change_a_value(hints):
 def test_unusable_hints_are_an_invalid_value(hints, problem):
     with pytest.raises(InvalidValue, match=problem):
         decode("2027-01-01T00:00:00Z", datetime, hints)
+
+
+# containers and private attributes
+
+
+class Page(BaseModel):
+    rows: list[int] = []
+    _cursor: str = "start"
+
+
+class Customer(TypedDict):
+    name: str
+
+
+def through_a_step(value, annotation):
+    stored = encode(value, Use.STEP, annotation)
+    return decode(stored.data, annotation, stored.hints, Use.STEP)
+
+
+@pytest.mark.parametrize("annotation", [dict, dict[int, int], Mapping[int, int]], ids=str)
+@pytest.mark.parametrize("value", [Counter({7: 2}), OrderedDict({7: 2}), defaultdict(int, {7: 2})], ids=repr)
+def test_a_step_keeps_the_dictionaries_of_the_standard_library(value, annotation) -> None:
+    assert repr(through_a_step(value, annotation)) == repr(value)
+    assert repr(through_a_step([{"votes": value}], list[dict[str, annotation]])) == repr([{"votes": value}])
+
+
+def test_a_list_that_a_step_declares_as_iterable_can_be_read_twice() -> None:
+    assert through_a_step([Payment(usd=5)], Iterable[Payment]) == [Payment(usd=5)]
+
+
+def test_a_step_does_not_lose_a_default_a_key_or_a_private_attribute() -> None:
+    page = Page(rows=[1])
+    assert through_a_step(page, Page) == page
+    page._cursor = "page 2"
+    for value, annotation, problem in [
+        ([page], list[Page], "0._cursor: a private attribute"),
+        ([{"name": "Anna", "address": "Oslo"}], list[Customer], "0.address: this key would be dropped"),
+        (defaultdict(lambda: 100, ann=5), defaultdict[str, int], "another default"),
+    ]:
+        with pytest.raises(InvalidValue, match=problem):
+            through_a_step(value, annotation)

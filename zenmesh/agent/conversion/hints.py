@@ -23,11 +23,11 @@ nothing to say. Hints may come from another swarm, so one that does not fit its 
 from __future__ import annotations
 
 import json
-from collections import deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from zenmesh.agent.conversion.parts import ABSENT
@@ -41,6 +41,11 @@ _BASE_SIZE = 1 << 20
 _SIZE_FACTOR = 8
 
 Hint = dict[str, Any]
+
+DICTIONARIES: dict[str, Callable[[Any], dict[Any, Any]]] = {"Counter": Counter, "OrderedDict": OrderedDict}
+DICTIONARIES |= {
+    f"defaultdict({kind.__name__})": partial(defaultdict, kind) for kind in (int, float, list, set, dict)
+}
 
 
 def pack(hint: Hint, data: object) -> str:
@@ -122,7 +127,7 @@ def restorable_types() -> dict[str, tuple[type, Callable[[Any], object]]]:
         return lambda text: kind.fromisoformat(text.replace("Z", "+00:00"))  # Python 3.10 does not read the Z
 
     readers: dict[type, Callable[[Any], object]] = {kind: read_time(kind) for kind in (datetime, date, time)}
-    readers |= {kind: kind for kind in (int, tuple, set, frozenset, deque, Decimal, UUID)}
+    readers |= {kind: kind for kind in (int, list, tuple, set, frozenset, deque, Decimal, UUID)}
     readers[bytes] = str.encode
     return {kind.__name__: (kind, read) for kind, read in readers.items()}
 
@@ -132,6 +137,13 @@ def restore_type(name: object, data: object) -> Any:
     with suppress(KeyError, TypeError, ValueError, AttributeError, ArithmeticError):
         return restorable_types()[str(name)][1](data)
     return ABSENT
+
+
+def name_dictionary(value: object) -> str:
+    """Return the name by which a hint restores a subclass of `dict`, or "" if it cannot."""
+    factory = getattr(value.default_factory, "__name__", "") if isinstance(value, defaultdict) else None
+    name = type(value).__name__ + ("" if factory is None else f"({factory})")
+    return name if name in DICTIONARIES and type(value).__module__ == "collections" else ""
 
 
 def member(hint: Hint, name: str, kind: type) -> Any:

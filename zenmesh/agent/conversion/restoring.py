@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, MutableMapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from datetime import datetime, time
 from typing import Any
@@ -86,12 +86,16 @@ def _restore(value: Any, data: Any, hint: Hint, with_types: bool) -> Any:
         return value
     if with_types and type(value) is list and hint == {"type": "tuple"}:  # a shortcut for the rows of a table
         return tuple(value)
+    if with_types and "type" in hint and isinstance(value, Iterator):  # how pydantic reads an `Iterable`
+        value = list(value)
     if is_root_model(value):
         value.__dict__["root"] = _restore(value.root, data, hint, with_types)
     elif fields_of(type(value)) is not None:
         _restore_model(value, data, hint, with_types)
     elif isinstance(value, MutableMapping):
         _restore_mapping(value, data, hint, with_types)
+        if with_types and (build := hints.DICTIONARIES.get(member(hint, "type", str))):
+            value = build(value)
     elif isinstance(value, (*SEQUENCES, *SETS)):
         value = _restore_items(value, data, member(hint, "items", list), with_types)
     if with_types and "type" in hint and type(value) in (str, list):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import marshal
 import math
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, time
@@ -16,6 +17,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, NamedTuple
 
+from zenmesh.agent.common.program import is_own_module
 from zenmesh.agent.conversion import hints, typed_json
 from zenmesh.agent.conversion.hints import Hint
 from zenmesh.agent.conversion.parts import (
@@ -82,11 +84,33 @@ def encode(value: object, use: Use, annotation: Any = Any) -> Encoded:
     """
     if is_any(annotation) and (data := copy_if_plain(value)) is not ABSENT:
         return Encoded(data)
-    value, text = typed_json.serialize(value, annotation)
+    validated, text = typed_json.serialize(value, annotation)
+    value = _keep_containers(value, validated, ()) if use is Use.STEP else validated
     hint = _Comparison(use).compare_whole(value, data := json.loads(text), annotation)
     json.dumps(data, allow_nan=False)  # a serializer may have produced what the comparison has not seen
     is_read_as_json = use is Use.STATE or (use is Use.STEP and is_any(annotation) and annotation is not PLAIN)
     return Encoded(data, "" if is_read_as_json else hints.pack(hint, data))
+
+
+def _keep_containers(original: Any, validated: Any, path: Path) -> Any:
+    """Return a validated value with its original containers, which validation replaces with those of the annotation.
+
+    Raises InvalidValue if a `TypedDict` has dropped a key.
+    """
+    if validated is original or type(original) in _JSON_SCALARS or is_same_json(original, validated):
+        return validated
+    if isinstance(validated, Iterator) and type(original) in (*SEQUENCES, *SETS):
+        return original
+    if isinstance(original, list) and type(validated) is list and len(original) == len(validated):
+        pairs = enumerate(zip(original, validated, strict=True))
+        return [_keep_containers(*pair, (*path, index)) for index, pair in pairs]
+    if not (isinstance(original, dict) and type(validated) is dict):
+        return validated
+    if validated.keys() < original.keys():
+        problem = "this key would be dropped: add it to the TypedDict, or annotate the value as `dict`"
+        raise InvalidValue(describe_at((*path, next(key for key in original if key not in validated)), problem))
+    items = {key: _keep_containers(original.get(key), item, (*path, key)) for key, item in validated.items()}
+    return hints.DICTIONARIES.get(hints.name_dictionary(original), dict)(items)
 
 
 def check_state(value: object, data: object) -> None:
@@ -226,6 +250,8 @@ class _Comparison:
             loaded = self._load_as_own_class(value, data)
         if loaded is not ABSENT and not self._is_same_class(value, loaded):
             loaded = self._refuse_class(value, loaded, path)
+        if self._use is Use.STEP and loaded is not ABSENT:
+            _check_private_data(value, loaded, path)
         self._models += 1
         try:
             if is_root_model(value):
@@ -312,8 +338,19 @@ class _Comparison:
         by_place = {places[key]: hint for key, hint in inner.items()}
         items = [by_place.get(place, {}) for place in data] if isinstance(data, dict) else []
         named = {str(key): hint for key, hint in inner.items() if hint and places[key] is ABSENT}
-        keys = self._compare_keys(value, loaded, path)
-        return _without_empty({"keys": keys, "items": items * any(items), "named": named})
+        keys, kind = self._compare_keys(value, loaded, path), self._compare_dictionary_types(value, loaded, path)
+        return _without_empty({"keys": keys, "items": items * any(items), "named": named, "type": kind})
+
+    def _compare_dictionary_types(self, value: object, loaded: object, path: Path) -> str:
+        """Return the name of the subclass of `dict` to which a step's result must be restored, or ""."""
+        if self._use is not Use.STEP or loaded is ABSENT:
+            return ""
+        if name := hints.name_dictionary(value):
+            return "" if name == hints.name_dictionary(loaded) else name
+        if isinstance(loaded, defaultdict) and getattr(value, "default_factory", None) is not loaded.default_factory:
+            problem = "a defaultdict would get another default: annotate it as `dict`, and use `get` with the default"
+            raise InvalidValue(describe_at(path, problem))
+        return ""
 
     def _compare_keys(self, value: Mapping[Any, Any], loaded: Any, path: Path) -> str:
         """Return the name of the type to which the keys must be restored, or ""."""
@@ -346,6 +383,8 @@ class _Comparison:
 
     def _compare_items(self, value: Any, data: Any, loaded: Any, path: Path) -> Hint:
         hint: Hint = {}
+        if self._use is Use.STEP and isinstance(loaded, Iterator):  # how pydantic reads an `Iterable`
+            hint["type"], loaded = type(value).__name__, list(loaded)
         is_same_type = type(loaded) is type(value) or (type(loaded) is list and isinstance(value, list))
         if loaded is not ABSENT and not is_same_type:
             if self._use is Use.STEP and type(loaded) is list and type(value) in (*SEQUENCES, *SETS):
@@ -392,6 +431,16 @@ class _Comparison:
         old, new = type(value).__name__, "None" if loaded is None else type(loaded).__name__
         problem = f"{old} would be read back as {new}: declare its type, with an annotation such as `{old}`"
         raise InvalidValue(describe_at(path, problem))
+
+
+def _check_private_data(model: object, loaded: object, path: Path) -> None:
+    """Raise InvalidValue if one of the program's models would lose the data in a private attribute."""
+    if (private := getattr(model, "__pydantic_private__", None)) and is_own_module(type(model).__module__):
+        defaults = getattr(loaded, "__pydantic_private__", None) or {}
+        for name, part in private.items():
+            if copy_if_plain(part) is not ABSENT and not _is_equal(part, defaults.get(name, ABSENT)):
+                problem = "a private attribute would be reset: make it a field, with exclude=True if it may be lost"
+                raise InvalidValue(describe_at((*path, name), problem))
 
 
 def is_same_json(value: object, *others: object) -> bool:
