@@ -306,7 +306,7 @@ class _Use:
             raise
         if self._context.input_hints is None:  # a rerun with the same key must receive the same value
             fields.pop("hints", None)
-        hashes = {"captures": self._data.captures, "place": self._work.place}
+        hashes = {"captures": self._data.record, "place": self._work.place}
         return {**fields, **{name: text for name, text in hashes.items() if text}}
 
     # a repeatable step

@@ -7,6 +7,7 @@ import asyncio
 import io
 from collections import Counter
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import partial
@@ -285,3 +286,74 @@ def test_a_change_that_0_11_recorded_stops_a_replay_unless_a_branch_repeats_it(i
     monkeypatch.setattr(StepData, "_note", note_as_0_11)
     run = run_worker(worker, answers=["yes"], allow=Failed)
     assert (run.result, "'found', and this replay" in str(run.error)) == (None if is_own else "yes", is_own)
+
+
+TENANT: ContextVar[str] = ContextVar("tenant", default="nobody")
+
+
+def test_a_replay_stops_at_a_step_that_has_set_a_context_variable() -> None:
+    def worker(task):
+        task.step("log in", lambda: bool(TENANT.set("acme")))
+        task.ask("Pay?")
+        task.step("pay", lambda: TENANT.get(), once=True)
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert "step 'log in' changed its context variable TENANT" in str(run.error)
+    assert run.actions == []
+
+
+@pytest.mark.parametrize("later", ["acme", "globex"])
+def test_a_context_variable_that_a_step_reads_is_compared(later) -> None:
+    tenants = iter(["acme", later])
+
+    def worker(task):
+        TENANT.set(next(tenants))
+        balance = task.step("balance", lambda: f"{TENANT.get()} owes 5")
+        task.ask("Pay?")
+        return balance
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert run.result == ("acme owes 5" if later == "acme" else None)
+    assert ("uses its context variable TENANT" in str(run.error)) == (later != "acme")
+
+
+def test_steps_with_one_name_do_not_exchange_their_results() -> None:
+    def price():
+        return 5
+
+    def stock():
+        return 900
+
+    orders = iter([(price, stock), (stock, price)])
+
+    def worker(task):
+        results = {one.__name__: task.step("fetch", one) for one in next(orders)}
+        task.ask("Pay?")
+        task.step("pay", str, results["price"], once=True)
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert "step 'fetch' ran another function" in str(run.error)
+    assert run.actions == []
+
+
+def test_a_task_does_not_end_without_a_file_that_a_skipped_step_wrote() -> None:
+    def worker(task):
+        task.step("render", lambda: (task.out / "report.txt").write_text("sold out"))
+        task.ask("Send?")
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert "step 'render' changed the file report.txt in task.out" in str(run.error)
+    assert "write the file after the step" in str(run.error)
+
+
+@pytest.mark.parametrize("saves", [False, True], ids=["written again", "in a checkpoint"])
+def test_a_file_that_the_replay_has_is_not_reported(saves) -> None:
+    def worker(task):
+        path = task.out / "report.txt"
+        text = task.step("render", lambda: (saves and path.write_text("sold out"), "sold out")[1])
+        task.save("rendered") if saves else path.write_text(text)
+        task.step("check", lambda: path.read_text())
+        task.ask("Send?")
+
+    run = run_worker(worker, answers=["yes"])
+    assert (run.files, run.warnings) == ({"report.txt": b"sold out"}, [])

@@ -20,12 +20,13 @@ from zenmesh.agent.common.program import own_frames, register_program
 from zenmesh.agent.replay.events import CHANGED, Entry, Key
 from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.replay import Replay
+from zenmesh.agent.steps.captures import output_files
 from zenmesh.agent.steps.captures.hashing import UNKNOWN, Digest, Hasher
 from zenmesh.agent.steps.captures.ownership import SCALARS, ProcessObjects
 from zenmesh.agent.steps.captures.variables import GlobalsFinder, Role, StepFinder, Variable, find_code, has_no_data
 from zenmesh.codes import Code, Coded
 
-_MAX_HASHES = 35  # fit into a step's `captures`. Any further variables share the last one
+_MAX_HASHES = 34  # fit into a step's `captures`. Any further variables share the last one
 _MAX_RUNS = 8  # of one step whose changes a note tells apart
 _ENCLOSING = "the enclosing step"
 _OTHERS = "one of its variables"
@@ -52,6 +53,7 @@ class Captures:
         self.starts = 0
         self.latest: dict[str, Digest] = {}  # by variable: its hash when a step that uses it last started
         self.watched: dict[StepData, None] = {}  # the replayed steps whose changes other code has yet to repeat
+        self.out = directories["out"]
         self._directories = directories
         self._callers: dict[int, CodeType] = {}
         self._agent_globals: dict[str, object] = {}
@@ -116,6 +118,7 @@ class StepData:
         self._before: dict[str, Digest] = {}
         self._inputs: dict[str, str] = {}  # the stored hashes, by variable
         self._values: dict[str, tuple[object, Digest]] = {}  # when the step was called, except for globals
+        self._function = ""  # a hash that tells apart the ordinary steps that share a name
         self._note_name = note or name
         self._is_checked = function is not None
         self._is_compared = self._is_checked and not is_tool
@@ -130,7 +133,7 @@ class StepData:
 
     def _inspect(self, function: object, args: Sequence[object], uncompared: Sequence[object], is_tool: bool) -> None:
         (shared := self._shared).inspect_caller()
-        finder = StepFinder(shared.process, with_globals=bool(shared.globals.variables))
+        finder = StepFinder(shared.process)
         finder.visit_step(function, args, uncompared)
         if not is_tool and (outer := self._replay.current_key):
             self._inputs[_ENCLOSING] = _hash(outer[-1][0])
@@ -143,6 +146,8 @@ class StepData:
                     self._inputs[name] = digest.stored
                 for one in functions:
                     finder.visit_stored(variable.name, one)
+        if finder.functions and not (is_tool or self._is_once):
+            self._function = _hash(repr(sorted(finder.functions)))
         for variable in _find_shared_globals(finder.variables, shared.globals.variables):
             self._add(variable, shared.hasher.digest_contents(variable.read()))
         shared.starts += 1
@@ -180,6 +185,13 @@ class StepData:
         hashes = (label + digest for label, (_, digest) in self._labelled.items())
         return "".join([self._replay.store.code, ":", *hashes])
 
+    @property
+    def record(self) -> str:
+        """What is stored with the step's result: the hash of its function, if it has one, and then `captures`."""
+        if not self._function:
+            return self.captures
+        return f"{self._function}.{self.captures or self._replay.store.code}"
+
     @cached_property
     def _labelled(self) -> dict[str, tuple[str, str]]:
         """The name and the hash of each variable, by a hash of its name."""
@@ -195,9 +207,18 @@ class StepData:
         return labelled
 
     def compare(self, stored: str) -> None:
-        """Stop the task if the same code has presented other data than when `stored` was its `captures`."""
+        """Stop the task if the same code has presented other data than when `stored` was its `record`."""
         code, _, hashes = stored.partition(":")
-        if not (self._is_compared and hashes) or stored == self.captures or code != self._replay.store.code:
+        function, _, code = code.rpartition(".")
+        if not self._is_compared or stored == self.record or code != self._replay.store.code:
+            return
+        if function not in ("", self._function):
+            text = (
+                f"step {self._name!r} ran another function in an earlier attempt, whose result it would receive. Give"
+                " the step of each function its own name, and choose between functions in a step"
+            )
+            self._replay.stop(Coded(Code.OUTCOME_CHANGED, text))
+        if not hashes:
             return
         earlier = {hashes[start : start + 3]: hashes[start + 3 : start + 7] for start in range(0, len(hashes), 7)}
         if earlier.get(_hash(_ENCLOSING)[:3]) != self._inputs.get(_ENCLOSING):
@@ -239,6 +260,8 @@ class StepData:
             for name, after in list(changes.items()):
                 if after == _OF_0_11:
                     is_repeated = any(self._digest(one, known) != old for one, old in self._before.items())
+                elif output_files.is_file(name):
+                    is_repeated = output_files.is_present(self._shared.out, name, after)
                 else:
                     is_repeated = name in self._variables and self._digest(name, known).short == after
                 if is_repeated:
@@ -258,9 +281,12 @@ class StepData:
                 shared.latest |= self._before
         self._seen_at = -1, -1
         changes: Changes = {}
+        files = output_files.list_files(shared.out) if self._is_checked else None
         try:
             yield changes
         finally:
+            if files is not None:
+                changes |= output_files.describe_written(shared.out, files)
             if self._before or changes or self._note_name in self._replay.history.changes:
                 with shared.attempt.changes:
                     self._finish_run(changes, is_alone=outcomes == shared.count_outcomes_outside(self._key))
@@ -319,7 +345,9 @@ class StepData:
     def _advise(self, name: str) -> str:
         line = f"{self._show(name)} = task.step({self._name!r}, ...{', once=True' * self._is_once})"
         advice = f"Return the new value instead, as in `{line}`"
-        if "." in name:
+        if output_files.is_file(name):
+            advice = "Return the file's contents instead, and write the file after the step"
+        elif "." in name:
             advice += ". If it belongs to a client or a cache, mark that class with `@zenmesh.contrib.not_stored`"
         return advice if self._is_once else f"{advice}. If nothing depends on it, pass strict=False"
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from enum import Enum, auto
 from functools import cached_property, partial
 from types import (
@@ -71,6 +72,7 @@ class Finder:
 
     def __init__(self, process: ProcessObjects, *, with_globals: bool = True) -> None:
         self.variables: list[Variable] = []
+        self.functions: set[str] = set()  # the names of those that were passed or captured
         self._process = process
         self._with_globals = with_globals
         self._constants: set[object] = set()  # the `read` of each argument that cannot change
@@ -122,6 +124,8 @@ class Finder:
         code = function.__code__
         if not self._is_new(code, args, function):
             return
+        if callee.role is not Role.GLOBAL:
+            self.functions |= _list_words(code) if code.co_name == "<lambda>" else {code.co_name}
         parameters = code.co_varnames[: code.co_argcount]
         names = {} if callee.role is Role.GLOBAL else self._read_closure(function)
         names |= {name: one._replace(name=name) for name, one in zip(parameters, args, strict=False)}
@@ -234,6 +238,8 @@ class Finder:
         value = variable.read()
         if (key := (variable.name, id(value), variable.role)) not in self._seen:
             self._seen[key] = value
+            if self.is_inside_step and type(value) is ContextVar:  # its value belongs to the task, not the process
+                variable = Variable(f"context variable {variable.name}", partial(value.get, None), Role.CAPTURED)
             self.variables.append(variable)
 
 
@@ -281,6 +287,12 @@ def find_code(function: Any) -> FunctionType | None:
             return function
         elif not isinstance(function := _find_in_class(type(function), "__call__"), FunctionType):
             return None
+
+
+def _list_words(code: CodeType) -> set[str]:
+    """Return the names and strings in a lambda. Unlike its bytecode, they do not depend on the Python version."""
+    words = {*code.co_names, *(one for one in code.co_consts if type(one) is str and "<" not in one)}
+    return words.union(*(_list_words(one) for one in code.co_consts if type(one) is CodeType))
 
 
 def _look_up(kind: type, name: str) -> Any:
