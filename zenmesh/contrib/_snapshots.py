@@ -13,7 +13,7 @@ from functools import cached_property
 from numbers import Number
 from typing import Any, NamedTuple
 
-from zenmesh.agent.steps.captures.ownership import find_credentials, is_credential
+from zenmesh.agent.steps.captures.ownership import find_credentials, is_credential, is_identifier
 from zenmesh.contrib._objects import (
     SCALARS,
     VALUES,
@@ -174,6 +174,8 @@ def _describe(value: object, old: Any, encoder: Encoder) -> Change:
     kept = set(kept if kept == list(new)[: len(kept)] or not isinstance(value, dict) else ())  # type: ignore[assignment]
     updated = [key for key in new if key not in kept or not _is_same(old[key], new[key])]
     credentials = find_credentials(tuple(key for key in new if isinstance(key, str)))
+    if lost := [key for key in updated if key in credentials and is_identifier(key, new[key])]:
+        return {"problem": f"it put a UUID in {lost[0]!r}, which is not stored because it is named like a credential"}
     updated = [key for key in updated if key not in credentials]
     lazy = [key for key in updated if is_lazy(value, key, old)]
     if not any(type(new[key]) is bool for key in updated if lazy):  # a flag may say that the client exists

@@ -12,6 +12,7 @@ import inspect
 import io
 import itertools
 import sys
+import uuid
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -244,6 +245,18 @@ async def test_a_token_that_a_tool_fetches_is_not_stored(framework):
     run = await run_worker_async(worker, answers=["yes"])
     assert (run.result, run.warnings) == ({"items": ["tea"], "name": "", "requests": 0}, [])
     assert "MADE UP" not in repr(run)
+
+
+async def test_a_token_that_is_a_uuid_is_not_lost_silently(framework):
+    async def add(context) -> str:
+        context.token = uuid.uuid4().hex
+        return "added"
+
+    async def worker(task):
+        await framework.run(ADD, [Tool(add)], Cart())
+        await task.ask_async("Order?")
+
+    assert "a UUID in 'token'" in str((await run_worker_async(worker, answers=["yes"], allow=Failed)).error)
 
 
 @pytest.mark.parametrize("is_installed", [False, True])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import itertools
 import json
@@ -12,10 +13,13 @@ import uuid
 from dataclasses import dataclass, field
 from functools import cache, partial
 
+import httpx
 import pytest
 from pydantic import BaseModel, SecretStr
 
+from tests.support.dry_runs import deploy, edit_before_each_attempt, suspend
 from zenmesh.agent import Failed, agent
+from zenmesh.agent.steps.captures.ownership import is_credential
 from zenmesh.codes import Code
 from zenmesh.contrib import not_stored
 from zenmesh.testing import attempts, run_with_crashes, run_worker
@@ -69,9 +73,55 @@ class Order(BaseModel):
 
 
 @dataclass
+class Hold:
+    token: str
+
+
+class Unprintable(str):
+    __slots__ = ()
+
+    def __str__(self) -> str:
+        raise NotImplementedError if self else LookupError
+
+
+@dataclass
 class Login:
     user: str = "ann"
     password: str = field(default_factory=fresh)
+
+
+@dataclass
+class Message:
+    """A library's record."""
+
+    __module__ = "email.message"
+    text: str
+    id: str = field(default_factory=fresh)
+
+    def __reduce__(self):
+        return dict, (vars(self),)
+
+
+class Cells(bytes):
+    """The part of NumPy's interface that the hash uses, for an array of bytes."""
+
+    dtype, shape = argparse.Namespace(hasobject=False), ()
+
+    def ravel(self):
+        return self
+
+    def view(self, kind: str):
+        return self
+
+
+class Array:
+    __module__ = "numpy"
+
+    def __init__(self, text: str) -> None:
+        self._cells, self._cache = Cells(text.encode()), uuid.uuid4()
+
+    def __array__(self) -> Cells:
+        return self._cells
 
 
 def ask_after(create, *args: object, **options: object):
@@ -104,6 +154,14 @@ def with_value(build):
     return create
 
 
+def repeat_parts() -> object:
+    """Return little data, which has 2 ** 40 leaves when it is written out."""
+    data: object = "x" * 10_000
+    for _ in range(20):
+        data = [(data, data)] * 2
+    return data
+
+
 VARYING = {
     "closure": (lambda task, order: lambda: ignore(order), "'order'"),
     "default": (lambda task, value: lambda order=value: ignore(order), "'order'"),
@@ -120,6 +178,15 @@ VARYING = {
     "last of many rows": (with_value(lambda value: [*({"n": n} for n in range(5000)), {"n": value}]), "'data'"),
     "last of many objects": (with_value(lambda value: [*(Shop() for _ in range(500)), Shop(value)]), "'data'"),
     "end of a long text": (with_value(lambda value: "x" * 1_000_000 + value), "'data'"),
+    "URL": (with_value(lambda value: httpx.URL("https://shop.test", params={"order": value})), "'data'"),
+    "array": (with_value(Array), "'data'"),
+    "byte array": (with_value(lambda value: bytearray(value.encode())), "'data'"),
+    "view": (with_value(lambda value: {1: value}.values()), "'data'"),
+    "namespace": (with_value(lambda value: argparse.Namespace(order=value)), "'data'"),
+    "library's record": (with_value(lambda value: [Message(value)]), "'data'"),
+    "optional field": (lambda task, value: lambda data=Message("hi", value): ignore(data.id), "'data.id'"),  # noqa: B008
+    "repeated parts": (with_value(lambda value: [value, repeat_parts()]), "'data'"),
+    "reservation token": (lambda task, reservation_token: lambda: ignore(reservation_token), "'reservation_token'"),
 }
 
 
@@ -130,6 +197,26 @@ def test_a_varying_value_stops_the_replay(kind: str, monkeypatch) -> None:
     run = ask_after(create)
     assert [warning.code for warning in run.warnings] == [Code.OUTCOME_CHANGED]
     assert all(part in str(run.error) for part in ("step 'create'", name, "task.step(", "strict=False"))
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        lambda task, token: lambda: ignore(token),
+        lambda task, value: partial(ignore, hold_token=uuid.UUID(value)),
+        with_value(lambda value: {"token": str(uuid.UUID(value))}),
+        lambda task, value: lambda data=Hold(value): ignore(data.token),  # noqa: B008
+    ],
+)
+def test_a_token_that_is_a_uuid_is_compared(create, monkeypatch) -> None:
+    monkeypatch.setitem(globals(), "fresh", (uuid.UUID(int=number, version=4).hex for number in (1, 2)).__next__)
+    assert "which had another value" in str(ask_after(create).error)
+
+
+@pytest.mark.parametrize("name", ["pagerduty_token", "nextcloud_token", "sync_api_token", "clientSecret"])
+def test_a_credential_is_recognized_whatever_precedes_its_last_word(name: str) -> None:
+    assert is_credential(name)
+    assert not any(map(is_credential, ["next_page_token", "nextPageToken", "max_tokens", "spin"]))
 
 
 def test_a_choice_between_constants_stops_the_replay() -> None:
@@ -183,6 +270,11 @@ STEADY = {
     "client": with_value(lambda value: asyncio.Semaphore(len(value))),
     "task's paths": with_directory,
     "cycle": with_cycle,
+    "plain token": lambda task, value: partial(ignore, token=f"made up {value}"),
+    "generated field of a library's record": with_value(lambda value: Message("hi")),
+    "internals of an array": with_value(lambda value: Array("hi")),
+    "object that raises": with_value(lambda value: [Unprintable()]),
+    "object that raises a RuntimeError": with_value(lambda value: [Unprintable(value)]),
 }
 
 
@@ -228,6 +320,23 @@ def test_edited_code_may_capture_other_data() -> None:
     execution.execute()
     execution.submission = submit(after)
     assert execution.execute().result == ["Summarize", "yes"]
+
+
+def test_an_edit_does_not_lift_the_stop_for_a_value_that_is_lost(monkeypatch) -> None:
+    orders, shipped = iter("ABC"), []
+
+    def worker(task):
+        order = next(orders)
+        task.step("create", lambda: ignore(order))
+        task.ask("Ship?")
+        task.step("ship", shipped.append, order)
+
+    execution = suspend(agent(worker))
+    assert "'order', which had another value" in str(deploy(execution, agent(worker)).error)
+    edit_before_each_attempt(monkeypatch)
+    execution.run.error = None
+    assert "'order', which had another value" in str(deploy(execution, agent(worker)).error)
+    assert shipped == []
 
 
 def submit(worker) -> attempts.Submission:
@@ -317,9 +426,12 @@ def test_an_inner_step_does_not_receive_the_result_from_another_outer_step() -> 
     assert "the name 'charge' was already used inside another step" in str(run.error)
 
 
+@pytest.mark.parametrize("is_edited", [False])
 @pytest.mark.parametrize("is_argument", [False, True])
 @pytest.mark.filterwarnings("ignore")
-def test_happened_is_not_asked_about_another_order_after_a_crash(is_argument: bool) -> None:
+def test_happened_is_not_asked_about_another_order_after_a_crash(is_argument, is_edited, monkeypatch) -> None:
+    if is_edited:
+        edit_before_each_attempt(monkeypatch)
     paid, numbers = [], itertools.count(1000)
 
     def worker(task):
@@ -329,7 +441,7 @@ def test_happened_is_not_asked_about_another_order_after_a_crash(is_argument: bo
 
     def check(run) -> None:
         assert len(paid) <= 1
-        assert (run.error is None) == (run.crash is None)
+        assert is_edited or (run.error is None) == (run.crash is None)
 
     run_with_crashes(worker, reset=paid.clear, check=check, allow=Failed)
 

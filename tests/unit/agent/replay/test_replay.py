@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import itertools
+import random
 import sys
-from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -427,8 +427,8 @@ def test_a_retry_with_another_path_runs_the_step_again_and_a_replay_warns(servic
 
 
 def test_an_argument_that_cannot_be_compared_is_reported() -> None:
-    with pytest.warns(ReplayWarning, match="'count' has an argument of type Namespace"):
-        run_with_crashes(lambda task: task.step("count", lambda task, options: 1, task, Namespace(usd=5)))
+    with pytest.warns(ReplayWarning, match="'count' has an argument of type Random"):
+        run_with_crashes(lambda task: task.step("count", lambda task, options: 1, task, random.Random(5)))
 
 
 # retries of a task

@@ -6,13 +6,16 @@ disabled, so equal data has the same hash whichever of its strings are shared.
 
 from __future__ import annotations
 
+import base64
 import io
 import os
 import pickle
 import zlib
+from array import array
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import ItemsView, KeysView, Mapping, ValuesView
 from contextlib import suppress
+from dataclasses import MISSING
 from enum import Enum
 from functools import cached_property, lru_cache, partial
 from itertools import count
@@ -23,6 +26,7 @@ from zenmesh.agent.common.program import is_own_module
 from zenmesh.agent.steps.captures.ownership import (
     SCALARS,
     ProcessObjects,
+    drop_credentials,
     find_credentials,
     is_credential,
     is_not_stored,
@@ -33,16 +37,24 @@ UNKNOWN = "----"  # the stored hash of data that could not be read
 OF_PROCESS = "="  # starts the stored hash of a value of the process, which covers only its name
 
 _PROTOCOL = 3  # the last one that writes a set by naming its class, which shows that the data has one
+_STREAMING_PROTOCOL = 4  # the first one that writes its output in pieces, so that it can be interrupted
+_MAX_EXPANDED = 32 << 20  # bytes. In larger data, a part that occurs in many places is hashed only once
+_LONG = 1 << 10  # characters of a text that is such a part
 _SMALL = 16 << 10  # bytes. Settings are smaller, so larger data is not searched for keys such as "password"
 _MANY = 32  # objects in a list, from which it pays to read all their attributes in one call
 _VALUE_MODULES = ("datetime", "decimal", "fractions", "uuid", "ipaddress", "zoneinfo")
+_ARRAY_PACKAGES = ("numpy", "pandas", "polars", "pyarrow", "torch")  # the `__array__` of others may start a download
+_PLAIN_MODULES = ("argparse", "collections")
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
+_VIEWS = (KeysView, ValuesView, ItemsView)
+_BUFFERS = (io.StringIO, io.BytesIO, count, bytearray, array, *_VIEWS)
 _CLIENT_METHODS = ("close", "aclose", "dispose", "__enter__", "__aenter__", "get_secret_value")
 # The objects of these packages coordinate or observe work, and hold none of a task's data.
 _MACHINERY = (
     *("zenmesh", "asyncio", "_asyncio", "trio", "anyio", "threading", "_thread", "concurrent", "multiprocessing"),
     *("contextvars", "_contextvars", "itertools", "typing", "unittest", "_pytest"),
     *("logging", "structlog", "opentelemetry", "prometheus_client"),
+    "django",  # pickling a query would run it
 )
 
 
@@ -52,7 +64,7 @@ class Digest(NamedTuple):
     # For comparing attempts. The borrower sees it, so it has only 16 bits, and no salt that would add more with each
     # step. Any value that is hard to guess shares its hash with many others.
     stored: str
-    # For finding a change. It also covers the objects of libraries, which may contain a time or a cache.
+    # For finding a change. It also covers the internals of libraries' objects, which may contain a time or a cache.
     full: int
 
     @property
@@ -67,7 +79,7 @@ class Hasher:
     def __init__(self, process: ProcessObjects, own_texts: Mapping[str, str]) -> None:
         self.process = process
         self._own_texts = own_texts
-        self._searched: dict[int, bool] = {}  # by checksum: whether large data has one of the `replacements`
+        self._digests: dict[tuple[int, int], Digest] = {}  # by the checksums of a quick pass
         self._clients: dict[int, object] = {}  # the objects of libraries that cannot be pickled
 
     @cached_property
@@ -83,9 +95,8 @@ class Hasher:
 
     def is_uncompared(self, value: object) -> bool:
         """Return whether a value has data that the stored hash omits, because it is in a library's objects."""
-        with suppress(RecursionError, RuntimeError):
-            return not self.process.find_name(value) and bool(self._walk(value).foreign)
-        return False
+        digest = self.digest(value)
+        return digest.stored != UNKNOWN and digest.short != digest.stored
 
     def differs(self, earlier: str, current: str, value: object) -> bool:
         """Compare the stored hashes of two attempts. `current` is that of `value`."""
@@ -95,7 +106,7 @@ class Hasher:
             return True
         # Only one process has a name for the value, which may be by chance.
         if current.startswith(OF_PROCESS):
-            return self.digest_contents(value).stored != earlier
+            return self.digest_contents(value).stored not in (earlier, UNKNOWN)
         return earlier in map(_hash_name, self.process.list_names())
 
     def digest_contents(self, value: object, functions: list[object] | None = None) -> Digest:
@@ -104,35 +115,34 @@ class Hasher:
             full = zlib.crc32(_encode(self.normalize(value) if type(value) is str else _show_scalar(value)))
             return Digest(f"{full & 0xFFFF:04x}", full)
         try:
-            walk = self._walk(value)
-        except RecursionError:
-            return Digest(UNKNOWN, 0)
-        except RuntimeError:  # another thread is changing it
-            return Digest(UNKNOWN, int.from_bytes(os.urandom(4), "big"))
-        if functions is not None:
-            functions += walk.functions
-        return Digest(f"{walk.checksum & 0xFFFF:04x}", zlib.crc32(walk.foreign, walk.checksum))
+            return self._digest_object(value, [] if functions is None else functions)
+        except Exception as error:
+            is_changing = type(error) is RuntimeError and "during iteration" in str(error)  # by another thread
+            return Digest(UNKNOWN, int.from_bytes(os.urandom(4), "big") if is_changing else 0)
 
-    def _walk(self, value: object) -> _Walk:
+    def _digest_object(self, value: object, functions: list[object]) -> Digest:
         walk = _Walk(self, value)
         if walk.is_opaque(value):  # like None, so that creating a client on first use is no change
-            walk.checksum = zlib.crc32(b"None")
-            return walk
-        with suppress(ValueError, RecursionError):  # a container contains itself
-            data = walk.dump(_Pickler)
-            if not (walk.has_set or len(data) < _SMALL or self._needs_replacing(data, walk.checksum)):
-                return walk
-            walk = _Walk(self, value)
-            walk.dump(_CarefulPickler)
-            return walk
-        walk = _Walk(self, value, has_cycle=True)
-        walk.dump(_CarefulPickler)
-        return walk
+            functions += walk.functions
+            return self.digest_contents(None)
+        try:
+            size = walk.measure()
+        except (ValueError, RecursionError):  # it contains itself, or may repeat its parts without bound
+            (walk := _Walk(self, value, skips_repeats=True)).dump(_CarefulPickler)
+            functions += walk.functions
+            return walk.digest
+        functions += walk.functions
+        if (key := (size, walk.digest.full)) not in self._digests:
+            self._digests[key] = self._digest_portably(value, size)
+        return self._digests[key]
 
-    def _needs_replacing(self, data: bytes, checksum: int) -> bool:
-        if checksum not in self._searched:
-            self._searched[checksum] = any(_encode(one) in data for one in self.replacements)
-        return self._searched[checksum]
+    def _digest_portably(self, value: object, size: int) -> Digest:
+        if size >= _SMALL:
+            data = (walk := _Walk(self, value)).dump(_Pickler)
+            if not (walk.has_set or any(_encode(one) in data for one in self.replacements)):
+                return walk.digest
+        (walk := _Walk(self, value)).dump(_CarefulPickler)
+        return walk.digest
 
     def normalize(self, text: str) -> str:
         for old, new in self.replacements.items():
@@ -141,31 +151,58 @@ class Hasher:
         return text
 
     def dump_foreign(self, value: object) -> bytes | None:
-        """Return the state of a library's object. Most clients hold a lock or a socket, and cannot be pickled."""
+        """Hash the state of a library's object. Most clients hold a lock or a socket, and cannot be pickled."""
         if id(value) not in self._clients:
             with suppress(Exception):
-                return pickle.dumps(value, _PROTOCOL + 1)
+                pickle.dump(value, checksum := _Checksum(), _STREAMING_PROTOCOL)
+                return checksum.value.to_bytes(4, "big")
             self._clients[id(value)] = value
         return None
+
+
+class _Checksum:
+    """A file that only hashes what is written to it. Beyond `limit` bytes, it raises ValueError."""
+
+    def __init__(self, limit: float = float("inf")) -> None:
+        self.value = self.size = 0
+        self._limit = limit
+
+    def write(self, data: Any) -> None:
+        self.value, self.size = zlib.crc32(data, self.value), self.size + len(data)
+        if self.size > self._limit:
+            raise ValueError("the data is too large to expand")
 
 
 class _Walk:
     """One pass over a value."""
 
-    def __init__(self, hasher: Hasher, root: object, *, has_cycle: bool = False) -> None:
+    def __init__(self, hasher: Hasher, root: object, *, skips_repeats: bool = False) -> None:
         self.checksum = 0
         self.foreign = bytearray()  # the state of the libraries' objects
         self.functions: list[object] = []
         self.has_set = False
         self._hasher = hasher
         self._root = root
-        self._has_cycle = has_cycle
+        self._skips_repeats = skips_repeats
         self._seen: dict[int, object] = {}
 
+    @property
+    def digest(self) -> Digest:
+        return Digest(f"{self.checksum & 0xFFFF:04x}", zlib.crc32(self.foreign, self.checksum))
+
     def dump(self, kind: type[_Pickler]) -> bytes:
-        data = kind.dumps(self, _read_rows(self._root) if type(self._root) is list else self._root)
+        data = kind.dumps(self, self._read_root())
         self.checksum = zlib.crc32(data)
         return data
+
+    def measure(self) -> int:
+        """Return the data's size. Its checksum identifies it only within this process."""
+        _Pickler.write(self, self._read_root(), file := _Checksum(_MAX_EXPANDED), _STREAMING_PROTOCOL)
+        self.checksum = file.value
+        return file.size
+
+    def _read_root(self) -> object:
+        return _read_rows(self._root) if type(self._root) is list else self._root
 
     def is_opaque(self, value: object) -> bool:
         """Return whether a value has no data of the task."""
@@ -185,7 +222,7 @@ class _Walk:
         kind: Any = type(value)
         category = _classify(kind)
         if category == "value":
-            return str(value)
+            return None if is_not_stored(value) else str(value)
         if category == "path":
             return self._hasher.normalize(os.fsdecode(value))
         if category == "error":  # a replay raises a copy, which has the same message
@@ -194,8 +231,13 @@ class _Walk:
         if self._is_repeated(value) or (value is not self._root and self._hasher.process.find_name(value)):
             return None
         if category == "foreign":
-            if not (is_not_stored(value) or any(map(is_credential, read_namespace(value)))):
-                self.foreign += self._hasher.dump_foreign(value) or b""
+            is_client = is_not_stored(value) or any(map(is_credential, read_namespace(value)))
+            if not is_client and (state := self._hasher.dump_foreign(value)):
+                self.foreign += state
+                return [getattr(value, name, None) for name in _list_required_fields(kind)] or None
+        elif category == "array":
+            with suppress(Exception):  # it may be on another device
+                return _read_array(value)
         elif category == "buffer":
             return _read_buffer(value)
         elif not self.is_opaque(value):
@@ -213,22 +255,23 @@ class _Walk:
         for name in _list_slots(kind):
             with suppress(AttributeError):
                 attributes[name] = object.__getattribute__(value, name)
-        skipped = find_credentials(tuple(attributes)) | _list_caches(kind)
-        return [(name, item) for name, item in attributes.items() if not (name in skipped or self.is_opaque(item))]
+        items, caches = drop_credentials(attributes).items(), _list_caches(kind)
+        return [(name, item) for name, item in items if not (name in caches or self.is_opaque(item))]
 
     def replace(self, value: Any) -> object:
         """Return a substitute for a string or a container, or None if it needs none."""
         kind = type(value)
+        is_part = kind in (list, dict, tuple) or (kind in (str, bytes) and len(value) >= _LONG)
+        if self._skips_repeats and is_part and value and self._is_repeated(value):
+            return "again"
         if kind is str:
             return None if (text := self._hasher.normalize(value)) is value else text
         if kind in (set, frozenset):
             if set(map(type, value)) in ({str}, {int}):
                 return sorted(value)
             return sorted(_CarefulPickler.dumps(self, item) for item in value)
-        if self._has_cycle and kind in (list, dict) and self._is_repeated(value):
-            return "again"
-        if kind is dict and len(value) < _MANY and (skipped := find_credentials(tuple(filter(_is_text, value)))):
-            return {key: item for key, item in value.items() if key not in skipped}
+        if kind is dict and len(value) < _MANY and len(kept := drop_credentials(value)) < len(value):
+            return kept
         return None
 
 
@@ -237,10 +280,14 @@ class _Pickler(pickle.Pickler):
 
     @classmethod
     def dumps(cls, walk: _Walk, value: object) -> bytes:
-        pickler = cls(file := io.BytesIO(), _PROTOCOL)
+        cls.write(walk, value, file := io.BytesIO(), _PROTOCOL)
+        return file.getvalue()
+
+    @classmethod
+    def write(cls, walk: _Walk, value: object, file: io.BytesIO | _Checksum, protocol: int) -> None:
+        pickler = cls(file, protocol)
         pickler.walk, pickler.fast = walk, True
         pickler.dump(value)
-        return file.getvalue()
 
     def reducer_override(self, value: object) -> Any:
         return NotImplemented if value is id else (id, (self.walk.describe(value),))
@@ -262,14 +309,36 @@ def _classify(kind: type) -> str:
         return "error"
     if issubclass(kind, os.PathLike):
         return "path"
-    if issubclass(kind, io.StringIO | io.BytesIO | count) or module in ("queue", "asyncio.queues"):
+    if issubclass(kind, _BUFFERS) or module in (
+        "queue",
+        "asyncio.queues",
+    ):
         return "buffer"
     if issubclass(kind, type | ModuleType):
         return "opaque"
-    if is_own_module(module) or kind is SimpleNamespace or issubclass(kind, _CONTAINERS):
+    if (package := module.partition(".")[0]) in _ARRAY_PACKAGES and hasattr(kind, "__array__"):
+        return "array"
+    if is_own_module(module) or kind is SimpleNamespace or module in _PLAIN_MODULES or issubclass(kind, _CONTAINERS):
         return "open"
     is_client = any(hasattr(kind, name) for name in _CLIENT_METHODS) or "__call__" in dir(kind)
-    return "opaque" if is_client or module.partition(".")[0] in _MACHINERY else "foreign"
+    if is_client or package in _MACHINERY:
+        return "opaque"
+    return "value" if _is_value(kind) else "foreign"
+
+
+def _is_value(kind: Any) -> bool:
+    """Recognize an immutable class that is compared by its contents and has a text form, such as a URL."""
+    is_comparable = kind.__eq__ is not object.__eq__ and kind.__hash__ is not None
+    return is_comparable and kind.__str__ is not object.__str__ and not hasattr(kind, "__pydantic_fields__")
+
+
+@lru_cache(maxsize=4096)
+def _list_required_fields(kind: type) -> list[str]:
+    """Return what the creator of a library's record has chosen. Its other fields may hold a time or a random ID."""
+    names = [name for name, field in getattr(kind, "__pydantic_fields__", {}).items() if field.is_required()]
+    fields = getattr(kind, "__dataclass_fields__", {}).values()
+    names += (one.name for one in fields if one.init and one.default is one.default_factory is MISSING)
+    return [name for name in names if name[0] != "_" and not is_credential(name)]
 
 
 @lru_cache(maxsize=4096)
@@ -294,7 +363,25 @@ def _read_items(value: Any) -> object:
     return list(value) if isinstance(value, _CONTAINERS) else None
 
 
+def _read_array(value: Any) -> object:
+    """Return the contents of an array or a table, independently of their layout in memory."""
+    is_pandas = type(value).__module__.partition(".")[0] == "pandas"
+    labels = _read_array(value.index) if is_pandas and hasattr(type(value), "iloc") else None
+    if is_pandas and value.ndim == 2:
+        return labels, [(name, _read_cells(column)) for name, column in value.items()]
+    return labels, _read_cells(value)
+
+
+def _read_cells(value: Any) -> object:
+    cells = value.__array__()
+    return cells.tolist() if cells.dtype.hasobject else (cells.shape, zlib.crc32(cells.ravel().view("u1")))
+
+
 def _read_buffer(value: Any) -> object:
+    if isinstance(value, bytearray | array):
+        return zlib.crc32(value)
+    if isinstance(value, _VIEWS):  # another mapping may fetch its items
+        return list(value) if type(value).__module__ == "builtins" else None
     if isinstance(value, io.StringIO | io.BytesIO):
         return None if value.closed else value.getvalue()
     items = read_namespace(value).get("_queue", read_namespace(value).get("queue"))
@@ -310,16 +397,12 @@ def _read_rows(rows: list[Any]) -> list[Any]:
     return list(map(vars, rows)) if is_plain and read_namespace(rows[0]) and len(set(map(type, rows))) == 1 else rows
 
 
-def _is_text(key: object) -> bool:
-    return type(key) is str
-
-
 def _encode(text: str) -> bytes:
     return text.encode(errors="surrogatepass")
 
 
 def _hash_name(name: str) -> str:
-    return f"{OF_PROCESS}{zlib.crc32(_encode(name)) & 0xFFF:03x}"
+    return OF_PROCESS + base64.b64encode(zlib.crc32(_encode(name)).to_bytes(4, "big")).decode()[:3]
 
 
 def _show_scalar(value: object) -> str:

@@ -22,9 +22,13 @@ SCALARS = frozenset((type(None), bool, int, float, complex, str, bytes))
 _CREDENTIAL = re.compile(
     r"(?:.*[_-])?(?:secret|pass(?:word|wd|phrase|code)|pwd|pin|otp|creds|credentials?|auth|authorization|cookies?|jwt"
     r"|dsn|(?:api|access|secret|private|signing|license)[_-]?key)"
-    r"|(?!.*(?:page|next|continuation|resume|sync|idempotency|request|confirm|reset|invit|verif)).*token(?:_expir.*)?",
+    r"|(?!(?:.*[_-])?(?:page|next|continuation|resume|sync|idempotency|request|reservation|reset"
+    r"|confirm(?:ation)?|invit(?:e|ation)|verif(?:y|ication))[_-]?token).*token(?:_expir.*)?",
     re.IGNORECASE,
 )
+_PLAIN_TOKEN = re.compile(r"(?!.*(?:access|refresh|auth|api|bearer|session)).*token", re.IGNORECASE)
+_UUID = re.compile(r"[0-9a-f]{8}(-?)[0-9a-f]{4}\1[147][0-9a-f]{3}\1[89ab][0-9a-f]{3}\1[0-9a-f]{12}")
+_CAMEL_CASE = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 _EXPIRY = re.compile(r".*(?:expir|valid_until|refresh).*", re.IGNORECASE)
 _SECRET_VARIABLE = re.compile(r"(?:KEY|TOKEN|SECRET|PASSWORD|PASSWD|PASS|_PIN|DSN)$", re.IGNORECASE)
 _MIN_SETTING = 4  # characters. A shorter value, such as "1", is equal to a task's data by chance
@@ -35,7 +39,20 @@ _CACHED_FUNCTION = type(lru_cache(len))
 @lru_cache(maxsize=4096)
 def is_credential(name: object) -> bool:
     """Return whether the name of a variable, an attribute or a key says that its value is a credential."""
-    return isinstance(name, str) and _CREDENTIAL.fullmatch(name) is not None
+    return isinstance(name, str) and _CREDENTIAL.fullmatch(_CAMEL_CASE.sub("_", name)) is not None
+
+
+def is_identifier(name: object, value: object) -> bool:
+    """Recognize a `token` that is a UUID. It is compared, since a short hash reveals nothing of use about it."""
+    is_uuid = _UUID.fullmatch(value) if type(value) is str else type(value).__module__ == "uuid"
+    return bool(is_uuid and isinstance(name, str) and _PLAIN_TOKEN.fullmatch(name))
+
+
+def drop_credentials(items: dict[Any, Any]) -> dict[Any, Any]:
+    """Return the attributes or items without the credentials, or `items` itself if it has none."""
+    if not (names := find_credentials(tuple(key for key in items if type(key) is str))):
+        return items
+    return {key: item for key, item in items.items() if key not in names or is_identifier(key, item)}
 
 
 @lru_cache(maxsize=4096)

@@ -206,13 +206,17 @@ class StepData:
             labelled[label] = name, digest
         return labelled
 
-    def compare(self, stored: str) -> None:
-        """Stop the task if the same code has presented other data than when `stored` was its `record`."""
+    def compare(self, stored: str, *, is_unfinished: bool = False) -> None:
+        """Stop the task if the step has other data than when `stored` was its `record`.
+
+        An edit may change that data, unless it has already stopped the task, or the step's action `is_unfinished`.
+        """
+        if not self._is_compared or stored == self.record:
+            return
         code, _, hashes = stored.partition(":")
         function, _, code = code.rpartition(".")
-        if not self._is_compared or stored == self.record or code != self._replay.store.code:
-            return
-        if function not in ("", self._function):
+        is_edited = code != self._replay.store.code
+        if function not in ("", self._function) and not is_edited:
             text = (
                 f"step {self._name!r} ran another function in an earlier attempt, whose result it would receive. Give"
                 " the step of each function its own name, and choose between functions in a step"
@@ -220,13 +224,14 @@ class StepData:
             self._replay.stop(Coded(Code.OUTCOME_CHANGED, text))
         if not hashes:
             return
+        is_edited &= not is_unfinished
         earlier = {hashes[start : start + 3]: hashes[start + 3 : start + 7] for start in range(0, len(hashes), 7)}
         if earlier.get(_hash(_ENCLOSING)[:3]) != self._inputs.get(_ENCLOSING):
             text = (
                 f"the name {self._name!r} was already used inside another step, whose result it would receive. Add"
                 f' what tells them apart to the name, as in `f"{self._name} {{month}}"`'
             )
-            self._replay.stop(Coded(Code.OUTCOME_CHANGED, text))
+            self._stop(text, is_edited)
         for label, (name, digest) in self._labelled.items():
             value = self._values[name][0] if name in self._values else None
             if name != _ENCLOSING and self._shared.hasher.differs(earlier.get(label, UNKNOWN), digest, value):
@@ -235,7 +240,11 @@ class StepData:
                     f' that value in a step of its own, as in `{self._show(name)} = task.step("choose", ...)`'
                 )
                 way_out = "" if self._is_once else ", or pass strict=False if it does not matter"
-                self._replay.stop(Coded(Code.OUTCOME_CHANGED, text + way_out))
+                self._stop(f"{text}{way_out}. If it is a credential, read it inside the step's function", is_edited)
+
+    def _stop(self, text: str, is_edited: bool) -> None:
+        if not is_edited or any(text in texts for texts in self._replay.history.stops.values()):
+            self._replay.stop(Coded(Code.OUTCOME_CHANGED, text))
 
     def _show(self, name: str) -> str:
         return one.name if (one := self._variables.get(name)) and " " not in one.name else "value"

@@ -29,6 +29,7 @@ from zenmesh.agent.steps.captures.ownership import (
     ProcessObjects,
     find_credentials,
     is_credential,
+    is_identifier,
     is_not_stored,
     read_cell,
     read_namespace,
@@ -65,6 +66,21 @@ def _hold(name: str, value: object, role: Role) -> Variable:
     return Variable(name, lambda: value, role)
 
 
+def _conceal(variable: Variable, name: str) -> Variable:
+    """Return a variable that is named like a credential, as one that is None unless it holds an identifier."""
+    return variable._replace(read=lambda: value if is_identifier(name, value := variable.read()) else None)
+
+
+def _conceal_credentials(names: Mapping[str, Variable]) -> Mapping[str, Variable]:
+    if not (credentials := find_credentials(tuple(names))):
+        return names
+    return {name: _conceal(one, name) if name in credentials else one for name, one in names.items()}
+
+
+def _is_field(kind: type, name: str) -> bool:
+    return name in getattr(kind, "__dataclass_fields__", ()) or name in getattr(kind, "__pydantic_fields__", ())
+
+
 class Finder:
     """Collects the variables of some code. Subclasses decide which functions and values count."""
 
@@ -80,10 +96,10 @@ class Finder:
 
     def visit_code(self, code: CodeType, namespace: dict[str, Any], names: Mapping[str, Variable]) -> None:
         """Follow the globals that `code` uses, and those of its other variables that are in `names`."""
-        credentials = find_credentials(tuple(names))
+        names = _conceal_credentials(names)
         for use in list_uses(code, with_nested=self.is_inside_step):
             if not use.is_global:
-                if use.name in names and use.name not in credentials:
+                if use.name in names:
                     self._follow(names[use.name], use)
             elif self._with_globals and use.name in namespace and not is_credential(use.name):
                 self._follow(_read_global(use.name, namespace, use.name, partial(namespace.get, use.name)), use)
@@ -145,8 +161,7 @@ class Finder:
                     self.visit_call(_hold(name, method, owner.role), [owner])
 
     def _pass_on(self, args: Sequence[Variable], keywords: Mapping[str, Variable]) -> None:
-        credentials = find_credentials(tuple(keywords))
-        for one in (*args, *(one for name, one in keywords.items() if name not in credentials)):
+        for one in (*args, *_conceal_credentials(keywords).values()):
             self._follow(one, Use(one.name, (), is_global=False, is_called=False))
 
     def _read_closure(self, function: FunctionType) -> dict[str, Variable]:
@@ -173,7 +188,7 @@ class Finder:
         return is_new
 
     def _follow(self, variable: Variable, use: Use) -> None:
-        """Follow the attributes in an expression, as far as they belong to the program's own objects."""
+        """Follow the attributes in an expression, as far as they belong to records or the program's objects."""
         value = variable.read()
         for number, name in enumerate(use.attributes):
             if variable.role is not Role.GLOBAL and self._is_of_process(value):
@@ -211,11 +226,12 @@ class Finder:
             return _read_global(label, vars(owner), name, partial(vars(owner).get, name))
         if name == "input" and str(kind.__module__).startswith("zenmesh."):
             return Variable(label, partial(read_namespace(owner).get, name), Role.ARGUMENT)
-        if not is_own_module(kind.__module__) or issubclass(kind, BaseException | Enum):
+        if not (is_own_module(kind.__module__) or _is_field(kind, name)) or issubclass(kind, BaseException | Enum):
             return variable
         member, namespace = _find_in_class(kind, name), read_namespace(owner)
         if name in find_credentials((*namespace, *getattr(kind, "__slots__", ()), name)):
-            return None
+            read = partial(getattr, owner, name, None) if type(member) is MemberDescriptorType else None
+            return _conceal(variable._replace(name=label, read=read or partial(namespace.get, name)), name)
         if isinstance(member, property | cached_property):
             member, use = member.fget if isinstance(member, property) else member.func, use._replace(is_called=True)
         elif type(member) is MemberDescriptorType:
