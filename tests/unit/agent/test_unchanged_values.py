@@ -81,7 +81,7 @@ KEPT = [
     (float, 0.1),
     (str, "é"),
     (bool, True),
-    (None, None),
+    (type(None), None),
     (bytes, b"a,b"),
     (Decimal, Decimal("1.10")),
     (UUID, UUID(int=7)),
@@ -140,7 +140,7 @@ def generate(rng, risky, depth=3):
         "list": (list[first], [one, one]),
         "tuple": (tuple[first, second], (one, other)),
         "dict": (dict[type(key), first], {key: one}),
-        "optional": (first if first is None else first | None, one),
+        "optional": (first | None if first is not type(None) else first, one),
     }[shape]
 
 
