@@ -26,6 +26,7 @@ class _Request(NamedTuple):
     name: str
     fields: dict[str, object]
     on_answer: OnAnswer
+    is_peek: bool = False
 
 
 class Reply:
@@ -98,6 +99,17 @@ class StepRequests:
         answer = await self.request("get_step", name, runner)
         return answer if answer["found"] else None
 
+    async def peek(self, name: str, runner: Runner) -> Answer | None:
+        """Like `find`, but the step does not count as read."""
+        with self._attempt.changes:
+            self._queued.append(_Request("get_step", name, {}, reply := Reply(), is_peek=True))
+            self._send_queued()
+        answer = await self.receive(name, reply, runner)
+        return answer if answer["found"] else None
+
+    def is_peek(self, request_id: int) -> bool:
+        return self._open[request_id].is_peek
+
     async def request(self, op: str, name: str, runner: Runner, **fields: object) -> Answer:
         """Send a request about a step, and return the answer."""
         self._attempt.check_running()
@@ -151,7 +163,7 @@ class StepRequests:
             self._waits -= request.op == "wait_call"
             if self._inherited is None:
                 self._inherited = answer.get("count")
-            is_lookup = request.op != "put_step" and not request.fields.get("once")
+            is_lookup = request.op != "put_step" and not (request.fields.get("once") or request.is_peek)
             if is_lookup and answer.get("found") and answer["index"] < (self._inherited or 0):
                 self._found.add(request.name)
                 self._indices[answer["index"]] = request.name.startswith(HISTORY)

@@ -116,7 +116,8 @@ class DryNode:
         if answer.get("found") or "error" in answer:
             return answer
         is_new_step = op == "get_step" and not (message.get("once") or is_reserved(name) or name in stored.waits)
-        if self._tries_renames and is_new_step and (skipped := self.list_skipped()):
+        is_peek = is_new_step and self.task._context.requests.is_peek(message["id"])
+        if self._tries_renames and is_new_step and not is_peek and (skipped := self.list_skipped()):
             self.renamed[skipped[0]] = name
             return stored.find(False, skipped[0])
         if op == "put_step" and is_reserved(name):

@@ -22,6 +22,7 @@ from zenmesh.agent.steps.captures.ownership import is_credential
 from zenmesh.agent.steps.captures.step_data import Captures
 from zenmesh.agent.steps.name_claims import StepNames
 from zenmesh.agent.steps.once import OnceActions
+from zenmesh.agent.steps.shifted_numbers import ShiftedNumbers
 from zenmesh.agent.steps.step_results import split_arguments
 from zenmesh.codes import Code, Coded
 
@@ -49,6 +50,7 @@ class TaskContext:
         self.typed_result: Encoded | None = None  # what a typed function has returned
         self.once = OnceActions(attempt, hooks)
         self.names = StepNames(attempt.changes)
+        self.shifted_numbers = ShiftedNumbers(self.replay, self.requests)
         self.suspension = Suspension(attempt, hooks.idle_s, self._may_suspend)
         self.stream = Stream(attempt.send)
         self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised

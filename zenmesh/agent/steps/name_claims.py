@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
@@ -10,6 +11,14 @@ from zenmesh.agent.attempt.suspension import ENCLOSING_STEPS
 from zenmesh.agent.common.waiting import Changes
 
 _MAX_STEM = 240  # characters of a name before its number
+
+
+def add_number(name: str, number: int) -> str:
+    return name if number == 1 else f"{name[:_MAX_STEM]} ({number})"
+
+
+def remove_number(name: str) -> str:
+    return re.sub(r" \(\d+\)$", "", name)
 
 
 class StepNames:
@@ -33,7 +42,7 @@ class StepNames:
             if name in self._names and name not in self._counts:  # a once-only or an inner step has it
                 return name
             for count in itertools.count(self._counts.get(name, 1)):
-                free = name if count == 1 else f"{name[:_MAX_STEM]} ({count})"
+                free = add_number(name, count)
                 is_other = hash_data is not None and free in self._failed and self._failed[free] != hash_data()
                 if not (free in self._names or is_other):
                     break

@@ -315,6 +315,7 @@ class _Use:
         """Find the step's result. If a retry passes other paths, the step has a second result under another name."""
         context, name = self._context, self._step.name
         stored = await context.requests.find(name, self._runner)
+        await context.shifted_numbers.check(name, self._data.record, stored, self._runner)
         if stored is None or not (paths := split_arguments(stored)[1]):
             return stored
         self._work.paths = context.replay.history.paths.get(name, self._fingerprint.paths)

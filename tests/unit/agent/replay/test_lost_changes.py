@@ -14,6 +14,7 @@ from functools import partial
 
 import pytest
 
+from tests.support.dry_runs import edit_before_each_attempt
 from zenmesh.agent import Failed, agent
 from zenmesh.agent.replay.events import CHANGED, Entry
 from zenmesh.agent.steps.captures.step_data import StepData
@@ -334,6 +335,43 @@ def test_steps_with_one_name_do_not_exchange_their_results() -> None:
     run = run_worker(worker, answers=["yes"], allow=Failed)
     assert "step 'fetch' ran another function" in str(run.error)
     assert run.actions == []
+
+
+def load():
+    return "Anna"
+
+
+def quote():
+    return 5
+
+
+def audit():
+    return "audited"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "results"),
+    [
+        ([load, quote], [audit, load, quote], None),
+        ([load], [audit, load], None),
+        ([load, quote], [quote], None),
+        ([load, quote], [quote, load], None),
+        ([load, quote], [load, quote, audit], ["Anna", 5, "audited"]),
+        ([load, load, load], [audit, audit, audit], ["Anna"] * 3),  # the function was only renamed
+    ],
+)
+def test_an_edit_does_not_shift_the_results_of_numbered_steps(monkeypatch, before, after, results) -> None:
+    edit_before_each_attempt(monkeypatch)
+    releases = iter([before, after])
+
+    def worker(task):
+        found = [task.step("query", one) for one in next(releases)]
+        task.ask("Send?")
+        return found
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert run.result == results
+    assert ("one of the steps named 'query'" in str(run.error)) == (results is None)
 
 
 def test_a_task_does_not_end_without_a_file_that_a_skipped_step_wrote() -> None:
