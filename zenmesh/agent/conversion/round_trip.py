@@ -43,8 +43,8 @@ _MAX_DEPTH = 5  # of the nested models that are checked in advance; a model may 
 _MASK = "*" * 10  # how pydantic serializes a secret
 _JSON_SCALARS = (str, int, bool, type(None))
 _SECRET = (
-    "a secret would be sent as asterisks: obtain it where it is used, give the field exclude=True, or declare it as"
-    " a plain `str`"
+    "a secret would be sent as asterisks: obtain it where it is used, or declare it as a plain `str` if the borrower"
+    " may read it. If nothing needs it afterwards, give the field exclude=True, which resets it to its default"
 )
 _CHANGED = "the value would change in its conversion to JSON and back: check its aliases, validators and serializers"
 

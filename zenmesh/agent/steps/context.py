@@ -55,7 +55,7 @@ class TaskContext:
         self.stream = Stream(attempt.send)
         self.failed_writes: dict[str, Recording] = {}  # by the name of a step that has raised
         self.has_unordered_result = False  # the function has received a result that its history lacks
-        self.captures = Captures(attempt, self.replay, directories)
+        self.captures = Captures(attempt, self.replay, directories, message["key"])
         variables = self.replay.checks.variables
         variables.prepare, variables.hash_value = self.captures.inspect_caller, self._hash_variable
         variables.differs = lambda *compared: self.captures.hasher.differs(*compared)

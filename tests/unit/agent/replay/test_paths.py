@@ -543,3 +543,51 @@ def test_an_error_from_the_conversion_to_json_names_the_step(
 
     run = run_worker(worker, answers=["yes"], allow=(AttributeError, KeyError))
     assert ("Step 'load' has returned plain JSON" in str(getattr(run.error, "__notes__", ""))) == is_explained
+
+
+def test_a_stop_for_the_order_of_a_dictionary_advises_sorting() -> None:
+    def build(arrange: Callable):
+        def worker(task):
+            prices = arrange({"a": 1, "b": 2} if world.is_first() else {"b": 2, "a": 1})
+            return task.step("pick", lambda: min(prices, key=prices.get)), task.ask("Buy?")
+
+        return worker
+
+    world = World()
+    assert "`dict(sorted(prices.items()))`" in str(start(build(dict)).run.error)
+    world = World()
+    assert start(build(lambda prices: dict(sorted(prices.items())))).run.result == ["a", "yes"]
+
+
+def test_a_change_inside_an_attribute_is_named_by_its_path() -> None:
+    class Model:
+        def __init__(self) -> None:
+            self.calls = 0
+
+        def complete(self) -> None:
+            self.calls += 1
+
+    class Bot:
+        def __init__(self) -> None:
+            self.model = Model()
+
+        def think(self) -> None:
+            self.model.complete()
+
+    assert "the variable 'self.model.calls'" in str(start(lambda task: task.step("think", Bot().think)).run.error)
+
+
+def test_a_retry_may_capture_a_key_that_is_the_first_id() -> None:
+    def worker(task):
+        reference = f"order/{task.key}"
+        task.step("load", lambda: len(reference))
+        if world.is_first():
+            raise Failed("busy")
+
+    world, first_id = World(), "0123456789abcdef" * 2
+    given = {"input": {}, "saved": None, "files": {}, "after": (), "max_steps": 10, "allow": Failed}
+    execution = attempts.Execution(attempts.Submission(agent=agent(worker), key=first_id, agents={}, **given), None)
+    execution.run.task_id = first_id
+    assert str(execution.execute().error) == "busy"
+    execution.run.task_id = "f" * 32
+    assert retry(execution).error is None

@@ -7,6 +7,7 @@ hashes from after the step, and a replay continues if its variables reach those 
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -28,6 +29,7 @@ from zenmesh.codes import Code, Coded
 
 _MAX_HASHES = 34  # fit into a step's `captures`. Any further variables share the last one
 _MAX_RUNS = 8  # of one step whose changes a note tells apart
+_TASK_ID = re.compile("[0-9a-f]{32}")
 _ENCLOSING = "the enclosing step"
 _OTHERS = "one of its variables"
 _RESULT, _ANY = "result", "any"  # the other keys of a note are the numbers of the uses that have failed
@@ -42,7 +44,7 @@ SESSION_STATE: Changes = {"the session's state, or read it while other code chan
 class Captures:
     """What the steps of one attempt share."""
 
-    def __init__(self, attempt: Attempt, replay: Replay, directories: Mapping[str, Path]) -> None:
+    def __init__(self, attempt: Attempt, replay: Replay, directories: Mapping[str, Path], key: str) -> None:
         self.attempt = attempt
         self.replay = replay
         self.process = ProcessObjects()
@@ -55,6 +57,7 @@ class Captures:
         self.watched: dict[StepData, None] = {}  # the replayed steps whose changes other code has yet to repeat
         self.out = directories["out"]
         self._directories = directories
+        self._key = key
         self._callers: dict[int, CodeType] = {}
         self._agent_globals: dict[str, object] = {}
         replay.on_outcome = self._on_outcome
@@ -62,7 +65,9 @@ class Captures:
     @cached_property
     def hasher(self) -> Hasher:
         paths = {str(path): f"<{role}>" for role, path in self._directories.items()}
-        return Hasher(self.process, {**paths, self.attempt.task_id: "<id>"})
+        # The default key is the ID of the first task, which a retry keeps.
+        ids = [self.attempt.task_id, *filter(_TASK_ID.fullmatch, [self._key])]
+        return Hasher(self.process, paths | dict.fromkeys(ids, "<id>"))
 
     def begin(self, agent: object) -> None:
         """Note the agent's function."""
@@ -240,6 +245,8 @@ class StepData:
                     f' that value in a step of its own, as in `{self._show(name)} = task.step("choose", ...)`'
                 )
                 way_out = "" if self._is_once else ", or pass strict=False if it does not matter"
+                if type(value) is dict:
+                    way_out += f". If only its order varies, use `dict(sorted({self._show(name)}.items()))`"
                 self._stop(f"{text}{way_out}. If it is a credential, read it inside the step's function", is_edited)
 
     def _stop(self, text: str, is_edited: bool) -> None:
@@ -353,7 +360,7 @@ class StepData:
 
     def _advise(self, name: str) -> str:
         line = f"{self._show(name)} = task.step({self._name!r}, ...{', once=True' * self._is_once})"
-        advice = f"Return the new value instead, as in `{line}`"
+        advice = f"Leave it unchanged inside the step, and return a new value or a changed copy, as in `{line}`"
         if output_files.is_file(name):
             advice = "Return the file's contents instead, and write the file after the step"
         elif "." in name:

@@ -144,7 +144,8 @@ class Finder:
             self.functions |= _list_words(code) if code.co_name == "<lambda>" else {code.co_name}
         parameters = code.co_varnames[: code.co_argcount]
         names = {} if callee.role is Role.GLOBAL else self._read_closure(function)
-        names |= {name: one._replace(name=name) for name, one in zip(parameters, args, strict=False)}
+        for name, one in zip(parameters, args, strict=False):  # `self.llm.calls` must not be shown as `self.calls`
+            names[name] = one if name == "self" and "." in one.name else one._replace(name=name)
         named = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         names |= {name: one for name, one in keywords.items() if name in named}
         self.visit_code(code, function.__globals__, names)
