@@ -248,9 +248,24 @@ class _Use:
     def _describe_traces(self) -> dict[str, Any]:
         traces = {"names": self._context.names.generated_in(self._step.name), "writes": self._recording.values}
         kept = {name: items for name, items in traces.items() if items and size_of(items) <= _MAX_TRACES // 2}
+        if self._step.strict and (self._fingerprint.data or self._data.captures):
+            kept["data"] = [self._context.replay.store.code, self._fingerprint.data, self._data.captures]
         return {**kept, "is_cut": True} if traces["names"] and "names" not in kept else kept
 
+    def _compare_failed(self, code: str, arguments: str, captures: str) -> None:
+        """Stop the task if unchanged code would receive the failure of a step that had other data."""
+        if code == self._context.replay.store.code and arguments != self._fingerprint.data:
+            text = (
+                f"step {self._step.name!r} failed with different arguments in an earlier attempt. Compute whatever"
+                ' varies in a step of its own, as in `now = task.step("now", time.time)`'
+            )
+            way_out = "" if self._step.once else ", or pass strict=False if they do not matter"
+            self._context.replay.stop(Coded(Code.OUTCOME_CHANGED, text + way_out))
+        self._data.compare(captures)
+
     def _restore_traces(self, traces: dict[str, Any]) -> None:
+        if self._step.strict and "data" in traces:
+            self._compare_failed(*traces["data"])
         self._context.names.reserve_generated(traces.get("names", ()))
         for value in traces.get("writes", ()):
             self._context.stream.write(value)
@@ -359,7 +374,7 @@ class _Use:
         if earlier := context.replay.history.unfinished.get(step.name):  # `happened` would look for another action
             arguments, _, captures = earlier.partition(" ")
             context.check_same(step.name, {"arguments": arguments}, "step", self._fingerprint.data, args=step.args)
-            self._data.compare(captures)
+            self._data.compare(captures, is_unfinished=True)
         action = self._run_action if context.replay.may_start else None
         happened = step.happened and self._has_happened
         if (

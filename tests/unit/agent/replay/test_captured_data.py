@@ -10,8 +10,11 @@ import os
 import subprocess
 import sys
 import uuid
+from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache, partial, wraps
+from typing import NamedTuple
+from unittest.mock import MagicMock
 
 import httpx
 import pytest
@@ -154,6 +157,27 @@ def with_value(build):
     return create
 
 
+class Line(NamedTuple):
+    order: str
+
+    def create(self) -> None:
+        ignore(self.order)
+
+
+def in_a_decorator(task, order):
+    return wraps(ignore)(lambda: ignore(order))
+
+
+def count_calls(function):
+    calls = []
+    return wraps(function)(lambda: calls.append(function()))
+
+
+@count_calls
+def counted() -> None:
+    pass
+
+
 def repeat_parts() -> object:
     """Return little data, which has 2 ** 40 leaves when it is written out."""
     data: object = "x" * 10_000
@@ -179,6 +203,8 @@ VARYING = {
     "last of many objects": (with_value(lambda value: [*(Shop() for _ in range(500)), Shop(value)]), "'data'"),
     "end of a long text": (with_value(lambda value: "x" * 1_000_000 + value), "'data'"),
     "URL": (with_value(lambda value: httpx.URL("https://shop.test", params={"order": value})), "'data'"),
+    "named tuple": (lambda task, value: Line(value).create, "'self'"),
+    "decorator": (in_a_decorator, "'order'"),
     "array": (with_value(Array), "'data'"),
     "byte array": (with_value(lambda value: bytearray(value.encode())), "'data'"),
     "view": (with_value(lambda value: {1: value}.values()), "'data'"),
@@ -235,6 +261,26 @@ def test_an_argument_without_a_json_form_is_compared(is_nested: bool) -> None:
     assert "which had another value" in str(run_worker(worker, answers=["yes"], allow=Failed).error)
 
 
+@pytest.mark.parametrize("is_strict", [False, True])
+@pytest.mark.parametrize("is_argument", [False, True])
+def test_a_failure_is_not_replayed_for_other_data(is_argument: bool, is_strict: bool) -> None:
+    orders = iter("AB")
+
+    def create(order: str) -> None:
+        raise TimeoutError
+
+    def worker(task):
+        order = next(orders)
+        with suppress(TimeoutError):
+            task.step("create", *((create, order) if is_argument else (lambda: create(order),)), strict=is_strict)
+        task.ask("Cancel it?")
+        task.step("cancel", ignore, order, once=True)
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    expected = ([], [Code.OUTCOME_CHANGED]) if is_strict else (["cancel"], [])
+    assert (run.actions, [warning.code for warning in run.warnings]) == expected
+
+
 def test_any_of_very_many_variables_is_compared() -> None:
     def create(task, value):
         return partial(dict, **{f"option {number}": number for number in range(80)}, last=next(lasts))
@@ -270,6 +316,8 @@ STEADY = {
     "client": with_value(lambda value: asyncio.Semaphore(len(value))),
     "task's paths": with_directory,
     "cycle": with_cycle,
+    "mock": with_value(lambda value: MagicMock(name=value)),
+    "decorator of the process": lambda task, value: counted,
     "plain token": lambda task, value: partial(ignore, token=f"made up {value}"),
     "generated field of a library's record": with_value(lambda value: Message("hi")),
     "internals of an array": with_value(lambda value: Array("hi")),
@@ -426,7 +474,7 @@ def test_an_inner_step_does_not_receive_the_result_from_another_outer_step() -> 
     assert "the name 'charge' was already used inside another step" in str(run.error)
 
 
-@pytest.mark.parametrize("is_edited", [False])
+@pytest.mark.parametrize("is_edited", [False, True])
 @pytest.mark.parametrize("is_argument", [False, True])
 @pytest.mark.filterwarnings("ignore")
 def test_happened_is_not_asked_about_another_order_after_a_crash(is_argument, is_edited, monkeypatch) -> None:

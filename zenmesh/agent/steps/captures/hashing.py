@@ -302,7 +302,8 @@ class _CarefulPickler(_Pickler):
 
 @lru_cache(maxsize=4096)
 def _classify(kind: type) -> str:
-    module = str(kind.__module__)
+    if (module := str(kind.__module__)) == "unittest.mock":  # a mock also poses as a path
+        return "opaque"
     if issubclass(kind, (Enum, str, int, float, bytes, range)) or module in _VALUE_MODULES:
         return "value"
     if issubclass(kind, BaseException):

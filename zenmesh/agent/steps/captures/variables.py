@@ -77,6 +77,11 @@ def _conceal_credentials(names: Mapping[str, Variable]) -> Mapping[str, Variable
     return {name: _conceal(one, name) if name in credentials else one for name, one in names.items()}
 
 
+def _is_computed(member: object) -> bool:
+    """Recognize a method, or another descriptor, such as the field of a named tuple."""
+    return callable(member) or hasattr(type(member), "__get__")
+
+
 def _is_field(kind: type, name: str) -> bool:
     return name in getattr(kind, "__dataclass_fields__", ()) or name in getattr(kind, "__pydantic_fields__", ())
 
@@ -126,6 +131,8 @@ class Finder:
             self._pass_on(args, keywords)
         elif (wrapped := read_namespace(function).get("__wrapped__")) is not None and self._is_new(function, args):
             self.visit_call(part(callee.name, wrapped), args, keywords)
+            if kind is FunctionType and is_own_module(function.__globals__.get("__name__")):
+                self._visit_wrapper(function, callee)
         elif kind is FunctionType and is_own_module(function.__globals__.get("__name__")):
             self._visit_function(function, callee, args, keywords)
         elif type(call := _find_in_class(kind, "__call__")) is FunctionType and is_own_module(call.__module__):
@@ -154,6 +161,13 @@ class Finder:
         if keywords or len(args) > len(parameters):
             self._pass_on(args[len(parameters) :], {name: one for name, one in keywords.items() if name not in named})
 
+    def _visit_wrapper(self, function: FunctionType, callee: Variable) -> None:
+        """Follow what a decorator has captured, if the task itself has applied it."""
+        if callee.role is not Role.GLOBAL and (inner := find_code(function)) is not None:
+            self._process.add_globals(inner.__globals__)
+            if not self._process.find_name(function):
+                self.visit_code(function.__code__, function.__globals__, self._read_closure(function))
+
     def _visit_inherited(self, names: Sequence[str], owner: Variable) -> None:
         """Follow the methods that a call of `super()` may reach."""
         for base in type(owner.read()).__mro__[1:-1]:
@@ -170,7 +184,7 @@ class Finder:
         if not (function.__closure__ or function.__defaults__ or function.__kwdefaults__):
             return {}
         self._process.add_globals(function.__globals__)
-        if "<locals>" not in function.__qualname__ or self._process.find_name(function):
+        if "<locals>" not in code.co_qualname or self._process.find_name(function):
             return {}
         names: dict[str, Variable] = {}
         if function.__defaults__ or function.__kwdefaults__:
@@ -237,7 +251,7 @@ class Finder:
             member, use = member.fget if isinstance(member, property) else member.func, use._replace(is_called=True)
         elif type(member) is MemberDescriptorType:
             return variable._replace(name=label, read=partial(getattr, owner, name, None))
-        elif name in namespace or not (callable(member) or hasattr(kind, "__getattr__")):
+        elif name in namespace or not (_is_computed(member) or hasattr(kind, "__getattr__")):
             return variable._replace(name=label, read=partial(namespace.get, name))
         if not (callable(member) and is_own_module(getattr(member, "__module__", None))):
             return variable
