@@ -1,4 +1,4 @@
-"""Removes the credentials in URLs from a step's exception, because the borrower stores it.
+"""Removes the environment's keys and the credentials in URLs from a step's exception, because the borrower stores it.
 
 The exception is changed in place, before the function catches it. A replay then sees the same text as the first
 attempt, so a later step that takes `str(error)` has the same arguments in both.
@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
+from zenmesh.agent.common.secret_variables import read_secrets
 from zenmesh.agent.errors import is_group
 from zenmesh.agent.replay.error_attributes import MAX_DEPTH, is_http, is_record, read_state, write_attribute
 from zenmesh.agent.replay.stored_errors import STORED, describe_error, is_validation_error, rebuild_error, text_of
@@ -24,6 +25,7 @@ _NAME = (
 )
 _VALUE = r"""((?:[^\s&#"'<>\\]|'(?=\w))+)"""
 _DISTINCTIVE = 8  # a shorter credential can occur in another value by chance
+_MIN_KEY = 16  # a shorter value is often a word that the function looks for, as with SORT_KEY=created_at
 # In each pattern, the first group is kept and the second is the credential. Some libraries show only a URL's path.
 _PATTERNS = [
     re.compile(pattern, re.IGNORECASE | re.ASCII)
@@ -42,7 +44,13 @@ _PATTERNS = [
 
 
 def redact_text(text: str, is_secret: Callable[[str], bool] = bool) -> str:
-    """Replace the passwords and credential parameters of URLs, and invalid header values, with `***`."""
+    """Replace the environment's keys, the credentials in URLs, and invalid header values with `***`."""
+    return _redact(text, read_secrets(_MIN_KEY), is_secret)
+
+
+def _redact(text: str, keys: list[str], is_secret: Callable[[str], bool] = bool) -> str:
+    for key in keys:
+        text = text.replace(key, "***")
     for pattern in _PATTERNS:
         text = pattern.sub(lambda match: f"{match[1]}***" if is_secret(match[2]) else match[0], text)
     return text
@@ -66,6 +74,7 @@ class _Redactor:
 
     def __init__(self) -> None:
         self.errors: list[BaseException] = []
+        self._keys = read_secrets(_MIN_KEY)
         self._copies: dict[int, tuple[object, object]] = {}  # by identity, with the original
 
     def redact(self, value: Any, depth: int = 0) -> Any:
@@ -86,7 +95,7 @@ class _Redactor:
 
     def _convert(self, value: Any, depth: int) -> Any:
         kind = type(value)
-        if kind in (str, Coded) and (text := redact_text(value)) != value:
+        if kind in (str, Coded) and (text := _redact(value, self._keys)) != value:
             return Coded(value.code, text, value.task) if kind is Coded else text
         if kind is bytes and (data := _redact_bytes(value)) != value:
             return data
@@ -122,7 +131,7 @@ def _redact_response(response: Any) -> None:
         for name, value in list(response.headers.items()):
             if (text := redact_text(value, was_sent)) != value:
                 response.headers[name] = text
-        if sent and isinstance(response._content, bytes):
+        if isinstance(response._content, bytes):
             response._content = _redact_bytes(response._content, was_sent)
             vars(response).pop("_text", None)  # httpx caches it
 

@@ -1,4 +1,4 @@
-"""The credentials in a URL do not reach the borrower, and a replay sees the text that the first attempt saw."""
+"""The credentials in an exception do not reach the borrower, and a replay sees the same text as the first attempt."""
 
 from __future__ import annotations
 
@@ -146,6 +146,51 @@ def test_a_caught_error_has_no_credential_and_the_same_text_in_a_replay(name, se
     assert (type(first).__name__, str(first)) == (type(replayed).__name__, str(replayed))
     assert "***" in readable(describe_error(first))
     assert "hunter2" not in str(first) + readable([describe_error(first), describe_error(replayed)])
+
+
+KEY = "sk-made-up-0123456789"
+
+
+def refuse_in_text() -> None:
+    raise PermissionError(f"401 for key {KEY}")
+
+
+def refuse_in_command() -> None:
+    raise RuntimeError("the upload failed") from subprocess.CalledProcessError(1, ["upload", KEY], KEY.encode())
+
+
+def refuse_in_response() -> None:
+    request = httpx.Request("GET", "https://api.test/", headers={"Authorization": f"Bearer {KEY}"})
+    httpx.Response(
+        401, json={"error": f"wrong key: {KEY}"}, headers={"X-Key": KEY}, request=request
+    ).raise_for_status()
+
+
+@pytest.mark.parametrize("fetch", [refuse_in_text, refuse_in_command, refuse_in_response])
+def test_a_key_from_the_environment_is_not_stored(monkeypatch, fetch) -> None:
+    monkeypatch.setenv("PAY_KEY", f"{KEY}\n")
+    monkeypatch.setenv("PAY_LOGIN", f"{KEY}\n")  # the same value under a name that says nothing
+    caught = []
+
+    def worker(task: Task) -> None:
+        try:
+            task.step("fetch", fetch)
+        except Exception as error:
+            caught.append(error)
+        task.ask("Continue?")
+
+    assert run_worker(worker, answers=["yes"]).step_calls == ["fetch"]
+    first, replayed = caught
+    assert str(first) == str(replayed)
+    assert "***" in readable(describe_error(first))
+    assert KEY not in readable([describe_error(first), describe_error(replayed)])
+
+
+def test_settings_in_the_environment_are_not_redacted(monkeypatch) -> None:
+    monkeypatch.setenv("SORT_KEY", "created_at")
+    monkeypatch.setenv("PAY_HOST", "payments.internal.test")
+    text = "payments.internal.test has no column created_at"
+    assert redact_text(text) == text
 
 
 def test_the_request_and_the_servers_own_urls_are_kept(server) -> None:

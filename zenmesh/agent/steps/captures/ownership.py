@@ -16,6 +16,7 @@ from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from zenmesh.agent.common.program import is_own_module
+from zenmesh.agent.common.secret_variables import read_secrets
 
 SCALARS = frozenset((type(None), bool, int, float, complex, str, bytes))
 
@@ -30,7 +31,6 @@ _PLAIN_TOKEN = re.compile(r"(?!.*(?:access|refresh|auth|api|bearer|session)).*to
 _UUID = re.compile(r"[0-9a-f]{8}(-?)[0-9a-f]{4}\1[147][0-9a-f]{3}\1[89ab][0-9a-f]{3}\1[0-9a-f]{12}")
 _CAMEL_CASE = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 _EXPIRY = re.compile(r".*(?:expir|valid_until|refresh).*", re.IGNORECASE)
-_SECRET_VARIABLE = re.compile(r"(?:KEY|TOKEN|SECRET|PASSWORD|PASSWD|PASS|_PIN|DSN)$", re.IGNORECASE)
 _MIN_SETTING = 4  # characters. A shorter value, such as "1", is equal to a task's data by chance
 _MAX_DEPTH = 3  # of attributes below a global variable
 _CACHED_FUNCTION = type(lru_cache(len))
@@ -115,7 +115,7 @@ class ProcessObjects:
     @cached_property
     def secrets(self) -> list[str]:
         """The values of the environment variables that hold credentials."""
-        return [value for value, name in self._settings.items() if _SECRET_VARIABLE.search(name)]
+        return read_secrets(_MIN_SETTING)
 
     @cached_property
     def _settings(self) -> dict[str, str]:
