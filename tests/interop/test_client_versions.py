@@ -9,7 +9,6 @@ import zenmesh
 from tests.support.processes import Federation, patiently
 from tests.support.releases import COMMITS, PREVIOUS
 from tests.support.web import site
-from zenmesh.client.session import session_of
 from zenmesh.common.version import VERSION
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
@@ -57,7 +56,7 @@ def test_the_previous_release_serves_this_client(tmp_path, release):
         home.wait_ready()
         run_program(subprocess.Popen, home.directory)
         with zenmesh.connect(home.directory) as node:
-            assert session_of(node).node_runs_previous_release()
+            assert node.status()["version"].startswith(PREVIOUS)
 
 
 def test_this_node_serves_the_previous_client_locally_and_over_https(tmp_path, release):

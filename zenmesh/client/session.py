@@ -15,19 +15,12 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 from zenmesh.client.connection_errors import NoMultiplexing
 from zenmesh.client.slots import Slots
 from zenmesh.client.tracing import SUBMISSIONS, submit_traced
-from zenmesh.client.transport import LONG_POLLS, SocketTransport, TaskSocketTransport, Transport
+from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.option_names import for_python
 from zenmesh.common.shared_tasks import is_shareable
-from zenmesh.common.version import (
-    OLDEST_SUPPORTED,
-    VERSION,
-    is_supported,
-    node_too_old,
-    release_number,
-    unsupported_node,
-)
+from zenmesh.common.version import is_supported, node_too_old, unsupported_node
 from zenmesh.common.waiting import Deadline, begin_sending, call_back, current_call, run_foreign
 from zenmesh.errors import BY_CODE, Busy, NoQuorum, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
 
@@ -157,16 +150,6 @@ class Session:
         if not is_supported(version):
             raise unsupported_node(version)
         return version
-
-    def node_runs_previous_release(self) -> bool:
-        """Return True if the node runs `OLDEST_SUPPORTED`, and so lacks what this release has added.
-
-        A node of another version is asked each time, since it may have been upgraded.
-        """
-        self._reconnecting(self._check_version, Deadline())
-        if self._node_version == VERSION or isinstance(self.transport, TaskSocketTransport):
-            return False
-        return release_number(self.retry("status")["version"]) == release_number(OLDEST_SUPPORTED)
 
     def unchecked_status(self) -> dict[str, Any]:
         """Return the status of a node of any release, for the commands that stop or upgrade it."""

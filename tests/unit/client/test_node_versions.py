@@ -32,18 +32,15 @@ def test_a_current_node_is_checked_once_without_an_operation(control, tmp_path, 
     with zenmesh.connect(tmp_path) as node:
         node.memory.put("a", 1, shared=False)
         node.memory.put("b", 2, shared=False)
-        assert not session_of(node).node_runs_previous_release()
     assert targets == ["/version", "/v1/memory/put", "/v1/memory/put"]
     assert [type(one) for one in control.asked] == [MemoryPut, MemoryPut]
 
 
-def test_the_previous_release_is_accepted_and_its_upgrade_is_noticed(control, tmp_path, monkeypatch):
+def test_the_previous_release_is_accepted(control, tmp_path, monkeypatch):
     pretend_release(monkeypatch, "0.11.0")
     with zenmesh.connect(tmp_path) as node:
         node.memory.put("a", 1, shared=False)
-        assert session_of(node).node_runs_previous_release()
-        monkeypatch.undo()
-        assert not session_of(node).node_runs_previous_release()
+    assert type(control.asked[-1]) is MemoryPut
 
 
 @pytest.mark.parametrize(
