@@ -1,6 +1,7 @@
 """The step at startup that converts the journal records of earlier releases, so that services see only today's form.
 
-Tasks are converted when they are decoded instead (`borrower/records/upgrade.py`), and files by the daemon.
+Tasks are converted when they are decoded instead (`borrower/records/upgrade.py`), and files by the daemon. What other
+nodes have stored is converted where it is read (`directory/upgrade.py`, `coding/lender/project/upgrade.py`).
 
 Each conversion appends a complete record that 0.11 can read, and is repeated if a crash loses that record.
 """

@@ -1,7 +1,6 @@
 """A borrower's deletion requests to lenders. Each is persisted, and resent until the lender confirms it.
 
-A lender receives one request at a time. If a lender's version does not support DELETE_COPIES, the request is sent
-after that lender upgrades.
+A lender receives one request at a time.
 """
 
 from __future__ import annotations

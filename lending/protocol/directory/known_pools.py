@@ -16,6 +16,7 @@ from consensus.membership import Member
 from lending.protocol.borrower.leases.offers import OFFERS_WITHIN, ReceivedOffers
 from lending.protocol.borrower.notices import OffersChanged
 from lending.protocol.directory.catalog import ListedPool, ListedPools, catalog_of, listed
+from lending.protocol.directory.upgrade import upgrade_pool
 from lending.protocol.messages.task_messages import Offer
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import Departed
@@ -59,7 +60,7 @@ class KnownPools(Service):
         else:
             pools = {type_: pool for type_, pool in catalog.items() if self._offers.is_forbidden(type_)}
         pools |= {type_: listed(offer) for type_, offer in offers.items()}
-        return [pools[type_] for type_ in sorted(pools)]
+        return [upgrade_pool(pools[type_]) for type_ in sorted(pools)]
 
     def offers_of(self, member: Member) -> Mapping[str, Offer]:
         """Return the current offers of a member's queen and backups by type, with their agent counts summed."""

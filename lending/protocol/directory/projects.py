@@ -20,7 +20,7 @@ from mesh.protocol.core.context import Context
 from wire.ids import SwarmId
 from zenmesh import results
 from zenmesh.common.policy import forbidden_text
-from zenmesh.common.project_names import default_name, full_name
+from zenmesh.common.project_names import full_name
 from zenmesh.errors import Rejected, UsageError
 
 
@@ -75,7 +75,7 @@ class Projects:
             self._project(member, pool)
             for member in self._context.chain.members()
             for pool in self._known.of(member)
-            if pool.project or pool.works_on
+            if pool.project
         ]
         found.sort(key=lambda one: (one.takes_changes, not one.unavailable))
         return sorted({one.name: one for one in found}.values())
@@ -106,7 +106,7 @@ class Projects:
     def _project(self, member: Member, pool: ListedPool) -> OfferedProject:
         offer = self._known.offers_of(member).get(pool.type)
         return OfferedProject(
-            name=f"{member.name}/{pool.project or default_name(pool.type)}",  # listings from before 0.7 have none
+            name=f"{member.name}/{pool.project}",
             owner=member.name,
             swarm=member.swarm,
             type=pool.type,

@@ -18,6 +18,7 @@ from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import YEAR_S, Task
+from lending.protocol.borrower.records.upgrade import confirms_removal_without_id
 from lending.protocol.borrower.scheduling.tasks import RESTORED, Tasks
 from lending.protocol.borrower.sessions.records import Head, is_applied
 from lending.protocol.borrower.sessions.superseded import read_superseded, size_of
@@ -553,8 +554,8 @@ class HostedCalls(Service):
             return
         if head.removals and report.removals is not None:
             is_confirmed = is_applied(head.removals[-1], report.removals)
-        else:  # a removal that 0.10 stored has no ID, and applies whenever a request starts a task
-            is_confirmed = not task.ended and (is_new or report.status is Status.DONE)
+        else:
+            is_confirmed = confirms_removal_without_id(task, is_new=is_new, is_done=report.status is Status.DONE)
         if is_confirmed:
             self._tasks.sessions.confirm_removal(task.session_key, call.owner, now, out)
 

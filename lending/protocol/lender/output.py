@@ -3,8 +3,7 @@
 At most one TASK_OUTPUT per run is in flight. Lines that arrive in the meantime are batched into the next message, so
 a verbose agent cannot flood the connection. If the borrower falls too far behind, the oldest lines are dropped.
 
-In this module, a "line" is any task event. For a borrower that supports only plain text lines, events are converted
-to text.
+In this module, a "line" is any task event.
 
 The streams are not persisted, but the records of a turn and of its result include the unacknowledged lines.
 """

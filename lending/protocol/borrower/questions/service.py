@@ -393,7 +393,10 @@ class DurableQuestions(Service):
             self._outcomes.bind(task, key, id_, now, out)
 
     def _find_outcome(self, task: Task, id_: str | None) -> Outcome | None:
-        """Return how a question has ended, or else the task's last one. Before 0.10, no `Outcome` was stored."""
+        """Return how a question has ended, or else the task's last one.
+
+        A closed question may have no `Outcome`, for example because its task's archive was unreadable at the time.
+        """
         closed = (one for one in reversed(self._closed.values()) if task.id in (one.task, *one.callers))
         if (recent := next((one for one in closed if id_ in (None, one.id)), None)) is None:
             return self._outcomes.find(task, id_)

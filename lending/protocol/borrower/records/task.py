@@ -666,10 +666,10 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     run: str
     number: Natural
     done: bool = False
-    holder: Holder | None = None  # None in a record of an earlier version: the holder is `run`
+    holder: Holder | None = None  # None for a step, or if no request is on record (see `upgrade.implied_holder`)
     step: StoredStep | None = None  # the result, if this is a step (see `steps/durable_steps.py`)
     question: str = ""  # the start of the question that the step answers
-    answerer: Answerer | None = None  # who gave that answer; None in a record of an earlier version
+    answerer: Answerer | None = None  # who gave that answer, if that is known
 
     @property
     def size(self) -> int:

@@ -1,15 +1,16 @@
 """Converts stored tasks of earlier releases to today's form. No other module reads their obsolete fields.
 
 Every decoded task passes through here, whether it comes from the journal, the archive, a backup's copy or the shared
-log. A conversion is idempotent and writes nothing, and 0.11 reads the converted task.
+log. A conversion is idempotent and writes nothing, and 0.11 reads the converted task. Grants, sessions and the
+archive's index cannot be converted in this way, so their readers call the functions here.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
-from lending.protocol.borrower.records.task import Task, TaskWarning
+from lending.protocol.borrower.records.task import Effect, Holder, Task, TaskWarning
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.messages.fixed_texts import BOOKED, is_about_check
 from mesh.protocol.core.context import Context
@@ -71,6 +72,26 @@ def upgrade_journal_task(task: Task, context: Context) -> None:
         task.leave(cause, task.ended_ms or task.submitted_ms)
     if task.ended:
         task.input, task.files_known = b"", False
+
+
+def with_first_turn(conversation: str, turns: list[Task], get: Callable[[str], Task | None]) -> list[Task]:
+    """Complete the turns that a search has found: a first turn may have been archived without its conversation ID."""
+    first = get(conversation) if turns and turns[0].id != conversation else None
+    return turns if first is None else [first, *turns]
+
+
+def implied_holder(effect: Effect, task: Task | None) -> Holder:
+    """Return the holder of a grant that was stored without one: the run of `task` that began the action."""
+    attempt = None if task is None else task.attempt_of(effect.run)
+    return Holder(effect.run, effect.number, "" if attempt is None else attempt.lender)
+
+
+def confirms_removal_without_id(task: Task, *, is_new: bool, is_done: bool) -> bool:
+    """Return True if a report on a hosted task shows that its owner has applied a session's removal that 0.10 stored.
+
+    Such a removal applies whenever a request starts a task. `is_new`: the owner has just accepted the task's key.
+    """
+    return not task.ended and (is_new or is_done)
 
 
 def warning_code(text: str) -> str:

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Holder, Task
+from lending.protocol.borrower.records.upgrade import implied_holder
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.commands.task_commands import TaskState
@@ -168,7 +169,7 @@ class Grants:
         watch = self._watch(effect, now)
         watch.waited += min(now - watch.asked_at, MAX_PAUSE)
         watch.asked_at = now
-        if watch.holder.lender:  # a lender of any version answers with a result unless it still has the run
+        if watch.holder.lender:  # a lender answers with a result unless it still has the run
             renewal = LeaseRenew(_NO_LEASE, watch.holder.run)
             self._direct.send(PeerId(watch.holder.lender), MessageType.LEASE_RENEW, renewal, now, out)
         return Before.UNCONFIRMED if watch.free_at is None and watch.waited >= MAX_WAIT else Before.RUNNING
@@ -177,8 +178,8 @@ class Grants:
         """Return the timing record for the effect's grant, creating one that starts now if necessary."""
         key, watch = (effect.task_key, effect.key), self._watches.get((effect.task_key, effect.key))
         task = self._store.get(task_of((effect.holder or effect).run))
-        attempt = None if task is None else task.attempt_of((effect.holder or effect).run)
-        holder = effect.holder or Holder(effect.run, effect.number, "" if attempt is None else attempt.lender)
+        holder = effect.holder or implied_holder(effect, task)
+        attempt = None if task is None else task.attempt_of(holder.run)
         if watch is None or watch.holder != holder:
             watch = self._watches[key] = _Watch(holder, None, now)
             if holder.timeout_ms:

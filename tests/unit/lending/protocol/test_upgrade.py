@@ -10,6 +10,8 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.upgrade import decode_task, upgrade_task
 from lending.protocol.coding.lender.project.review import Review
 from lending.protocol.commands.task_commands import TaskState
+from lending.protocol.directory.catalog import ListedPool
+from lending.protocol.directory.upgrade import upgrade_pool
 from lending.protocol.lender.audit.history import Entry
 from lending.protocol.lender.blocks import Blocked
 from lending.protocol.plans.records import Plan, Step
@@ -131,3 +133,9 @@ def test_a_warning_about_the_check_leaves_the_notes_of_a_review():
     review = replace(review, change=replace(review.change, notes=("a.bin: left out", note)))
     change = converted(sim, RecordKind.REVIEW, review)[-1].change
     assert (change.notes, change.unchecked) == (("a.bin: left out",), note)
+
+
+def test_a_project_that_was_listed_without_a_name_is_named_after_its_pool():
+    unnamed = ListedPool("api", total=1, cost_milli=0, works_on=True)
+    pools = unnamed, replace(unnamed, project="shop"), replace(unnamed, works_on=False)
+    assert [upgrade_pool(one).project for one in pools] == ["api", "shop", ""]

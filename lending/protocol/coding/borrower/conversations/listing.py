@@ -16,6 +16,7 @@ from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.notices import OutcomesUsed
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.upgrade import with_first_turn
 from lending.protocol.coding.borrower.conversations.requested import requests_of
 from lending.protocol.commands.task_commands import Cursor, Id
 from lending.protocol.costs.spending import NO_USAGE
@@ -161,14 +162,8 @@ class ConversationList(Service):
         raise Refused(FailureKind.USAGE, f"task {task.id[:8]} is not part of a conversation: see `zenmesh task show`")
 
     def _turns(self, id_: str) -> list[Task]:
-        """Return a conversation's turns, oldest first.
-
-        The first turn is also looked up by its task ID, because older versions did not store a conversation ID in the
-        first turn.
-        """
-        turns = self._store.search(Search(conversation=id_), MAX_TURNS)[::-1]
-        first = self._store.get(id_) if turns and turns[0].id != id_ else None
-        return turns if first is None else [first, *turns]
+        """Return a conversation's turns, oldest first."""
+        return with_first_turn(id_, self._store.search(Search(conversation=id_), MAX_TURNS)[::-1], self._store.get)
 
     def _row(self, turns: Sequence[Task], now: Instant) -> results.ConversationInfo:
         first, last = turns[0], turns[-1]

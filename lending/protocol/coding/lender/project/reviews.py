@@ -30,6 +30,7 @@ from lending.protocol.coding.lender.project.requests import (
     limits_for_revision,
 )
 from lending.protocol.coding.lender.project.review import FAILED, REVIEWS, Review, answer_of, digest_of, first_of
+from lending.protocol.coding.lender.project.upgrade import complete_builds_on
 from lending.protocol.commands.review_commands import (
     AcceptReview,
     ListReviews,
@@ -183,10 +184,7 @@ class Reviews(Service):
         Only changes that the same borrower proposed to this pool's project are included.
         """
         reviews, found, lacking = self._of(borrower), list[Review](), list[str]()
-        # A task that 0.4 stored has no `builds_on`, and lists only its direct dependencies.
-        needed = {one.task for one in order.after.earlier} if order.after else set()
-        direct = (one.draft.conversation for one in reviews if one.draft.task in needed)
-        required = dict.fromkeys((*order.builds_on, *direct))
+        required = dict.fromkeys(complete_builds_on(order, reviews))
         for conversation in required | dict.fromkeys((*order.follows, order.conversation)):
             own = [one for one in reviews if one.draft.conversation == conversation]
             here = [one for one in own if self._has_project(one.draft, pool)]
