@@ -630,9 +630,8 @@ async def langgraph_blocking_tasks_in_parallel(world):
     def workflow(names):
         return [future.result() for future in [fetch(name) for name in names]], interrupt("Keep?")
 
-    thread = {"configurable": {"thread_id": uuid.uuid4().hex}}
-    await asyncio.to_thread(workflow.invoke, "abc", thread)
-    result = await asyncio.to_thread(workflow.invoke, Command(resume=await world.ask("Keep?")), thread)
+    await asyncio.to_thread(workflow.invoke, "abc", THREAD)
+    result = await asyncio.to_thread(workflow.invoke, Command(resume=await world.ask("Keep?")), THREAD)
     return result, sorted(done)
 
 
