@@ -166,12 +166,12 @@ async def slow_winner(task, world):
 
 
 async def timeout_outside_a_step(task, world):
-    is_replay, quote = next(world.clock), "none"
+    quote = "none"
     with suppress(TimeoutError):
         async with asyncio.timeout(None) as timeout:
 
             async def fetch() -> str:
-                if not is_replay:
+                if not next(world.clock):
                     timeout.reschedule(0)
                     await asyncio.Event().wait()
                 return "new"
