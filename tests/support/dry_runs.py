@@ -16,6 +16,8 @@ from zenmesh.agent.process import conclusion
 from zenmesh.testing import attempts
 from zenmesh.testing.reused_loop import reused_loop
 
+REPORTED = ("arguments", "captures", "hints", "place", "kind", "failed", "index")  # by `task/steps`
+
 
 class RealAttempt(NamedTuple):
     first_work: str | None  # the first step, action, agent type or question that was not stored
@@ -56,7 +58,7 @@ def describe(execution: attempts.Execution, **fields: object) -> dict:
             "kind": "step",
             "failed": False,
             "index": 0,
-            **{key: value for key, value in (step or {}).items() if key in ("arguments", "kind", "failed", "index")},
+            **{key: value for key, value in (step or {}).items() if key in REPORTED},
         }
         for (once, name), step in ({(True, key): None for key in execution.permits} | execution.steps).items()
     ]

@@ -20,6 +20,8 @@ class StepRecord(TypedDict):
     """The hashes of the variables that its function used."""
     hints: NotRequired[str]
     """What the result's JSON cannot express, such as a model's unset fields; empty if there is nothing."""
+    place: NotRequired[str]
+    """The hashes of the code and the outcome that led to it, by which a replay notices another branch."""
     kind: str
     """What has stored it, such as `step`, `call` or `ask`."""
     failed: bool

@@ -17,7 +17,7 @@ from zenmesh.agent.common.waiting import Changes, Runner
 from zenmesh.agent.dry_run.stored_task import StoredTask
 from zenmesh.agent.process.connection import encode_message
 from zenmesh.agent.task import Task
-from zenmesh.agent_contract import MESSAGE, SESSION_STATE, SUPERSEDED, TIMER, is_reserved
+from zenmesh.agent_contract import AT_PLACE, MESSAGE, SESSION_STATE, SUPERSEDED, TIMER, is_reserved
 
 _LONGEST_SLEEP_S = 0.01
 _MAX_SLEEPS = 100  # between two requests. The function is then taken to be polling something
@@ -112,6 +112,9 @@ class DryNode:
         if name in (SESSION_STATE, SUPERSEDED):
             value = json.loads(stored.data["session_state" if name == SESSION_STATE else "superseded"] or "null")
             return {"found": True, "value": value, "index": stored.count, "count": stored.count}
+        if name.startswith(AT_PLACE):
+            names = stored.list_at(name.removeprefix(AT_PLACE))
+            return {"found": True, "value": names, "index": stored.count, "count": stored.count}
         answer = stored.find(message.get("once", False), name)
         if answer.get("found") or "error" in answer:
             return answer

@@ -10,7 +10,7 @@ from zenmesh.agent.attempt.step_requests import Answer
 from zenmesh.agent.replay.events import FAILED
 from zenmesh.agent_contract import CANCELLED, page_name
 
-_FIELDS = ("arguments", "captures", "hints", "kind", "failed", "index")
+_FIELDS = ("arguments", "captures", "hints", "place", "kind", "failed", "index")
 
 
 class StoredTask:
@@ -40,6 +40,10 @@ class StoredTask:
             return {"error": "the stored result is not valid JSON"}
         return {"found": True, "count": self.count, "value": value, **_read_fields(step)}
 
+    def list_at(self, place: str) -> list[str]:
+        """Return the names of the ordinary steps that are stored with a place."""
+        return [name for (once, name), step in self.steps.items() if not once and step.get("place") == place]
+
     def put(self, name: str, value: object, *, failed: bool = False) -> None:
         """Store one of the engine's own records, such as a page of the history."""
         text = base64.b64encode(json.dumps(value).encode())
@@ -65,4 +69,4 @@ class StoredTask:
 
 
 def _read_fields(step: Answer) -> Answer:
-    return {key: step[key] for key in _FIELDS if key in step}  # a 0.11 node has no `captures` or `hints`
+    return {key: step[key] for key in _FIELDS if key in step}  # a 0.11 node omits the newer ones

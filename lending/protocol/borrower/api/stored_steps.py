@@ -138,6 +138,7 @@ class StoredSteps(Service):
             "arguments": result.arguments,
             "captures": result.captures,
             "hints": result.hints,
+            "place": result.place,
             "kind": result.kind,
             "failed": result.failed,
             "failed_in": failed_in,

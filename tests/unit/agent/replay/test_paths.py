@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.dry_runs import deploy, edit_before_each_attempt, predict, suspend
 from zenmesh.agent import Failed, UnknownOutcome, agent
-from zenmesh.agent_contract import ACCEPTED, HISTORY, warning_id
+from zenmesh.agent_contract import ACCEPTED, HISTORY, page_name, warning_id
 from zenmesh.codes import Code
 from zenmesh.contrib import not_stored
 from zenmesh.testing import Crash, attempts, run_with_crashes, run_worker
@@ -71,7 +71,7 @@ BRANCHES = {
 }
 
 
-@pytest.mark.parametrize(("first", "second"), itertools.product(BRANCHES, repeat=2))
+@pytest.mark.parametrize(("first", "second"), list(itertools.product(BRANCHES, repeat=2)))
 def test_a_random_branch_after_a_crash_stops_before_it_starts(first: str, second: str) -> None:
     def worker(task):
         task.step("load", str)
@@ -591,3 +591,18 @@ def test_a_retry_may_capture_a_key_that_is_the_first_id() -> None:
     assert str(execution.execute().error) == "busy"
     execution.run.task_id = "f" * 32
     assert retry(execution).error is None
+
+
+def test_a_dry_run_predicts_the_stop_for_a_random_branch() -> None:
+    def worker(task):
+        name = "refund" if world.is_first() else "ship"
+        task.step(name, world.do, name)
+        task.ask("Done?")
+
+    world = World()
+    execution = suspend(agent(worker))
+    del execution.steps[False, page_name(0)]  # as after a crash before the question
+    predicted = predict(execution, agent(worker))
+    assert predicted.outcome == "fails"
+    assert "recorded step 'refund'" in str(predicted.error)
+    assert world.done == ["refund"]
