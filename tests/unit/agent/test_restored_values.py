@@ -101,6 +101,15 @@ def test_list_that_a_validator_changes_in_place_keeps_its_unset_fields():
         sent(changes, Annotated[list[Change], AfterValidator(lambda items: shout(items)[:1])])
 
 
+def test_list_that_a_validator_changes_and_reverses_is_refused():
+    def shout_and_reverse(items):
+        return [one.model_copy(update={"name": one.name.upper()}) for one in reversed(items)]
+
+    changes = [Change(name="anna", limit=5), Change(name="ben")]
+    with pytest.raises(InvalidInput, match="do that in the function instead"):
+        sent(changes, Annotated[list[Change], AfterValidator(shout_and_reverse)])
+
+
 def test_dictionary_that_a_validator_sorts_keeps_the_unset_fields_of_each_item():
     annotation = Annotated[dict[int, Change], AfterValidator(lambda items: dict(sorted(items.items())))]
     received = sent({2: Change(limit=5), 1: Change(id=1)}, annotation)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
@@ -27,9 +27,30 @@ def locate_items(items: list[Any], data: list[Any]) -> list[int | None]:
     places: list[int | None] = []
     for index, text in enumerate(found):
         places.append(index if index in in_place else others[text].popleft() if others[text] else None)
-    if len(found) == len(given) and all(place in (None, index) for index, place in enumerate(places)):
+    is_in_order = len(found) == len(given) and all(place in (None, index) for index, place in enumerate(places))
+    if is_in_order and not (None in places and _has_moved_field(*outlines, shared)):
         return list(range(len(found)))  # nothing suggests another order
     return places
+
+
+def _has_moved_field(items: list[object], data: list[object], keys: set[str]) -> bool:
+    """Return whether some field has the same values in both lists, but in another order."""
+    found, given = (_list_columns(side, keys) for side in (items, data))
+    return any(column != given[key] and _count(column) == _count(given[key]) for key, column in found.items())
+
+
+def _list_columns(outlines: list[object], keys: set[str]) -> defaultdict[str, dict[int, str]]:
+    """Return each field's values as JSON text, by the index of their item."""
+    columns: defaultdict[str, dict[int, str]] = defaultdict(dict)
+    for index, outline in enumerate(outlines):
+        if isinstance(fields := _select(outline, keys), dict):
+            for key, value in fields.items():
+                columns[key][index] = json.dumps(value, sort_keys=True)
+    return columns
+
+
+def _count(column: dict[int, str]) -> Counter[str]:
+    return Counter(column.values())
 
 
 def _outline(value: Any, keys: set[str]) -> object:
