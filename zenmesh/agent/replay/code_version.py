@@ -49,7 +49,9 @@ def hash_program(function: CodeType | None) -> str:
     }
     files = {name: (one["__file__"], one.get("__package__")) for name, one in loaded.items()}
     files[""] = next((one for one in files.values() if one[0] == function.co_filename), (function.co_filename, None))
-    modules = {"", *(name for name, one in loaded.items() if owner in one)}  # the others may configure the agent
+    # A module that imports the agent may configure it. One that only uses the same name has nothing to do with it.
+    defined = [one[owner] for one in loaded.values() if one["__file__"] == function.co_filename and owner in one]
+    modules = {"", *(name for name, one in loaded.items() if any(one.get(owner) is value for value in defined))}
     names, checksums, count = {owner}, set[int](), 0
     while count != (count := len(names) + len(modules)):
         for name in list(modules):

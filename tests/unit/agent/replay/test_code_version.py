@@ -56,6 +56,10 @@ from shop_tools import register
 def search():
     "Search the web."
 """,
+    "shop_jobs": """
+def worker():
+    return "nightly"
+""",
 }
 
 
@@ -67,6 +71,7 @@ def is_edit(tmp_path: Path, monkeypatch):
             (directory / f"{module}.py").write_text(source.replace(old, new))
         monkeypatch.syspath_prepend(directory)
         try:
+            importlib.import_module("shop_jobs")
             return hash_program.__wrapped__(
                 find_code(getattr(importlib.import_module("shop_main"), name).work).__code__
             )
@@ -90,6 +95,7 @@ def is_edit(tmp_path: Path, monkeypatch):
         ('"other"', '"another"'),
         ('"red"', '"blue"'),
         ('"unused"', '"still unused"'),
+        ('"nightly"', '"weekly"'),
         ("import dataclass", "import dataclass, field"),
     ],
 )
