@@ -35,7 +35,8 @@ def aged(tmp_path: Path) -> Iterator[list[Home]]:
 
 def start(home: Home, *others: Home) -> Home:
     """Start a node that leaves votes to its operator. Pass the addresses of `others`: the stored ones are stale."""
-    home.configure(voting={"rules": {"set_priority": "ask"}})
+    # It proposes no rules, because the tests count the proposals.
+    home.configure(voting={"rules": {"set_priority": "ask", "set_protocol_version": "abstain"}})
     return home.run(*(word for other in others for word in ("--bootstrap", other.addresses()[0])))
 
 

@@ -21,7 +21,8 @@ import json, os, urllib.request
 def ask_model(text):
     body = json.dumps({"model": "m", "max_tokens": 9, "messages": [{"role": "user", "content": text}]}).encode()
     headers = {"Authorization": "Bearer " + os.environ["OPENAI_API_KEY"]}
-    urllib.request.urlopen(urllib.request.Request(os.environ["OPENAI_BASE_URL"] + "/chat/completions", body, headers))
+    request = urllib.request.Request(os.environ["OPENAI_BASE_URL"] + "/chat/completions", body, headers)
+    urllib.request.urlopen(request).read()  # an abandoned response would be charged by an estimate
     return text
 
 def chat(task):
