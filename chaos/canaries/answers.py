@@ -23,10 +23,11 @@ class AnswerNotPersisted(Rules):
             now: Instant,
             out: Outbox,
             answerer: Answerer | None = None,
+            hints: str = "",
         ) -> bytes | None:
             questions._store.commit(now, out)
             before = len(out.effects)
-            stored = DurableQuestions._settle(questions, question, value, now, out, answerer)
+            stored = DurableQuestions._settle(questions, question, value, now, out, answerer, hints)
             del out.effects[before:]
             return stored
 
