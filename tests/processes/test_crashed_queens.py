@@ -8,6 +8,7 @@ again. No node equivocates, and every log has all acknowledged data.
 from __future__ import annotations
 
 import signal
+import statistics
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -39,7 +40,9 @@ class Cluster:
         home.run(listen=[self.ports[home.name]])
 
     def leader(self) -> Home:
-        name = self.homes[0].status()["consensus"]["leader"]
+        """Return the leader that most nodes follow. One that has just restarted may be behind, or alone in a view."""
+        agree(self.homes, PATIENCE_S)
+        name = statistics.mode(home.status()["consensus"]["leader"] for home in self.homes)
         return next(home for home in self.homes if home.name == name)
 
     @contextmanager
