@@ -23,7 +23,7 @@ FEATURE_NAMES = (
 
 _ZENMESH = re.compile(r"zenmesh/(\d{1,9}\.\d{1,9}[\w.+-]*)", re.ASCII)
 _UNNUMBERED = "zenmesh/0.1"  # sent by all releases before 0.6
-_WORKS_ONLY = "which works only with"
+_WORKS_ONLY = "which works only with"  # part of the protocol: do not reword it
 
 
 def release_of(software: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import io
+import os
 from collections import Counter
 from contextlib import suppress
 from contextvars import ContextVar
@@ -163,6 +164,34 @@ def test_a_login_a_marked_class_and_a_step_that_is_not_strict_may_change_data(cr
 
     run = run_worker(worker, answers=["yes"])
     assert (run.result, run.warnings) == ("yes", [])
+
+
+@pytest.mark.parametrize(
+    "choose", [lambda: os.environ.update(TENANT="the second shop"), lambda: os.environ.pop("TENANT")]
+)
+def test_a_change_of_the_environment_stops_a_replay_in_another_process(choose, monkeypatch) -> None:
+    def worker(task):
+        monkeypatch.setenv("TENANT", "the first shop")
+        task.step("choose", choose)
+        task.ask("Pay?")
+        task.step("pay", str, once=True)
+
+    run = run_worker(worker, answers=["yes"], allow=Failed)
+    assert "changed its environment variable TENANT, and this replay has skipped it" in str(run.error)
+    assert ("set it after the step" in str(run.error), run.actions) == (True, [])
+
+
+def test_a_step_may_read_a_setting_that_varies_and_a_library_may_set_another(monkeypatch) -> None:
+    def worker(task):
+        monkeypatch.setenv("TENANT", next(tenants))
+        tenant = task.step("read", lambda: (os.environ.update(task.input), os.environ["TENANT"])[1])
+        task.ask("Pay?")
+        return tenant
+
+    tenants = iter(["one", "two"])
+    monkeypatch.setenv("LIBRARY", "absent")
+    run = run_worker(worker, {"LIBRARY": "loaded"}, answers=["yes"])
+    assert (run.result, run.warnings) == ("one", [])
 
 
 def test_the_change_of_an_action_stops_a_replay() -> None:

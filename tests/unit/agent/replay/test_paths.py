@@ -436,6 +436,13 @@ def find_by_reference(task, bank):
     return payment["reference"], lambda: bank.has(payment["reference"])
 
 
+def find_in_a_helper(task, bank):
+    def has_charge(order) -> bool:
+        return bank.has(order.id)
+
+    return task.id, lambda: has_charge(task)
+
+
 def find_by_key(task, bank):
     return task.idempotency_key("charge"), lambda: bank.has(task.idempotency_key("charge"))
 
@@ -469,7 +476,7 @@ def fail_to_charge(kind: str, find: Callable, bank: Bank) -> attempts.Execution:
     return execution
 
 
-@pytest.mark.parametrize("find", [find_directly, find_by_reference])
+@pytest.mark.parametrize("find", [find_directly, find_by_reference, find_in_a_helper])
 @pytest.mark.parametrize("kind", ACTIONS)
 def test_a_retry_does_not_repeat_an_action_that_it_looks_up_by_task_id(kind: str, find: Callable) -> None:
     execution = fail_to_charge(kind, find, bank := Bank(takes_first=True))

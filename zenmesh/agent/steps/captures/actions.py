@@ -6,13 +6,15 @@ also stops a retry that would repeat an action because `happened` looks for it u
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
+from types import CodeType
 from typing import Any
 
 from zenmesh.agent.replay.events import ONCE, Entry, scope_of
 from zenmesh.agent.replay.remedies import Remedy
 from zenmesh.agent.replay.replay import Replay
-from zenmesh.agent.steps.captures.bytecode import Use
+from zenmesh.agent.steps.captures.bytecode import Use, list_uses
 from zenmesh.agent.steps.captures.hashing import Hasher
 from zenmesh.agent.steps.captures.ownership import read_namespace
 from zenmesh.agent.steps.captures.step_data import Captures, StepData
@@ -82,14 +84,29 @@ def _uses_task_id(shared: Captures, function: object) -> bool:
     """Return whether a function reads `task.id`, or captures data that contains it."""
     with shared.attempt.changes:
         (finder := _IdFinder(shared.process, with_globals=False)).visit_step(function, (), ())
+        if finder.passes_task and finder.reads_id_of_parameter:
+            return True
         hashers = [Hasher(shared.process, {shared.attempt.task_id: stand_in}) for stand_in in ("one", "another")]
         return any(len({one.digest_contents(each.read()).full for one in hashers}) > 1 for each in finder.variables)
+
+
+def _is_task(value: object) -> bool:
+    return str(type(value).__module__).startswith("zenmesh.")
 
 
 class _IdFinder(StepFinder):
     """Also follows the `id` of a `Task`, which is otherwise an object without data."""
 
+    passes_task = reads_id_of_parameter = False  # the arguments of a helper are not followed
+
+    def visit_code(self, code: CodeType, namespace: dict[str, Any], names: Mapping[str, Variable]) -> None:
+        unknown = set(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]).difference(names)
+        for use in list_uses(code, with_nested=True):
+            self.reads_id_of_parameter |= use.name in unknown and use.attributes[:1] == ("id",)
+            self.passes_task |= use.name in names and not use.attributes and _is_task(names[use.name].read())
+        super().visit_code(code, namespace, names)
+
     def _enter(self, variable: Variable, owner: Any, name: str, use: Use) -> Variable | None:
-        if name == "id" and str(type(owner).__module__).startswith("zenmesh."):
+        if name == "id" and _is_task(owner):
             return variable._replace(read=partial(read_namespace(owner).get, name))
         return super()._enter(variable, owner, name, use)

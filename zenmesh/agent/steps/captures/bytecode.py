@@ -36,6 +36,15 @@ def list_uses(code: CodeType, *, with_nested: bool) -> tuple[Use, ...]:
     return tuple(dict.fromkeys(uses))
 
 
+@lru_cache(maxsize=4096)
+def list_settings(code: CodeType) -> frozenset[str]:
+    """Return the strings in `code` that may name environment variables, if it uses `os.environ`."""
+    inner = (list_settings(one) for one in code.co_consts if isinstance(one, CodeType))
+    constants = code.co_consts if "environ" in code.co_names else ()
+    texts = (text for one in constants for text in (one if type(one) is tuple else (one,)))  # keywords are a tuple
+    return frozenset(text for text in texts if type(text) is str and text.isidentifier()).union(*inner)
+
+
 def _scan(code: CodeType) -> Iterator[Use]:
     use: Use | None = None
     for instruction in dis.get_instructions(code):

@@ -363,6 +363,8 @@ class StepData:
         advice = f"Leave it unchanged inside the step, and return a new value or a changed copy, as in `{line}`"
         if output_files.is_file(name):
             advice = "Return the file's contents instead, and write the file after the step"
+        elif name.startswith("its environment variable"):
+            advice = "Return its value instead, and set it after the step"
         elif "." in name:
             advice += ". If it belongs to a client or a cache, mark that class with `@zenmesh.contrib.not_stored`"
         return advice if self._is_once else f"{advice}. If nothing depends on it, pass strict=False"

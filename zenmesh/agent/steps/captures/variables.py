@@ -7,6 +7,7 @@ Of the program's own objects, only the attributes that the code names count. For
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from enum import Enum, auto
@@ -23,7 +24,7 @@ from types import (
 from typing import Any, NamedTuple
 
 from zenmesh.agent.common.program import is_own_module
-from zenmesh.agent.steps.captures.bytecode import Use, list_uses
+from zenmesh.agent.steps.captures.bytecode import Use, list_settings, list_uses
 from zenmesh.agent.steps.captures.ownership import (
     SCALARS,
     ProcessObjects,
@@ -291,6 +292,12 @@ class StepFinder(Finder):
         if nested := [one for one in uncompared if not any(one is other for other in args)]:
             self._add(_hold("arguments' objects", nested, Role.CAPTURED))
 
+    def visit_code(self, code: CodeType, namespace: dict[str, Any], names: Mapping[str, Variable]) -> None:
+        """Also watch the environment variables that `code` names. Importing a library may set others."""
+        super().visit_code(code, namespace, names)
+        for name in sorted(list_settings(code)):
+            self._add(Variable(f"environment variable {name}", partial(_read_setting, name), Role.ARGUMENT))
+
     def visit_stored(self, name: str, function: object) -> None:
         """Follow a function that is part of a variable's data, as in a dictionary of tools."""
         self._visit_callable(_hold(name, function, Role.CAPTURED), function)
@@ -318,6 +325,10 @@ def find_code(function: Any) -> FunctionType | None:
             return function
         elif not isinstance(function := _find_in_class(type(function), "__call__"), FunctionType):
             return None
+
+
+def _read_setting(name: str) -> list[str | None]:
+    return [os.environ.get(name)]  # a bare string would be hashed as the name of the variable that has it
 
 
 def _list_words(code: CodeType) -> set[str]:
