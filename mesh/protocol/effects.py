@@ -86,6 +86,7 @@ class RecordKind(IntEnum):
     FLEET_LAST_RESTORED = 127
     IMPORTED_LOG = 128
     FLEET_UPGRADED = 141
+    FLEET_MACHINE = 142  # never in the journal (`Service.save_snapshot`)
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

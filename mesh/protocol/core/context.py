@@ -116,6 +116,8 @@ class Context:
     signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
     abstains: bool = False  # this node does not vote
     forked_at: int | None = None  # a height at which two blocks are certified
+    # The swarms that have proved this node's current secret, and its own. Empty if it has no secret.
+    fleet_machines: set[SwarmId] = field(default_factory=set)
     fleet_host: PeerId | None = None  # the node that currently borrows this node's agents for shared tasks
     fleet_endorsements: frozenset[bytes] = (
         frozenset()
@@ -185,6 +187,15 @@ class Context:
         if member is not None:
             return member.swarm
         return next((swarm for swarm, node in self.returning.items() if node == peer), None)
+
+    def is_in_fleet(self, swarm: SwarmId | None) -> bool:
+        """Return True if `swarm` is this swarm, or a machine that has proved this node's current fleet secret.
+
+        The borrower of shared tasks counts too, if this node has a secret and the fleet's leader has the same one.
+        """
+        if swarm == FLEET_SWARM and swarm != self.me.swarm:
+            return (self.swarm_of(self.fleet_host) if self.fleet_host else self.me.swarm) in self.fleet_machines
+        return swarm == self.me.swarm or swarm in self.fleet_machines
 
     def nodes_of(self, member: Member) -> tuple[PeerId, ...]:
         """Return the peer IDs of the member's current queen, former queens and backups.

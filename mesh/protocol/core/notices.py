@@ -97,6 +97,10 @@ class OwnEntryWanted(Struct, frozen=True):
     value: bytes | None
 
 
+class TrustChanged(Struct, frozen=True):
+    """The machines of this node's fleet, or the lenders that its swarm trusts, have changed."""
+
+
 class Banned(Struct, frozen=True):
     """A member was banned for repeated protocol violations."""
 

@@ -21,9 +21,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.protocol.commands import Outcome
-from mesh.protocol.effects import RecordKind
+from mesh.protocol.effects import RecordKind, SaveFile
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from wire import cbor
 from wire.time import Instant
 from wire.types import MessageType
 
@@ -94,6 +95,16 @@ class Service:
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
         """Return the records that `restore` needs after a compaction."""
         return ()
+
+    def encode_snapshot(self, records: Iterable[tuple[RecordKind, bytes]]) -> bytes:
+        return cbor.encode([body if self.only_kind else [int(kind), body] for kind, body in records])
+
+    def save_snapshot(self, out: Outbox) -> None:
+        """Durably replace the service's snapshot, as an alternative to journal records for a small state.
+
+        After a rollback, the previous release ignores an unknown snapshot, but reports unknown records as damage.
+        """
+        out.add(SaveFile(name=self.name, data=self.encode_snapshot(self.records())))
 
     def begin(self, now: Instant, out: Outbox) -> None:
         """Called when the node starts, after all records have been restored from disk.

@@ -15,7 +15,7 @@ from crdt.snapshot import encode_snapshot
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
-from mesh.protocol.effects import Compact, Persist, RecordKind, SaveFile
+from mesh.protocol.effects import Compact, Persist, SaveFile
 from mesh.protocol.events import DamageFound
 from mesh.protocol.messages import BlockRecord
 from mesh.protocol.outbox import Outbox
@@ -93,16 +93,12 @@ class Compaction(Service):
         for service in self._services:
             if service.name:
                 records = log.storage.compact(pack_bytes, out) if service is log else service.records()
-                snapshots[service.name] = _snapshot(service, records)
+                snapshots[service.name] = service.encode_snapshot(records)
         out.add(Compact(snapshots=snapshots))
         log.storage.packs.empty_unused(out)
         replica.dirty.clear()
         self._written = 0
         self._context.counters["compactions"] += 1
-
-
-def _snapshot(service: Service, records: Iterable[tuple[RecordKind, bytes]]) -> bytes:
-    return cbor.encode([body if service.only_kind else [int(kind), body] for kind, body in records])
 
 
 def encode_chain(context: Context) -> bytes:

@@ -41,6 +41,7 @@ from mesh.protocol.members.fleet.admitting import FleetAdmission
 from mesh.protocol.members.fleet.autopilot import Autopilot
 from mesh.protocol.members.fleet.following import Following
 from mesh.protocol.members.fleet.holder import Holder
+from mesh.protocol.members.fleet.machines import FleetMachines
 from mesh.protocol.members.fleet.meetings import FleetMeetings
 from mesh.protocol.members.fleet.mismatches import FleetMismatches
 from mesh.protocol.members.fleet.standby import Standby
@@ -86,6 +87,7 @@ def make_services(
         context, driver, waiters, lambda now: signing.read_only_reason(now) or handover.obstacle(), secrets
     )
     fleet = Holder(context)
+    machines = FleetMachines(context, fleet)
     log = SharedLog(context, voting, own_log, lambda: fleet.secret)
     queens = QueensRule(context, driver, voting, fleet)
     authority = CreatorRule(context, queens, lambda: own_log.confirmed)
@@ -112,7 +114,7 @@ def make_services(
         signing,  # before all services that sign
         contact,
         VoteRecovery(context, own_log, driver, voting),  # HEARD goes before HELLO
-        FleetMeetings(context, fleet, log),  # so does FLEET_ANSWER
+        FleetMeetings(context, fleet, machines, log),  # so does FLEET_ANSWER
         handshake,
         clones,
         announcing,
@@ -124,6 +126,7 @@ def make_services(
         tickets,
         PairingRequests(context, signing, admission.invite, secrets),
         FleetAdmission(context, fleet, partial(admission.invite, fleet=True)),
+        machines,
         FleetVotes(context, fleet, voting),
         FleetMismatches(context, fleet),
         Autopilot(context, fleet, voting, log),

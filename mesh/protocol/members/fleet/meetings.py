@@ -1,8 +1,8 @@
 """Exchanges fleet information between members.
 
-Members use the exchange to ask to become voters, and to compare their settings
-(`mesh.protocol.members.fleet.mismatches`). Expired workers use it to ask for readmission. The exchange also detects
-two federations that were founded with the same secret, and spreads what a recovered federation has imported.
+Members use the exchange to prove that they are in the fleet (`machines`), to ask to become voters, and to compare
+their settings (`mismatches`). Expired workers use it to ask for readmission. The exchange also detects two
+federations that were founded with the same secret, and spreads what a recovered federation has imported.
 
 When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. The order matters if the
 peer belongs to another federation: the peer closes the link on receiving HELLO, so it must respond to FLEET_ANSWER
@@ -27,6 +27,7 @@ from mesh.protocol.effects import Dial, RecordKind
 from mesh.protocol.events import PeerFound, PeerUp
 from mesh.protocol.members.fleet.following import has_newer_tasks
 from mesh.protocol.members.fleet.holder import Holder
+from mesh.protocol.members.fleet.machines import FleetMachines
 from mesh.protocol.members.fleet.messages import ADVERTISED, FleetAnswer, ImportedLog
 from mesh.protocol.members.fleet.notices import (
     MemberAnswered,
@@ -64,8 +65,9 @@ class FleetMeetings(Service):
 
     name = "fleet-meetings"
 
-    def __init__(self, context: Context, holder: Holder, log: SharedLog) -> None:
+    def __init__(self, context: Context, holder: Holder, machines: FleetMachines, log: SharedLog) -> None:
         self._context = context
+        self._machines = machines
         self._holder = holder
         self._log = log
         self._dialled: dict[PeerId, Instant] = {}
@@ -89,8 +91,7 @@ class FleetMeetings(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._met.pop(link.peer, None)
-        if self._context.config.expect or self._holder.votes or self._context.has_expired():
-            self._tell(link.peer, out)
+        self._tell(link.peer, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         had_expired, self._had_expired = self._had_expired, self._context.has_expired()
@@ -237,6 +238,7 @@ class FleetMeetings(Service):
             out.send(peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, self._holder.answer_to(peer))
 
     def _on_answer(self, link: Link, said: FleetAnswer, now: Instant, out: Outbox) -> None:
+        self._machines.add_proof(link.peer, said.proof, out)
         if link.queen and said.federation == self._context.federation:
             out.notify(MemberAnswered(link.peer, said))
         if not self._holder.is_proven(link, said.proof):
