@@ -24,6 +24,7 @@ from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.consent import CONSENT, DURABLE
 from zenmesh.common.log_notes import note_in
 from zenmesh.common.option_names import reword
+from zenmesh.common.text import clean
 from zenmesh.common.waiting import Deadline, blocking, call_back, pause
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
 
@@ -61,7 +62,7 @@ class Event(NamedTuple):
 
 def printable(text: str) -> str:
     """Replace control characters with question marks."""
-    return "".join(one if one.isprintable() or one == "\t" else "?" for one in text)
+    return "\t".join(map(clean, text.split("\t")))
 
 
 class Task:

@@ -8,6 +8,7 @@ from zenmesh.agent.conversion.round_trip import Use, decode, encode
 from zenmesh.agent.conversion.typed_json import check_annotation
 from zenmesh.agent.values import InvalidValue
 from zenmesh.codes import Code, Coded
+from zenmesh.common.text import clean
 from zenmesh.errors import TaskFailed, UsageError
 
 _MAX_PROBLEMS = 1000  # characters; the names of the invalid fields come from another swarm
@@ -35,6 +36,6 @@ def load_result(task_id: str, value: object, hints: str, result_type: Any) -> An
     try:
         return decode(value, result_type, hints)
     except InvalidValue as error:
-        problems = "".join(one if one.isprintable() else "?" for one in str(error)[:_MAX_PROBLEMS])
+        problems = clean(str(error)[:_MAX_PROBLEMS])
         message = f"the result of task {task_id[:8]} does not match result_type: {problems}"
         raise TaskFailed(Coded(Code.INVALID_RESULT, message), task_id) from None

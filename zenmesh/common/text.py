@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import unicodedata
 from collections.abc import Callable
 
 NOT_UTF8 = "is not UTF-8 text: save it with UTF-8 encoding"  # follows the name of a file that `saved_text` refuses
@@ -18,7 +19,12 @@ def saved_text(data: bytes) -> str:
     return data.decode("utf-8-sig").replace("\r\n", "\n")
 
 
-def clean(text: object, instead: Callable[[str], str] = lambda _: "?") -> str:
+def replace_unprintable(character: str) -> str:
+    """Return "?", except for a space that Python calls unprintable, such as a no-break or an ideographic one."""
+    return character if unicodedata.category(character) == "Zs" else "?"
+
+
+def clean(text: object, instead: Callable[[str], str] = replace_unprintable) -> str:
     """Return `text` as one printable line.
 
     Each unprintable character is replaced by the result of the `instead` callback.

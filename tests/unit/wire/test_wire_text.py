@@ -81,3 +81,8 @@ def test_only_a_count_of_one_uses_the_singular() -> None:
 
 def test_shortened_text_ends_in_an_ellipsis_within_the_length() -> None:
     assert [shortened(text, 4) for text in ("four", "seven")] == ["four", "sev…"]
+
+
+def test_spaces_of_other_languages_are_kept_but_controls_are_not() -> None:
+    assert clean("5\u202f000\u00a0€\u3000円") == "5\u202f000\u00a0€\u3000円"
+    assert clean("\x1b\x85\u2028\u202e\u2066\u200f\n") == "???????"

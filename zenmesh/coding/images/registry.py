@@ -11,6 +11,7 @@ from pathlib import Path
 
 from zenmesh.coding.images.logins import login_from_program, login_option
 from zenmesh.coding.images.names import Reference
+from zenmesh.common.text import clean
 from zenmesh.errors import UsageError
 
 ASK_S = 60
@@ -34,7 +35,7 @@ def reason_in(output: bytes) -> str:
     """Return a skopeo or umoci error as one sanitized line, since a registry or image may control parts of it."""
     last = output.decode(errors="replace").strip().rpartition("\n")[2]
     said = found[1].replace('\\"', '"') if (found := _MESSAGE.search(last)) else last.strip(" •⨯")
-    return "".join(letter if letter.isprintable() else "?" for letter in _DIGEST.sub(r"\1", said)[-300:])
+    return clean(_DIGEST.sub(r"\1", said)[-300:])
 
 
 def has_login(registry: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from zenmesh.coding.handover.masking import Secrets
-from zenmesh.common.text import clean, shortened
+from zenmesh.common.text import clean, replace_unprintable, shortened
 
 MAX_COMMENT = 4_000  # characters
 MAX_LINE = 300  # characters
@@ -58,4 +58,6 @@ def _masked(text: str, secrets: Secrets) -> str:
 
 
 def _printable(line: str) -> str:
-    return clean(line, lambda character: character if character == "\t" else "").rstrip()
+    return clean(
+        line, lambda character: character if character == "\t" else replace_unprintable(character).strip("?")
+    ).rstrip()
