@@ -361,7 +361,9 @@ class Dialogue:
                 part = await self._skip_line()
                 continue
             part = await self.process.read_output()
-        if begun:
+        if begun and _parse_line(bytes(begun))[1] is None:  # if it died while writing a message, it has crashed
+            self._log("stdout", bytes(begun) + b"\n")
+        elif begun:
             self._hear([bytes(begun)])
 
     async def _skip_line(self) -> bytes:

@@ -150,6 +150,18 @@ for line in heard():
         assert await driver.result("test-1", "good") == 4
 
 
+async def test_agent_that_is_killed_while_it_writes_its_result_has_crashed(tmp_path: Path) -> None:
+    code = """
+import os
+for line in heard():
+    if line["op"] == "task":
+        print('{"op": "result", "task": "%s", "value": "xx' % line["id"], end="", flush=True)
+        os.kill(os.getpid(), 9)
+"""
+    async with working(tmp_path, speaker(code)) as driver:
+        assert (await driver.work("test-1", None)).lost
+
+
 async def test_agent_reports_a_failure_and_keeps_running(tmp_path: Path) -> None:
     code = """
 for line in heard():
