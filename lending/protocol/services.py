@@ -213,7 +213,8 @@ def build_borrower(
     tasks = Tasks(context, direct, borrowing, files, store, offers, hosted_pool, metrics)
     answers = Answers(store, tasks)
     would_expose = (lambda peer, type_: False) if is_fleet else lending.entitlement.would_expose
-    submission = Submission(context, store, offers, tasks, answers, would_expose)
+    deadlocks = Deadlocks(context, offers, tasks)
+    submission = Submission(context, store, offers, tasks, answers, deadlocks, would_expose)
     sent = SentRequests(context, direct, store, tasks, answers)
     submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
     consents = Consents(context, store, tasks)
@@ -227,7 +228,7 @@ def build_borrower(
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)
     attempts = HostedAttempts(context, store, tasks)
     mirror = Mirror(store, tasks, attempts, steps, reports)
-    costs, deadlocks = LateCosts(context, direct, store, mirror), Deadlocks(context, offers, tasks)
+    costs = LateCosts(context, direct, store, mirror)
     hosted_calls = HostedCalls(context, direct, store, tasks, offers, attempts, mirror, mailboxes, costs, deadlocks)
     hosted: list[Service] = [hosted_calls, costs]
     if not is_fleet:  # anyone with the fleet's secret could answer a shared task's questions

@@ -7,6 +7,7 @@ each value has a checksum.
 
 from __future__ import annotations
 
+import math
 import os
 import sqlite3
 import zlib
@@ -108,7 +109,8 @@ INSERT INTO tasks VALUES (
     :head
 ) ON CONFLICT (id) DO UPDATE SET
     state = :state, swarm = :swarm, conversation = :conversation, ended_ms = :ended_ms, roots = :roots,
-    size = {_SIZE}, head = :head, number = :number
+    size = {_SIZE}, head = :head, number = :number,
+    retention = CASE state WHEN :state THEN retention ELSE :retention END
 """
 
 _CONDITIONS = {
@@ -490,22 +492,20 @@ def _forget_effects(database: sqlite3.Connection, keys: set[str], which: str = "
 
 
 def _evict(database: sqlite3.Connection, order: WriteArchive) -> int:
-    """Evict the oldest tasks until the archive fits its size limit.
+    """Evict the oldest tasks until the archive fits its size limit, as far as their `Retention` allows.
 
     Return the number of evicted tasks that no client had fetched.
     """
     excess = sum(_totals(database).sizes) - order.max_bytes
-    new = {task.id for task in order.tasks}  # spare these: no client could fetch them yet
-    victims: dict[str, int] = {}
+    victims: dict[str, Retention] = {}
     keys = set()
-    query = f"""
-        SELECT id, key, retention, size FROM tasks WHERE retention < {Retention.BATCH} ORDER BY retention, ended_ms
-    """
-    with closing(database.execute(query)) as rows:
-        for id_, key, retention, size in rows:
-            if excess <= 0:
-                break
-            if retention == Retention.FETCHED or id_ not in new:
+    query = "SELECT id, key, size FROM tasks WHERE retention = ? AND ended_ms < ? ORDER BY ended_ms"
+    for retention in Retention.FETCHED, Retention.UNFETCHED, Retention.COPY:
+        before_ms = order.keep_unfetched_ms if retention is Retention.UNFETCHED else math.inf
+        with closing(database.execute(query, (retention, before_ms))) as rows:
+            for id_, key, size in rows:
+                if excess <= 0:
+                    break
                 victims[id_] = retention
                 keys.add(key)
                 excess -= size

@@ -42,11 +42,14 @@ def split_session_key(key: str) -> tuple[str, str, bytes]:
 
 
 class Retention(IntEnum):
-    """The order in which tasks are evicted from a full archive. The numbers are stored on disk."""
+    """Whether a full archive may evict a task. The numbers are stored on disk."""
 
-    FETCHED = 0
-    UNFETCHED = 1
+    FETCHED = 0  # evicted first
+    UNFETCHED = 1  # evicted next, if it ended before `WriteArchive.keep_unfetched_ms`
     BATCH = 2  # not fetched, and removed only when it expires
+    # From another queen, which does not report fetches. Evicted last but at any age, or the results that were fetched
+    # there would make this node refuse tasks after a takeover.
+    COPY = 3
 
 
 class ArchivedTask(NamedTuple):
@@ -123,6 +126,7 @@ class WriteArchive(Struct, frozen=True, kw_only=True):
     max_bytes: int
     erase: bool = False  # also erase all traces of removed tasks from the files
     oldest_session_ms: int | None = None  # replaces `oldest_ms` for sessions
+    keep_unfetched_ms: int = 0  # the size limit spares the unfetched tasks that ended at or after this time
 
 
 class ArchiveWritten(Struct, frozen=True, kw_only=True):

@@ -30,6 +30,7 @@ from lending.protocol.borrower.scheduling.unenforced_limits import warn_of_unenf
 from lending.protocol.borrower.sessions.admission import add_superseding, check_session, is_final
 from lending.protocol.borrower.steps.started_limits import payers, subtasks_left
 from lending.protocol.borrower.steps.starts import detach, lenders_above, may_use_open_agents
+from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.coding.borrower.conversations.chats import chat_of
 from lending.protocol.coding.borrower.conversations.requested import add_request_outcomes
 from lending.protocol.commands.plan_commands import PlanStep
@@ -65,6 +66,7 @@ from zenmesh.tracing.headers import normalize_headers
 
 MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # the limit on inputs and results in memory, which must all fit in a snapshot
+RESERVE_TASKS, RESERVE_BYTES = 10_000, 32 * MIB  # beyond those limits, for the tasks that open tasks submit
 MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds this much
 BY_OWNER = "review-"  # the ID prefix of the steering message with which a project's owner sends a change back
 _FAULTS = 20  # the maximum number of a plan's errors that are reported
@@ -84,6 +86,7 @@ class Submission(Service):
         offers: ReceivedOffers,
         tasks: Tasks,
         answers: Answers,
+        deadlocks: Deadlocks,
         would_expose: Callable[[PeerId, str], bool] = lambda peer, type_: False,
     ) -> None:
         self._context = context
@@ -91,6 +94,7 @@ class Submission(Service):
         self._offers = offers
         self._tasks = tasks
         self._answers = answers
+        self._deadlocks = deadlocks
         self._would_expose = would_expose
         # Returns the earlier change requests with a key, whose accepted changes a follow-up starts from.
         self.followed_by: Callable[[str], tuple[Proposed, ...]] = lambda key: ()
@@ -135,11 +139,14 @@ class Submission(Service):
         """Raise Refused unless a task that was built elsewhere can run, and fits within the node's limits."""
         self._admit(TaskOptions(), [task], now)
 
-    def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
+    def next_turn(
+        self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox, is_accepted: bool = False
+    ) -> Task:
         """Queue the turn that follows `last`, with the first steering message as its prompt. Raises Refused.
 
         The new turn inherits the files and limits of `last`. The new turn also starts from the changes that the agent
         made in `last`. Those changes are not merged with the user's edits, because no client is involved.
+        `is_accepted` means that the messages have been acknowledged, so a full queue or archive must not drop them.
         """
         origin, short = self._tasks.continuations.origin(last), last.id[:8]
         saved = origin.result_files is None or (origin.checkpoint and origin.checkpoint.changes)
@@ -159,7 +166,7 @@ class Submission(Service):
             left = last.budget.free.micro_usd
             draft.in_plan, draft.name, draft.max_micro_usd = last.in_plan, last.name, 1 if left == 0 else left
         task = self._task(draft, TaskItem(data=remarks[0].text.encode(), key=remarks[0].id), None)
-        self._admit(options, [task], now)
+        self._admit(options, [task], now, last if is_accepted else None)
         self._tasks.add(task, now, out)
         return task
 
@@ -317,7 +324,7 @@ class Submission(Service):
                 known = new[task.key] = task
             accepted.append((known, _other_work(known, task) or self._offers.block_warning(known)))
         if new:
-            self._admit(options, list(new.values()), now)
+            self._admit(options, list(new.values()), now, parent)
         self._count_subtasks(draft, len(new), now)
         for task in new.values():
             if options.if_busy == "cancel":
@@ -522,8 +529,8 @@ class Submission(Service):
 
     # admission
 
-    def _admit(self, options: TaskOptions, tasks: Sequence[Task], now: Instant) -> None:
-        """Raise Refused unless these new tasks can run and fit within the node's limits."""
+    def _admit(self, options: TaskOptions, tasks: Sequence[Task], now: Instant, caller: Task | None = None) -> None:
+        """Raise Refused unless new tasks can run and fit within the node's limits. `caller` is submitting them."""
         first = tasks[0]
         self._check_names(options, first)
         check_session(self._store, self._tasks.sessions, tasks, options.if_busy)
@@ -534,13 +541,13 @@ class Submission(Service):
             first.chat = chat_of(first, options.checked_tree, self._store, now)
         _check_only_words(first)
         if _tries_project(first):  # its pool starts on demand, so nothing is on offer yet
-            self._check_room(tasks)
+            self._check_room(tasks, caller)
             return
         want = requirements_of(first)
         self._check_offers(first, want, now)
         for type_ in options.other_types:
             _refuse(self._offers.refusal(want._replace(type=type_), now))
-        self._check_room(tasks)
+        self._check_room(tasks, caller)
         self._note_offers(tasks, want)
 
     def _check_names(self, options: TaskOptions, task: Task) -> None:
@@ -602,16 +609,29 @@ class Submission(Service):
             self.assign_request(task, turns[::-1] or [last])
         _warn_of_lost_work(task, last, later)
 
-    def _check_room(self, tasks: Sequence[Task]) -> None:
+    def _check_room(self, tasks: Sequence[Task], caller: Task | None = None) -> None:
+        """Raise Refused if the node is too full.
+
+        The tasks that a `caller` submits are part of work that has been accepted. They are never rejected for lack
+        of room, but the refusal may be BUSY, after which the caller's lender sends the request again.
+        """
         batch, (waiting, size) = tasks[0].batch, self._store.load_in_memory()
         if any(len(tasks) > subtasks_left(payer) for payer in payers(self._store, tasks[0])):
             why = f"a task can have at most {MAX_SUBTASKS} subtasks in total, including the tasks that it starts"
             raise Refused(FailureKind.REJECTED, why)
         delays = self._tasks.delays
+        if caller is not None:
+            if tasks[0].is_delayed:
+                must_wait = bool(delays.why_full(tasks, has_reserve=True))
+            else:
+                is_full = waiting + len(tasks) > MAX_QUEUE + RESERVE_TASKS or size >= MAX_BYTES + RESERVE_BYTES
+                must_wait = is_full and not self._deadlocks.let_through(caller, tasks[-1])
+            if must_wait:
+                raise Refused(FailureKind.BUSY, "the queue is full", 1.0)
+            return
         if tasks[0].is_delayed and (full := delays.why_full(tasks)):
             raise Refused(FailureKind.REJECTED, f"the task was rejected: {full}")
-        is_subtask = bool(tasks[0].parent or self._store.active(tasks[0].started_by))
-        full = self._store.archive_full_message(batch=batch, is_subtask=is_subtask)
+        full = self._store.archive_full_message(batch=batch)
         if waiting + len(tasks) > MAX_QUEUE and not tasks[0].is_delayed:
             full = f"the queue is limited to {MAX_QUEUE} tasks and already contains {waiting}"
         elif size >= (MAX_BATCH_BYTES + delays.size if batch else MAX_BYTES):

@@ -67,10 +67,10 @@ RETRY_AFTER = seconds(5)
 EXPIRE_EVERY = seconds(3600)
 COMPACT_AFTER = 2000  # archived tasks
 DAY_MS = 24 * 3600 * 1000
+KEEP_UNFETCHED_MS = 7 * DAY_MS  # even in a full archive
 KEEP_FILES_MS = 7 * DAY_MS
 KEEP_LAST_WORK_MS = 30 * DAY_MS  # long enough to outlast a holiday
 NEARLY_FULL = 80  # per cent of the archive filled by unfetched results, or by shared tasks
-FULL_FOR_SUBTASKS = 110  # per cent of the shared archive; the reserve lets accepted tasks finish
 
 Removed = Callable[[ArchiveWritten, Instant, Outbox], None]
 
@@ -214,11 +214,11 @@ class TaskStore(Service):
             yield from shared_archive_warnings(self._context, self._totals)
             return
         if crowded := self.archive_full_message(batch=True):
-            yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. At 100%, the oldest results are removed")
+            rule = "At 100%, results older than 7 days are removed, or else new tasks are refused"
+            yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. {rule}")
         if evicted := self._context.counters["results_evicted"]:
-            yield Coded(
-                Code.ARCHIVE_TROUBLE, f"{evicted} unfetched result(s) were removed because the task archive is full"
-            )
+            what = f"{evicted} unfetched result(s) older than 7 days"
+            yield Coded(Code.ARCHIVE_TROUBLE, f"{what} were removed because the task archive is full")
 
     # reading
 
@@ -231,17 +231,18 @@ class TaskStore(Service):
         queued = self._states[TaskState.QUEUED] - len(self._resting)
         return queued + (len(self._unarchived) if self._error else 0), self._bytes
 
-    def archive_full_message(self, *, batch: bool, is_subtask: bool = False) -> str:
+    def archive_full_message(self, *, batch: bool) -> str:
         """Return an error message if the archive is too full to accept a new task, or "" if there is room.
 
+        Each write evicts what it may, so the archive exceeds its limit only if nothing more can be evicted.
         Batches are rejected sooner than single tasks, once the archive is NEARLY_FULL.
         """
         limit, sizes = config_of(self._context).archive_bytes, self._totals.sizes
         if self.is_shared:
             percent = 100 * sum(sizes) // limit
-            return _shared_archive_message(percent) if percent >= (FULL_FOR_SUBTASKS if is_subtask else 100) else ""
+            return _shared_archive_message(percent) if percent >= 100 else ""
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
-        if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
+        if percent < (NEARLY_FULL if batch else 100):
             return ""
         return (
             f"the task archive is {percent}% full of unfetched results: fetch them, run `zenmesh task rm`, or raise"
@@ -252,7 +253,7 @@ class TaskStore(Service):
     def archive_fill(self) -> float:
         """The fraction of the archive's limit that is used by tasks that cannot be evicted without a loss."""
         sizes = self._totals.sizes
-        evictable = 0 if self.is_shared else sizes[Retention.FETCHED]
+        evictable = 0 if self.is_shared else sizes[Retention.FETCHED] + sizes[Retention.COPY]
         return (sum(sizes) - evictable) / config_of(self._context).archive_bytes
 
     def active(self, id_: str) -> Task | None:
@@ -590,6 +591,7 @@ class TaskStore(Service):
             return  # the next write is scheduled when this one completes
         self.commit(now, out)
         context, wall_ms = self._context, self._context.wall_ms(now)
+        expires = context.clock_agrees()  # a clock that jumps ahead must not empty the archive
         searches, erase, self._removed = self._removals.popleft() if self._removals else ((), False, None)
         self._writing = WriteArchive(
             tasks=tuple(map(_for_archive, self._unarchived.values())),
@@ -606,8 +608,8 @@ class TaskStore(Service):
                 *(task.session_key for task in self.all_active() if task.terms.session),
                 *self.copied_keys(),
             ),
-            # A clock that jumps ahead must not empty the archive.
-            oldest_ms=wall_ms - config_of(context).archive_days * DAY_MS if context.clock_agrees() else 0,
+            oldest_ms=wall_ms - config_of(context).archive_days * DAY_MS if expires else 0,
+            keep_unfetched_ms=wall_ms - KEEP_UNFETCHED_MS if expires else 0,
             max_bytes=config_of(context).archive_bytes,
         )
         self._unarchived, self._unarchived_bytes, self._fetched = {}, 0, {}
@@ -750,7 +752,7 @@ def _without_body(task: Task) -> Task:
 
 
 def _for_archive(task: Task) -> ArchivedTask:
-    unfetched = Retention.BATCH if task.batch and not task.copied else Retention.UNFETCHED
+    unfetched = Retention.COPY if task.copied else Retention.BATCH if task.batch else Retention.UNFETCHED
     return ArchivedTask(
         id=task.id,
         number=task.number,

@@ -22,6 +22,7 @@ from wire.types import MIB
 
 MAX_DELAYED = 50_000
 MAX_DELAYED_BYTES = 64 * MIB  # of inputs
+RESERVE = 1.1  # open tasks may exceed those limits by this factor
 CHECK_CLOCK = seconds(10)
 
 
@@ -37,11 +38,12 @@ class Delays:
     def __len__(self) -> int:
         return len(self._tasks)
 
-    def why_full(self, tasks: Sequence[Task]) -> str:
+    def why_full(self, tasks: Sequence[Task], *, has_reserve: bool = False) -> str:
         """Return why these new tasks cannot be delayed, or "" if there is room for them."""
-        if len(self) + len(tasks) > MAX_DELAYED:
+        factor = RESERVE if has_reserve else 1
+        if len(self) + len(tasks) > factor * MAX_DELAYED:
             return f"at most {MAX_DELAYED:,} tasks can be delayed, and {len(self):,} already are"
-        if self.size + sum(len(task.input) for task in tasks) > MAX_DELAYED_BYTES:
+        if self.size + sum(len(task.input) for task in tasks) > factor * MAX_DELAYED_BYTES:
             return f"the inputs of delayed tasks are limited to {MAX_DELAYED_BYTES // MIB} MiB in total"
         return ""
 

@@ -39,7 +39,8 @@ def check_session(store: TaskStore, turns: SessionTurns, new: Sequence[Task], if
     if if_busy == "reject" and count:
         why = f"the session {name!r} is busy with {turns.open_tasks(key)[0].label}"
         raise Refused(FailureKind.REJECTED, Coded(Code.SESSION_BUSY, why))
-    if len(new) + (0 if if_busy == "cancel" else count) > MAX_OPEN:
+    is_from_task = task.parent or store.active(task.started_by)  # a rejection would fail accepted work
+    if len(new) + (0 if if_busy == "cancel" else count) > MAX_OPEN and not is_from_task:
         why = f"a session is limited to {MAX_OPEN:,} unfinished tasks, and {name!r} has {count:,}"
         raise Refused(FailureKind.REJECTED, Coded(Code.SESSION_BUSY, why), 1.0)
 

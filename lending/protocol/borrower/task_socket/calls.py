@@ -58,6 +58,7 @@ MAX_CALLS = 64  # concurrent calls, limited to leave room for local requests; le
 MAX_CALLS_OF_A_RUN = 16
 ANSWER_BYTES = 8 * MIB  # bytes of recent answers that are kept for repeated calls
 READS = ("shared/get", "shared/list")  # the only memory operations allowed in plan mode
+_SUBMISSIONS = ("task/submit", "task/submit-many")
 _WRITES = ("shared/", "messages/publish")  # the operations that write to the swarm's log, apart from `READS`
 
 CallId = tuple[PeerId, str, int]  # lender, run, number
@@ -147,6 +148,8 @@ class Calls(Service):
             answer = CallAnswer(call.run, call.number, failure=kind, message=failure.message[:512], error_code=code)
         id_ = call.peer, call.run, call.number
         del self._executing[id_]
+        if failure is not None and failure.kind is FailureKind.BUSY and call.operation in _SUBMISSIONS:
+            return  # the lender resends the call until the queue has room
         self._answers[id_] = answer
         self._answer_bytes += KIB + len(answer.result)
         while self._answer_bytes > ANSWER_BYTES:

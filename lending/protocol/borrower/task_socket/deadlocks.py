@@ -43,6 +43,7 @@ class Deadlocks:
         self._offers = offers
         self._tasks = tasks
         self._waiting: dict[int, Task] = {}  # by request
+        self._overflow: dict[str, tuple[Task, Task]] = {}  # by ID: a caller, and the last task that it got through
         # These run after each check that has found no deadlock, including the first one without a blocked task.
         self.observers: list[Callable[[Waits, Instant, Outbox], None]] = []
 
@@ -60,6 +61,25 @@ class Deadlocks:
         """Bring the next check forward, because another node has reported what a subtask is waiting for."""
         if (planned := self._context.timers.when("deadlocks")) is not None and planned > now + CHECK_SOON:
             self._context.timers.set("deadlocks", now + CHECK_SOON, self._check)
+
+    def let_through(self, caller: Task, new: Task) -> bool:
+        """Return True if a running task may add `new` to a full queue, and False if it must wait.
+
+        The caller holds an agent, so waiting for room could keep the queue from ever draining. It therefore waits
+        only for the last task that it got through, and only if that can start without the waiting tasks' agents.
+        """
+        group_of = self._tasks.queue.group_of
+        self._overflow = {
+            id_: (one, last)
+            for id_, (one, last) in self._overflow.items()
+            if one.state is TaskState.RUNNING and group_of(last)
+        }
+        if caller.id in self._overflow and (group := group_of(self._overflow[caller.id][1])):
+            waiting = (*self._waiting.values(), *(one for one, _ in self._overflow.values()))
+            if not self.is_starved(group, {one.id: one for one in waiting if one.state is TaskState.RUNNING}):
+                return False
+        self._overflow[caller.id] = caller, new
+        return True
 
     def _check(self, now: Instant, out: Outbox) -> None:
         awaited: dict[str, list[Task]] = {}

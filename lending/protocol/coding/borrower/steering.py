@@ -285,7 +285,8 @@ class Steering(Service):
                 if late[0].reply is not None:
                     late[0] = replace(late[0], id=self._id(task, late[0].id))
                 known = self._store.with_key(late[0].id)
-                task.next_turn = (known or self._submission.next_turn(task, late, task.plan, now, out)).id
+                turn = known or self._submission.next_turn(task, late, task.plan, now, out, is_accepted=True)
+                task.next_turn = turn.id
         except (Refused, StoreError) as error:
             why = str(error)
         if late and why:

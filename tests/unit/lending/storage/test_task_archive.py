@@ -31,7 +31,7 @@ def task(number: int, body: bytes = b"result", retention: Retention = Retention.
 
 
 def order(*tasks: ArchivedTask, max_bytes: int = 1 << 40, **more: object) -> WriteArchive:
-    return WriteArchive(tasks=tasks, max_bytes=max_bytes, **more)
+    return WriteArchive(tasks=tasks, max_bytes=max_bytes, **{"keep_unfetched_ms": 10_000, **more})
 
 
 def test_archive_file_is_private_persistent_and_shrinks(tmp_path: Path) -> None:
@@ -100,6 +100,12 @@ def test_effects_survive_a_full_archive_until_they_expire() -> None:
     assert (archive.write(order(max_bytes=1)).evicted, archive.effect("k1", "mail")) == (1, b"granted")
     archive.write(order(oldest_ms=2))
     assert archive.effect("k1", "mail") is None
+
+
+def test_a_cancelled_task_that_has_succeeded_after_all_is_unfetched() -> None:
+    archive = MemoryArchive()
+    archive.write(order(task(2, retention=Retention.FETCHED)._replace(state="CANCELLED")))
+    assert archive.write(order(task(2), max_bytes=1, keep_unfetched_ms=2)).totals.tasks["DONE"] == 1
 
 
 def test_steps_count_towards_their_task_and_are_evicted_with_it() -> None:

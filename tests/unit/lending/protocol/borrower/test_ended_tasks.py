@@ -17,13 +17,16 @@ from lending.protocol.commands.task_commands import (
     TaskRemove,
     TaskShow,
     TaskState,
+    TaskSubmit,
     TaskWaitMany,
 )
 from lending.protocol.effects.archive_io import ArchiveWritten
 from lending.storage.task_archive import _with_checksum
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.effects import RecordKind
+from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, batch, pool, refused, restart, running, show, sim_of, status, submit, wait
+from tests.support.lenders import pass_days
 from tests.support.outcomes import mentions, warns
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
@@ -193,7 +196,7 @@ def test_only_ended_tasks_that_were_asked_for_are_removed() -> None:
 
 
 @pytest.mark.long
-def test_fetched_results_are_evicted_first_and_status_warns_about_the_rest() -> None:
+def test_a_full_archive_evicts_fetched_results_and_keeps_the_others_for_seven_days() -> None:
     sim, _ = sim_with_room_for(3)
 
     def add(keys: str, wait_s: int = 0) -> tuple[str, str]:
@@ -202,12 +205,35 @@ def test_fetched_results_are_evicted_first_and_status_warns_about_the_rest() -> 
             sim.world.run(SECOND)
         return "".join(listed(sim)), " ".join(line for line in status(sim)["warnings"] if "archive" in line)
 
+    def wait_days(days: int) -> None:
+        pass_days(sim, days)
+        sim.world.run(10 * SECOND)
+        ask(sim, "alpha", TaskRemove(key="unknown"))  # it writes the archive
+
     add("a")
     assert add("bcd", wait_s=30) == ("acd", "")
     kept, warning = add("ef")
     assert (kept, "task rm" in warning, "were removed" in warning) == ("aef", True, False)
-    kept, warning = add("g")
+    assert add("g")[0] == "aefg"
+    wait_days(6)
+    assert mentions(refused(sim, "alpha", TaskSubmit(type="indexer")).message, "full", "task rm")
+    wait_days(2)
+    kept, warning = add("h", wait_s=30)
     assert (kept, mentions(warning, "1 unfetched result(s)", "removed")) == ("efg", True)
+
+
+@pytest.mark.long
+def test_copies_of_fetched_results_do_not_block_new_tasks_after_a_takeover() -> None:
+    sim, agents = backed()
+    context = sim.node(SPARE).context
+    context.config = replace(context.config, archive_bytes=30_000)
+    agents.work = lambda run: json.dumps("x" * 20_000).encode()
+    for key in "abc":
+        submit(sim, key=key, wait_s=30)
+    sim.world.run(5 * SECOND)
+    take_over(sim)
+    assert [row["key"] for row in ask(sim, SPARE, TaskList())["tasks"]] == ["c"]
+    assert ask(sim, SPARE, TaskSubmit(type="indexer", wait_s=60))["state"] == "DONE"
 
 
 def test_a_batch_waits_rather_than_lose_a_result() -> None:

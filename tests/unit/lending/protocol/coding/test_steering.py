@@ -150,6 +150,15 @@ def test_a_late_message_becomes_the_next_turn_with_the_same_work() -> None:
     assert say(sim, task, "first", key="k")["id"] == turn["id"]
 
 
+def test_a_late_message_is_not_lost_to_a_full_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    sim, agents, task = working()
+    sim.world.run_until(lambda: agents.runs[0].ended is not None)
+    say(sim, task, "late")
+    monkeypatch.setattr("lending.protocol.borrower.api.submission.MAX_QUEUE", 0)
+    ended(sim, {"id": ended(sim, task)["next_turn"]})
+    assert heard(agents) == ["late"]
+
+
 @pytest.mark.long
 def test_the_next_turn_outlives_a_crash_between_two_records() -> None:
     sim, agents, task = working()

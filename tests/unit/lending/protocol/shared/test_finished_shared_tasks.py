@@ -113,7 +113,7 @@ def test_a_key_is_kept_for_30_days_whatever_the_limits_of_the_leader() -> None:
 
 
 @pytest.mark.long
-def test_a_filling_archive_warns_on_every_voter_and_has_a_reserve_for_subtasks() -> None:
+def test_a_filling_archive_warns_on_every_voter_and_still_accepts_subtasks() -> None:
     fleet = shared_fleet(archive_bytes=100_000)
 
     def fill(key: str, size: int) -> list[bool]:
@@ -129,9 +129,9 @@ def test_a_filling_archive_warns_on_every_voter_and_has_a_reserve_for_subtasks()
     fill("c", 17_000)
     assert "is full" in fleet.refused(TaskSubmit(type="indexer")).message
     fleet.agents.work = lambda run: b'"%s"' % (b"x" * 10_000)
-    assert call("within the reserve") == ""
+    assert call("first") == ""
     fleet.sim.world.run(15 * SECOND)
-    assert "is full" in call("beyond it")
+    assert call("far beyond the limit") == ""
 
 
 @pytest.mark.long
