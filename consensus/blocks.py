@@ -20,7 +20,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from consensus.fields import Bytes16, Bytes32, Natural, Sealed, Signature
+from consensus.fields import Bytes16, Bytes32, Natural, PeerText, Sealed, Signature
 from consensus.statements import Statement
 from wire import cbor, cose, keys
 from wire.errors import BadSignature, DecodeError, Offence
@@ -54,6 +54,7 @@ class TxKind(IntEnum):
     TAKEOVER = 13
     RESTORE = 14
     RESIGN = 15
+    ELIGIBLE = 16
 
 
 class Block(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -218,7 +219,8 @@ class SuspendTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
 class FailoverTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Replace a failed queen with a backup, given the backup's statement and an accusation certificate.
 
-    No accusations are required for a suspended swarm, since the chain has already confirmed its failure.
+    No accusations are required for a suspended swarm, since the chain has already confirmed its failure, or for the
+    successor in a planned switch.
     """
 
     statement: Sealed
@@ -233,6 +235,26 @@ class FailoverStatement(Statement, frozen=True):
     close_seq: Natural
     close_hash: Bytes32
     made_ms: Natural
+
+
+class EligibleTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Replace the list of a swarm's backups that may take over, with an `EligibleStatement` signed by its queen."""
+
+    statement: Sealed
+
+
+class EligibleStatement(Statement, frozen=True):
+    """A queen's statement that `backups` have every change that it has acknowledged, and that it waits for them.
+
+    `number` is the next value of the swarm's counter, so the statement cannot be replayed. A `successor` has every
+    acknowledged change too, and is asked to take over now.
+    """
+
+    swarm: Bytes16
+    term: Natural
+    number: Natural
+    backups: Annotated[tuple[PeerText, ...], Meta(max_length=8)]
+    successor: PeerText | None
 
 
 class RenewTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -264,6 +286,7 @@ TxBody = (
     | TakeoverTx
     | RestoreTx
     | ResignTx
+    | EligibleTx
 )
 
 _BODIES: dict[TxKind, type[TxBody]] = {
@@ -282,6 +305,7 @@ _BODIES: dict[TxKind, type[TxBody]] = {
     TxKind.TAKEOVER: TakeoverTx,
     TxKind.RESTORE: RestoreTx,
     TxKind.RESIGN: ResignTx,
+    TxKind.ELIGIBLE: EligibleTx,
 }
 _KINDS = {body: kind for kind, body in _BODIES.items()}
 
@@ -338,6 +362,12 @@ def failover_tx(statement: FailoverStatement, key: keys.SigningKey, accusations:
     """Return the transaction by which the backup that holds `key` becomes its swarm's queen."""
     sealed = cose.seal(ContentType.FAILOVER, cbor.encode_struct(statement), key, statement.federation)
     return encode_tx(FailoverTx(sealed, tuple(accusations)))
+
+
+def eligible_tx(statement: EligibleStatement, key: keys.SigningKey) -> bytes:
+    """Return the transaction by which the queen that holds `key` declares which backups may take over."""
+    sealed = cose.seal(ContentType.ELIGIBLE, cbor.encode_struct(statement), key, statement.federation)
+    return encode_tx(EligibleTx(sealed))
 
 
 def support(federation: bytes, swarm: SwarmId, term: int, key: keys.SigningKey) -> bytes:

@@ -22,7 +22,8 @@ from wire.errors import BadSignature, ProtocolViolation
 from wire.ids import FederationId, SwarmId, sha256
 from wire.types import KIB, ContentType
 
-VERSION = 8  # the rules version of a new federation, and the highest that a genesis can specify
+VERSION = 8  # the rules version of a new federation: the newest that every supported release knows
+RULES = 9  # the newest rules version that this code supports
 MAX_GENESIS = 32 * KIB
 MAX_ENTRIES_PER_OWNER = 10_000_000
 
@@ -93,8 +94,8 @@ def _check_version(payload: bytes) -> None:
     """Check the version before decoding the other fields, because other versions may use a different layout."""
     fields = cbor.decode(payload)
     version = fields[0] if isinstance(fields, list) and fields else None
-    if type(version) is not int or not 1 <= version <= VERSION:
+    if type(version) is not int or not 1 <= version <= RULES:
         raise ProtocolViolation(
-            f"unsupported genesis version {version} (this build supports up to {VERSION}): upgrade the node with the"
+            f"unsupported genesis version {version} (this build supports up to {RULES}): upgrade the node with the"
             " older zenmesh"
         )

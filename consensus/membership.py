@@ -29,10 +29,13 @@ from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from functools import cached_property
 from operator import attrgetter
+from typing import Annotated
 
+from msgspec import Meta, Struct
 from msgspec.structs import astuple
 
 from consensus.certificates import Backup, MemberCert
+from consensus.fields import Natural, PeerText
 from consensus.quorum import SMALL_FEDERATION, QuorumRule, QuorumSetting, clamped
 from consensus.validators import Validator, ValidatorSet
 from wire import cbor
@@ -80,6 +83,14 @@ class Term:
     close: tuple[int, bytes] | None = None
 
 
+class EligibleBackups(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The backups that may take over in a swarm's current term (`consensus.succession`)."""
+
+    number: Natural = 0  # counts the changes in this term
+    peers: Annotated[tuple[PeerText, ...], Meta(max_length=8)] = ()
+    successor: PeerText | None = None  # the backup that the queen has asked to take over now
+
+
 @dataclass(frozen=True, kw_only=True)
 class Member:
     """One swarm of the federation."""
@@ -98,6 +109,7 @@ class Member:
     backups: tuple[Backup, ...] = ()  # the nodes that may take over if the queen fails
     no_vote: bool = False  # deliberately non-voting: only an approved proposal can grant a vote
     fleet: FleetState = FleetState.NONE
+    eligible: EligibleBackups = EligibleBackups()  # noqa: RUF009  # it is frozen
 
     @property
     def queen_key(self) -> PublicKey:
@@ -321,6 +333,9 @@ class Membership:
     def in_fleet(self, swarm: SwarmId, fleet: FleetState) -> Membership:
         return self._with(replace(self._require(swarm), fleet=fleet))
 
+    def with_eligible(self, swarm: SwarmId, eligible: EligibleBackups) -> Membership:
+        return self._with(replace(self.everyone[swarm], eligible=eligible))
+
     def expel(self, swarm: SwarmId) -> Membership:
         """Expel a member or an expired worker. An expelled worker can no longer be readmitted automatically."""
         if self.has_expired(swarm):
@@ -430,16 +445,17 @@ def _certified(member: Member, cert: MemberCert) -> Member:
 
 
 def _next_term(member: Member, number: int, term: Term, close: tuple[int, bytes]) -> Member:
-    """Return `member` in a later term, with the current term closed."""
+    """Return `member` in a later term, with the current term closed. No backup has that term's changes yet."""
     ended = replace(member.terms[member.term], close=close)
-    return replace(member, term=number, terms={**member.terms, member.term: ended, number: term})
+    terms = {**member.terms, member.term: ended, number: term}
+    return replace(member, term=number, terms=terms, eligible=EligibleBackups())
 
 
 def hash_of(membership: Membership) -> Digest:
     """Hash all fields of `membership`.
 
-    Values that most chains never have (a peak above the electorate, backups, `no_vote`, `fleet`) are hashed only if
-    present. This keeps the hashes of older chains, which lack these fields, unchanged.
+    Values that most chains never have (a peak above the electorate, backups, `no_vote`, `fleet`, `eligible`) are
+    hashed only if present. This keeps the hashes of older chains, which lack these fields, unchanged.
     """
     everyone = [member for _, member in sorted(membership.everyone.items())]
     grown: list[object] = [membership.peak] if membership.peak > membership.electorate else []
@@ -467,4 +483,5 @@ def _row(member: Member) -> list[object]:
         terms,
         *([True] if member.no_vote else []),
         *([int(member.fleet)] if member.fleet else []),
+        *([[*astuple(member.eligible)]] if member.eligible.number else []),
     ]

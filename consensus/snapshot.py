@@ -47,7 +47,7 @@ from consensus.governance.state import (
     priority_table,
 )
 from consensus.governance.tally import Status, Tally
-from consensus.membership import FleetState, Member, Membership, MemberState, Term
+from consensus.membership import EligibleBackups, FleetState, Member, Membership, MemberState, Term
 from consensus.quorum import QuorumSetting
 from consensus.state import State
 from wire import cbor
@@ -90,6 +90,7 @@ class MemberSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields
     backups: Annotated[tuple[Backup, ...], Meta(max_length=64)]
     no_vote: bool = False
     fleet: FleetState = FleetState.NONE
+    eligible: EligibleBackups | None = None
 
 
 class BallotSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -201,13 +202,14 @@ def encode(state: State, *, whole: bool) -> bytes:
 
 
 def _member_row(member: Member) -> Sequence[object]:
-    return _without_unset(_without_unset(msgspec.to_builtins(_member_snapshot(member), builtin_types=(bytes,))))
+    row = msgspec.to_builtins(_member_snapshot(member), builtin_types=(bytes,))
+    return _without_unset(_without_unset(_without_unset(row)))
 
 
 def _without_unset(row: Sequence[object]) -> Sequence[object]:
     """Drop the last field of a snapshot row if it is unset, to keep the encoding of earlier rules versions.
 
-    Later rules versions appended two optional fields to member rows and one to policy rows.
+    Later rules versions appended three optional fields to member rows and one to policy rows.
     """
     return row if row[-1] else row[:-1]
 
@@ -276,6 +278,7 @@ def _member_snapshot(member: Member) -> MemberSnapshot:
         backups=member.backups,
         no_vote=member.no_vote,
         fleet=member.fleet,
+        eligible=member.eligible if member.eligible.number else None,
     )
 
 
@@ -298,6 +301,7 @@ def _member(row: MemberSnapshot) -> Member:
         backups=row.backups,
         no_vote=row.no_vote,
         fleet=row.fleet,
+        eligible=row.eligible or EligibleBackups(),
     )
 
 

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from consensus import transactions
+from consensus import succession, transactions
 from consensus.blocks import Block, decode_tx
 from consensus.genesis import Genesis
 from consensus.governance.actions import (
@@ -29,7 +29,7 @@ from consensus.governance.actions import (
     take_effect,
 )
 from consensus.governance.autopilot import ReplaceVoter
-from consensus.governance.state import GovernanceState, OpenProposal, Outcome
+from consensus.governance.state import ELIGIBLE_BACKUPS, GovernanceState, OpenProposal, Outcome
 from consensus.governance.tally import Status, Tally, count, judge
 from consensus.membership import VOTING, Membership, MemberState
 from consensus.validators import ValidatorSet
@@ -167,6 +167,8 @@ class BlockApplication:
 
     def done(self) -> State:
         membership = self.membership.weighed() if self.membership is not self.before.membership else self.membership
+        if membership is not self.before.membership and self.standing.protocol_version >= ELIGIBLE_BACKUPS:
+            membership = succession.without_stale_eligibility(self.before.membership, membership)
         began = membership is not self.before.membership or self.standing.governed != self.before.standing.governed
         return State(membership, self.standing, self.before.epoch + began)
 

@@ -9,6 +9,7 @@ from typing import assert_never
 from consensus import evidence, handover, invitations, succession, tickets
 from consensus.blocks import (
     BallotTx,
+    EligibleTx,
     ExpireTx,
     FailoverTx,
     GovernTx,
@@ -86,6 +87,8 @@ def apply(view: View, tx: TxBody) -> tuple[Membership, GovernanceState]:
             return succession.suspend(view, tx), view.standing
         case FailoverTx():
             return succession.fail_over(view, tx), view.standing
+        case EligibleTx():
+            return succession.declare_eligible(view, tx), view.standing
         case RenewTx():
             return succession.renew(view, tx), view.standing
         case ExpireTx():

@@ -168,6 +168,7 @@ class ContentType(StrEnum):
     LEAVE = "application/zenmesh.leave+cbor;v=1"
     RESIGN = "application/zenmesh.resign+cbor;v=1"
     FAILOVER = "application/zenmesh.failover+cbor;v=1"
+    ELIGIBLE = "application/zenmesh.eligible+cbor;v=1"
     SUPPORT = "application/zenmesh.support+cbor;v=1"
     TAKEOVER = "application/zenmesh.takeover+cbor;v=1"
     PROPOSAL = "application/zenmesh.proposal+cbor;v=1"

@@ -15,6 +15,7 @@ from itertools import takewhile
 
 import msgspec
 
+from consensus import genesis
 from consensus.genesis import Params
 from consensus.governance.proposals import Choice, Proposal, ProposalId
 from consensus.governance.table import Table
@@ -30,7 +31,8 @@ WRITE_POLICY = 5  # from this rules version on, `write: false` in a policy takes
 NON_VOTERS = 6  # from this rules version on, a ticket can be without a vote, and a member can lose its vote
 CUSTOM_ACTIONS = 7  # from this rules version on, a proposal can have the subject CUSTOM
 AUTOPILOT = 8  # from this rules version on, a fleet can replace voters and expire workers
-RULES = AUTOPILOT  # the newest federation rules version that this code supports
+ELIGIBLE_BACKUPS = 9  # from this rules version on, only a backup that its queen has declared eligible can take over
+RULES = genesis.RULES
 _VOID = "void"
 MAX_OPEN = 1024
 MAX_OPEN_OF_ONE = 16

@@ -87,6 +87,8 @@ class RecordKind(IntEnum):
     IMPORTED_LOG = 128
     FLEET_UPGRADED = 141
     FLEET_MACHINE = 142  # never in the journal (`Service.save_snapshot`)
+    PROPOSED_BACKUPS = 160
+    ASKED_FAILOVER = 161
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,6 +24,8 @@ from consensus.blocks import (
     BallotTx,
     Certificate,
     Core,
+    EligibleStatement,
+    EligibleTx,
     FailoverStatement,
     FailoverTx,
     GovernTx,
@@ -145,6 +147,20 @@ def second_certificate(backups: tuple[Backup, ...] = ()) -> bytes:
         not_after_ms=CREATED_MS + YEAR_MS,
         backups=backups,
     )
+
+
+def read_eligible(envelope: bytes) -> None:
+    view = View(
+        genesis=genesis(),
+        membership=two().state.membership,
+        standing=governed().standing.upgraded(9),
+        voters=VOTERS,
+        height=3,
+        time_ms=NOW_MS,
+        block_hash_at=lambda height: None,
+        verify=keys.verify,
+    )
+    transactions.apply(view, EligibleTx(envelope))
 
 
 def read_failover(envelope: bytes) -> None:
@@ -291,6 +307,9 @@ STATEMENTS: dict[ContentType, Statement] = {
         key=JOINER_NODE,
         payload=body(FailoverStatement(FEDERATION, JOINER, 3, 0, bytes(32), NOW_MS)),
         read=read_failover,
+    ),
+    ContentType.ELIGIBLE: Statement(
+        key=JOINER_QUEEN, payload=body(EligibleStatement(FEDERATION, JOINER, 1, 1, (), None)), read=read_eligible
     ),
     ContentType.COMMIT: Statement(key=QUEEN, payload=body(Core(FEDERATION, 0, 0, 1, HEAD)), read=read_commit),
     ContentType.SUPPORT: Statement(

@@ -219,6 +219,7 @@ def _content_types() -> str:
         ContentType.LEAVE: ("the member's queen key", "LeaveStatement"),
         ContentType.RESIGN: ("the member's queen key", "ResignStatement"),
         ContentType.FAILOVER: ("the backup's key", "FailoverStatement"),
+        ContentType.ELIGIBLE: ("the member's queen key", "EligibleStatement"),
         ContentType.SUPPORT: ("the member's queen key", "SupportStatement"),
         ContentType.TAKEOVER: ("a member's root key (or queen key, for RESTORE)", "Core"),
         ContentType.PROPOSAL: ("the proposer's queen key", "ProposalBody"),

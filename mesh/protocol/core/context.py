@@ -115,6 +115,9 @@ class Context:
     queen: bool = False  # this node is its swarm's queen on the chain, by term and key
     signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
     abstains: bool = False  # this node does not vote
+    lacks_copy: bool = False  # this backup has no full copy of its queen's work, so it must not take over
+    # Where a FAILOVER that this backup has signed, and that may still be ordered, closes its queen's log.
+    closing_at: int | None = None
     forked_at: int | None = None  # a height at which two blocks are certified
     # The swarms that have proved this node's current secret, and its own. Empty if it has no secret.
     fleet_machines: set[SwarmId] = field(default_factory=set)

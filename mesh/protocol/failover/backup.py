@@ -7,25 +7,33 @@ Only the chain determines a node's role. A node is a backup if the chain lists i
 backups, and it is queen if the chain lists it as queen. A node that restarts at any point therefore recovers its role
 from the chain. By the same rule, a replaced queen that comes back is a backup.
 
-A backup requests a failover only while the queen stays silent. A queen that responds before the failover is ordered
-remains queen. `mesh.protocol.replication.signing` describes when the new queen starts to sign.
+Only an eligible backup (`mesh.protocol.failover.eligibility`) requests a failover, and only while the queen stays
+silent or names it as its successor. A queen that responds before the failover is ordered remains queen. However, a
+signed FAILOVER cannot be recalled. While it can still be ordered, the backup therefore confirms no batch that it
+would cut off the queen's log. `mesh.protocol.replication.signing` describes when the new queen starts to sign.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
 
+from msgspec import Struct
+
 from consensus.blocks import FailoverStatement, failover_tx
 from consensus.certificates import Backup
 from consensus.membership import Member, MemberState
+from consensus.succession import CLOCKS_APART_MS, FAILOVER_FOR_MS
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
+from mesh.protocol.effects import RecordKind
 from mesh.protocol.failover.detector import Detector
+from mesh.protocol.failover.eligibility import lists_eligible
 from mesh.protocol.failover.failure_evidence import FailureEvidence
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
+from wire import cbor
 from wire.errors import Overloaded, RemoteError
 from wire.ids import ZERO_DIGEST
 from wire.time import Instant
@@ -33,8 +41,20 @@ from wire.time import Instant
 _LOG_WAIT = 3  # probe periods that a backup waits for the end of its queen's log, if an accuser has it
 
 
+class AskedFailover(Struct, frozen=True, array_like=True):
+    """The body of an ASKED_FAILOVER record: what limits the FAILOVER transactions that this backup has signed."""
+
+    term: int  # the term that they close
+    close_seq: int  # the lowest
+    made_ms: int  # the latest
+    epoch: int | None  # of their accusations; None if one has no accusations, and so outlasts its epoch
+
+
 class BackupQueen(Service):
     """Watches this node's own queen, and submits a failover when it has failed."""
+
+    name = "failover"
+    only_kind = RecordKind.ASKED_FAILOVER
 
     def __init__(self, context: Context, detector: Detector, driver: ReplicaDriver) -> None:
         self._context = context
@@ -42,10 +62,20 @@ class BackupQueen(Service):
         self._driver = driver
         self._alone_since: Instant | None = None  # when the link to the queen was lost
         self._asked: bytes | None = None  # the pending failover transaction
+        self._signed: AskedFailover | None = None
         self._next_look: Instant = context.started
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is self.only_kind:
+            self._note_signed(cbor.decode_as(body, AskedFailover))
+        return kind is self.only_kind
+
+    def records(self) -> list[tuple[RecordKind, bytes]]:
+        return [] if self._signed is None else [(RecordKind.ASKED_FAILOVER, cbor.encode_struct(self._signed))]
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Start or stop watching the queen. The chain may have made this node a backup, or the queen."""
+        self._forget_obsolete(now)
         if self._context.backup() is None:
             self._asked = None
         else:
@@ -59,13 +89,16 @@ class BackupQueen(Service):
             return
         self._next_look = now + context.config.profile.probe // 2
         context.timers.set("backup", self._next_look, self._look)
+        self._forget_obsolete(now)
         if context.links.of_swarm(member.swarm) is not None:
             self._alone_since = None
         elif self._alone_since is None:
             self._alone_since = now
-        successors = _successors(member, context.chain_ms(now))
-        evidence = self._evidence(member, now) if backup in successors and context.chain.governed else None
-        if evidence is not None:
+        successors = _successors(context, member, now)
+        may_take_over = backup in successors and context.chain.governed and not context.lacks_copy
+        if may_take_over and backup.peer == member.eligible.successor:
+            self._ask(member, (), now, out)
+        elif may_take_over and (evidence := self._evidence(member, now)) is not None:
             self._take_over(member, evidence, successors.index(backup), now, out)
         elif self._asked is not None:
             self._driver.withdraw(self._asked)
@@ -80,21 +113,40 @@ class BackupQueen(Service):
         profile = self._context.config.profile
         due = evidence.since + position * profile.rank_delay
         lacks = self._log_head(member)[0] < evidence.seq
-        if now < due + (_LOG_WAIT * profile.probe if lacks else 0):
-            return
-        if self._asked is None or not self._driver.waits(self._asked):
-            self._ask(member, evidence, now, out)
+        if now >= due + (_LOG_WAIT * profile.probe if lacks else 0):
+            self._ask(member, evidence.accusations, now, out)
 
-    def _ask(self, member: Member, evidence: FailureEvidence, now: Instant, out: Outbox) -> None:
+    def _ask(self, member: Member, accusations: tuple[bytes, ...], now: Instant, out: Outbox) -> None:
+        if self._asked is not None and self._driver.waits(self._asked):
+            return
         context = self._context
         close_seq, close_hash = self._log_head(member)
         statement = FailoverStatement(
             context.federation, member.swarm, member.term + 1, close_seq, close_hash, context.chain_ms(now)
         )
-        self._asked = failover_tx(statement, context.me.queen_key, evidence.accusations)
+        self._asked = failover_tx(statement, context.me.queen_key, accusations)
+        epoch = context.chain.epoch if accusations else None
+        if (earlier := self._signed) is not None and earlier.epoch is None:
+            epoch = None
+        lowest = close_seq if earlier is None else min(close_seq, earlier.close_seq)
+        self._note_signed(AskedFailover(member.term, lowest, statement.made_ms, epoch))
+        self.save_snapshot(out)
         out.trace(TraceKind.FAILOVER, swarm=member.name, term=member.term + 1, close=close_seq)
         with suppress(RemoteError, Overloaded):  # refused or overloaded: retried later
             self._driver.submit(self._asked, now, out)
+
+    def _note_signed(self, signed: AskedFailover | None) -> None:
+        self._signed, self._context.closing_at = signed, None if signed is None else signed.close_seq
+
+    def _forget_obsolete(self, now: Instant) -> None:
+        """Forget the signed FAILOVER transactions once none of them can be ordered."""
+        context, signed = self._context, self._signed
+        if signed is None:
+            return
+        has_expired = context.chain_ms(now) > signed.made_ms + FAILOVER_FOR_MS + CLOCKS_APART_MS
+        is_overtaken = signed.epoch is not None and context.chain.epoch > signed.epoch
+        if has_expired or is_overtaken or context.author_of(context.me.swarm).term != signed.term:
+            self._note_signed(None)
 
     def _evidence(self, member: Member, now: Instant) -> FailureEvidence | None:
         """Return the evidence that the queen has failed, or None if no failure has been confirmed."""
@@ -110,6 +162,9 @@ class BackupQueen(Service):
         return (head.seq, head.hash) if head else (0, ZERO_DIGEST)
 
 
-def _successors(member: Member, wall_ms: int) -> list[Backup]:
-    """Return the unexpired backups, in the order in which they take over."""
-    return sorted((b for b in member.backups if b.not_after_ms > wall_ms), key=lambda b: (b.rank, b.key))
+def _successors(context: Context, member: Member, now: Instant) -> list[Backup]:
+    """Return the backups that the voters would admit, in the order in which they take over."""
+    listed = *member.eligible.peers, member.eligible.successor
+    admitted = (one for one in member.backups if one.peer in listed or not lists_eligible(context))
+    unexpired = (one for one in admitted if one.not_after_ms > context.chain_ms(now))
+    return sorted(unexpired, key=lambda one: (one.rank, one.key))

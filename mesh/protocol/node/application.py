@@ -12,6 +12,7 @@ from mesh.protocol.commands import Operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.discovery.announcing import Announcing
+from mesh.protocol.failover.eligibility import Eligibility
 from mesh.protocol.node.local_calls import OnOutcome
 from mesh.protocol.node.status import Status, TypesOf
 from mesh.protocol.outbox import Outbox
@@ -29,6 +30,7 @@ class Core:
     writes_are_paused: Callable[[Instant], bool]
     # Given a start time and the current time: whether a backup may have replaced this queen in between.
     may_be_replaced: Callable[[Instant, Instant], bool]
+    eligibility: Eligibility
     log: SharedLog
 
 

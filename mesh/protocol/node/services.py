@@ -20,6 +20,7 @@ from mesh.protocol.discovery.relays import Relays
 from mesh.protocol.discovery.wall_clock import Clock
 from mesh.protocol.failover.backup import BackupQueen
 from mesh.protocol.failover.detector import Detector
+from mesh.protocol.failover.eligibility import Eligibility
 from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.failover.probes import Probes
 from mesh.protocol.failover.watchlist import Watchlist
@@ -94,7 +95,7 @@ def make_services(
     shared, polls = SharedMemory(context, writer), LongPolls(context)
     publishing = Publishing(context, signing, writer)
     probes, relays = Probes(context), Relays(context)
-    detector = Detector(context, driver, probes)
+    detector, eligibility = Detector(context, driver, probes), Eligibility(context, driver)
     tickets, clones = Tickets(context, signing, writer), Clones(context)
     admission = Admission(context, signing, authority, secrets, tickets, relays)
     memory = {**shared.commands(), **publishing.commands()}
@@ -105,6 +106,7 @@ def make_services(
         call=calls.call,
         writes_are_paused=signing.is_paused,
         may_be_replaced=contact.may_be_replaced,
+        eligibility=eligibility,
         log=log,
     )
     added = application(context, core)
@@ -151,6 +153,7 @@ def make_services(
         probes,
         detector,
         BackupQueen(context, detector, driver),
+        eligibility,
         Memory(context, signing, writer),
         CarriedEntries(context, writer),
         EarlierMembers(context),

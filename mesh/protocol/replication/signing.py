@@ -147,6 +147,8 @@ class Signing(Service):
             return ""
         if self.guarding(now):
             return f"read-only: taking over as queen of {member.name} in term {member.term}; this takes a few seconds"
+        if context.queen and member.eligible.successor is not None:
+            return f"read-only: this queen is switching to its backup {member.eligible.successor}"
         if context.backup() is None:
             return ""
         where = ", ".join(f"{address}/p2p/{member.peer}" for address in context.dialer.addresses(member.peer)[:1])
@@ -155,8 +157,8 @@ class Signing(Service):
             return f"NotLeader: this node is a backup; {queen}: send the request there"
         return (
             f"NotLeader: a backup took over while this node, the queen of term {context.me.term}, was unreachable;"
-            f" {queen}, and this node is now its backup. To make this node the queen again, run `zenmesh recover"
-            " --new-term` with the root key"
+            f" {queen}, and this node is now its backup. To make this node the queen again, run `zenmesh backup"
+            " switch` on the current queen"
         )
 
     def _term_reason(self) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from consensus import snapshot
 from consensus.blocks import (
     Core,
+    EligibleStatement,
     ExpireTx,
     FailoverStatement,
     LeaveStatement,
@@ -15,6 +16,7 @@ from consensus.blocks import (
     ResignStatement,
     TermBumpStatement,
     TxKind,
+    eligible_tx,
     encode_tx,
     failover_tx,
     join_tx,
@@ -233,12 +235,19 @@ def _successions() -> Sequence[Vector]:
     federation, certificate = genesis().federation_id, raw("ticket", "certificate of the joiner")
     sealed = {"seed": JOINER_QUEEN.seed, "federation": federation}
     failover = FailoverStatement(federation, _JOINER, 2, 3, sha256(b"the last batch"), CREATED_MS)
+    eligible = EligibleStatement(federation, _JOINER, 1, 1, (peer_id_of(QUEEN.public),), None)
     return [
         Vector(
             name="FAILOVER",
             about="A backup takes over from a queen that is suspended: no accusations.",
             given={"kind": int(TxKind.FAILOVER), **sealed, "statement": failover, "accusations": []},
             out={"transaction": failover_tx(failover, JOINER_QUEEN)},
+        ),
+        Vector(
+            name="ELIGIBLE",
+            about="A queen lists the backups that may take over.",
+            given={"kind": int(TxKind.ELIGIBLE), **sealed, "statement": eligible},
+            out={"transaction": eligible_tx(eligible, JOINER_QUEEN)},
         ),
         Vector(
             name="RENEW",

@@ -211,8 +211,8 @@ def test_rules_version_can_only_increase(fed: Queens) -> None:
 
 
 def test_actions_are_not_evaluated_under_an_unknown_rules_version(fed: Queens) -> None:
-    fed.decide("set_protocol_version", version=9)
-    with raises(ProtocolViolation, "version 9", "up to version 8"):
+    fed.decide("set_protocol_version", version=10)
+    with raises(ProtocolViolation, "version 10", "up to version 9"):
         fed.decide("set_priority", kind="task", target="t1", priority="low")
 
 

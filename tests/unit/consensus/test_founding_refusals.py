@@ -50,8 +50,8 @@ def test_genesis_describes_the_new_federation() -> None:
         pytest.param(lambda: founding(name=""), "federation name must consist of", id="empty name"),
         pytest.param(lambda: founding(name="m" * 65), "length <= 64", id="long name"),
         pytest.param(
-            lambda: resealed(founding(), f0=9),
-            "unsupported genesis version 9 .*up to 8",
+            lambda: resealed(founding(), f0=10),
+            "unsupported genesis version 10 .*up to 9",
             id="another version",
         ),
         *(

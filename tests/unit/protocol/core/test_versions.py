@@ -14,9 +14,9 @@ from tests.support.small_swarms import SimFederation
 from wire.errors import ConfigError
 from wire.time import SECOND
 
-NEW = 9
+NEW = 10
 SAYS = (
-    "the federation uses rules version 9, but this zenmesh only supports up to version 8:"
+    "the federation uses rules version 10, but this zenmesh only supports up to version 9:"
     " install a newer version of zenmesh"
 )
 
@@ -52,7 +52,7 @@ def test_a_node_cannot_approve_a_protocol_version_that_it_does_not_know(sim: Sim
     assert proposals(sim, "beta") == [proposal]
     failure = refused(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert failed_with(failure, FailureKind.REJECTED, "up to version 8", "not 9")
+    assert failed_with(failure, FailureKind.REJECTED, "up to version 9", "not 10")
     result(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject")))
 
 
@@ -70,7 +70,7 @@ def test_a_new_version_is_decided_by_an_updated_quorum_and_outdated_nodes_stop(s
     assert sim["delta"].machine is None
     held = sim["delta"].records
     sim.config = replace(sim.config, rules=NEW - 1)
-    with raises(ConfigError, "newer version", "restart", field="protocol_version", value=9):
+    with raises(ConfigError, "newer version", "restart", field="protocol_version", value=10):
         sim.world.start(sim["delta"])
     assert sim["delta"].records == held
     sim.config = replace(sim.config, rules=NEW)
