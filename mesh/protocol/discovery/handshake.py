@@ -27,6 +27,7 @@ from consensus.blocks import MAX_BLOCK, Block
 from consensus.history import HistoryRecord
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.departures import count_until_departure
 from mesh.protocol.core.notices import (
     DialsDue,
     HeartbeatReceived,
@@ -296,11 +297,12 @@ class Handshake(Service):
             out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, ChainRequest(beat.height))
 
     def on_chain_request(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
-        """Serve blocks to members, and to non-members that know the federation ID. The chain is not secret."""
-        if link.swarm is None and link.asked_chain and not self._context.chain.belonged(link.peer):
-            raise ProtocolViolation("a non-member requested the chain twice")
-        link.asked_chain = True
-        self._answer(link, request, now, out)
+        """Serve blocks to members and former members. The chain is private, because it has the proposals' details.
+
+        Anyone else is ignored without a penalty: it may have joined in a block that this node has not received yet.
+        """
+        if link.swarm is not None or link.has_root_key or self._context.chain.belonged(link.peer):
+            self._answer(link, request, now, out)
 
     def _answer(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
         """Answer a chain request, subject to a rate limit because responses are large.
@@ -313,14 +315,24 @@ class Handshake(Service):
             later = partial(self._answer, link, request)
             self._context.timers.set(("blocks", link.peer), now + wait, later)
             return
-        course = self.state_sync.course(request)
+        course = [] if self._departed_swarm(link) else self.state_sync.course(request)
         size = self._send_records(link, course, out) if course else self.send_blocks(link, request.from_height, out)
         link.blocks.spend(LEAST_ANSWER + size, now)
 
     def send_blocks(self, link: Link, from_height: int, out: Outbox) -> int:
         """Send as many blocks as fit into one message, and return their size in bytes."""
         blocks = self._context.chain.blocks(from_height, CHAIN_BYTES)
+        if swarm := self._departed_swarm(link):
+            del blocks[count_until_departure(self._context.chain, swarm, max(from_height, 1), len(blocks)) :]
         return self._send_records(link, [HistoryRecord(block, certificate) for block, certificate in blocks], out)
+
+    def _departed_swarm(self, link: Link) -> SwarmId | None:
+        """Return the peer's swarm if it has left or was expelled. An expired machine of a fleet may still return."""
+        membership = self._context.chain.state.membership
+        former = () if link.swarm or link.has_root_key else membership.everyone.values()
+        return next(
+            (one.swarm for one in former if one.peer == link.peer and not membership.has_expired(one.swarm)), None
+        )
 
     def _send_records(self, link: Link, records: list[HistoryRecord], out: Outbox) -> int:
         blocks = tuple(BlockRecord(*record) for record in records)

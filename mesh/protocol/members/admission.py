@@ -29,7 +29,6 @@ from mesh.protocol.peers.reach import Reach, ticket_note, widest
 from mesh.protocol.peers.relaying import carrier_of
 from mesh.protocol.releases import too_old, too_old_text
 from mesh.protocol.replication.signing import Signing
-from wire.ids import PeerId
 from wire.keys import SigningKey
 from wire.time import Instant
 from wire.types import MessageType
@@ -38,6 +37,7 @@ from zenmesh.codes import Code, Coded
 
 GIVE_VOTE = "To grant it a vote, run `zenmesh federation admit NAME` on the voters' nodes"
 _JOINER = "the joining node"
+_REPLACED = "another node is now this swarm's queen. To replace it, join from a new home with the swarm's root key"
 
 
 class Admission(Service):
@@ -214,7 +214,7 @@ class Admission(Service):
             context.links.wait_on(link, now)  # an admitted joiner sends no HELLO until it has verified the chain
         if reason := too_old(request.software, _JOINER, context.me.name):
             respond(context, peer, JoinStatus.REJECTED, reason, out)
-        elif self._returns(peer, request):
+        elif self._returns(link, request):
             respond(context, peer, JoinStatus.ACCEPTED, "", out)
             out.grew = True  # makes the services treat this link as a member's
         elif request.federation == context.federation and context.swarm_of(peer) is not None:
@@ -222,22 +222,27 @@ class Admission(Service):
         elif reason := self._lacks_rules(request):
             respond(context, peer, JoinStatus.REJECTED, reason, out)
         elif answer := without_decision(context, request, now):
-            respond(context, peer, *answer, out)
+            is_replaced = answer[0] is JoinStatus.ACCEPTED and not (link.swarm or link.has_root_key)
+            respond(context, peer, *((JoinStatus.REJECTED, _REPLACED) if is_replaced else answer), out)
         else:
             self._authority.apply(peer, request, now, out)
 
-    def _returns(self, peer: PeerId, request: JoinRequest) -> bool:
-        """Whether `peer` has a root-signed certificate that makes it an existing member's queen in a later term.
+    def _returns(self, link: Link, request: JoinRequest) -> bool:
+        """Whether the peer has a root-signed certificate that makes it an existing member's queen in a later term.
 
         If so, the peer is recorded as a returning member. It is then treated like any other member, because it needs
-        a member link to submit its new term. Raises RemoteError if the certificate is forged.
+        a member link to submit its new term. A reinstalled node does not know its swarm's term yet, so it may only
+        read the chain. Raises RemoteError if the certificate is forged.
         """
-        context = self._context
+        context, peer = self._context, link.peer
         if request.certificate is None or request.federation != context.federation or context.swarm_of(peer):
             return False
         cert = parse_member_cert(request.certificate, context.federation, context.verify)
         member = context.chain.member(cert.swarm)
-        if member is None or cert.term <= member.term or cert.peer != peer:
+        if member is None or cert.peer != peer:
+            return False
+        if cert.term <= member.term:
+            link.has_root_key = peer not in context.nodes_of(member)  # a replaced node has only its old certificate
             return False
         context.returning[cert.swarm] = peer
         return True

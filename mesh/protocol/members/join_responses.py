@@ -49,19 +49,14 @@ def too_heavy(context: Context, certificate: MemberCert) -> str:
 
 
 def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResponse:
-    """Build a JOIN_RESPONSE, with the genesis and the members' addresses that a joiner needs."""
-    known = [f"{address}/p2p/{context.me.peer}" for address in context.addresses]
-    # Connected members are listed first, because the list is limited.
-    for member in sorted(context.chain.members(), key=lambda one: context.links.of_swarm(one.swarm) is None):
-        peer = PeerId(member.peer)
-        known += [f"{address}/p2p/{peer}" for address in context.dialer.addresses(peer)[:2]]
+    """Build a JOIN_RESPONSE. Anyone can ask for one, so it has the genesis but not the members' addresses."""
     return JoinResponse(
         status=status,
         reason=reason[:512],  # it may list many members
         genesis=context.chain.genesis.raw,
         height=context.chain.height,
         retry_after_ms=context.config.join_retry // 1000,
-        addresses=tuple(known[:32]),
+        addresses=(),
         software=SOFTWARE,
     )
 

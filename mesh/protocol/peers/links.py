@@ -80,7 +80,7 @@ class Link:
     greeted: bool = False
     greeted_at: Instant = 0
     greeted_early: bool = False  # we sent HELLO before the peer did, so it may have missed ours
-    asked_chain: bool = False
+    has_root_key: bool = False  # a member's root key has certified this new node, which needs the chain to rejoin
     sent_off: bool = False  # we have refused the peer, and are closing the link
     refused: bool = False  # the other side has refused us
     blocks: RateLimit = field(default_factory=lambda: RateLimit(burst=8 * MIB, rate=4 * MIB))  # bytes of blocks

@@ -79,7 +79,7 @@ def test_a_member_that_lost_every_file_joins_again_and_takes_the_term_after_the_
     sim.settle()
     sim.world.crash(sim[lost])
     swarm, gamma = sim.swarms[lost], sim["gamma"]
-    swarm.term, swarm.machine, swarm.genesis = 1, 2, None
+    swarm.term, swarm.machine, swarm.genesis, swarm.certificates = 1, 2, None, {}
     swarm.intent = parse_intent(Join(peer=f"{gamma.address}/p2p/{gamma.peer}"))
     sim.add(swarm, "/ip4/10.0.0.99/tcp/4150")
     sim.world.start(sim[lost])

@@ -114,10 +114,11 @@ def test_a_joiner_keeps_asking_if_the_chain_does_not_confirm_its_acceptance() ->
     sim.form(["alpha", "beta"])
 
     def liar(host: Host, peer: PeerId, effect: Send) -> bytes:
-        """Turn each of beta's join responses into an acceptance."""
+        """Turn each of beta's join responses into an acceptance, and let the joiner read its chain."""
         code, payload = unpack_message(effect.message)
         if code != MessageType.JOIN_RESPONSE or host is not sim["beta"]:
             return effect.message
+        sim.node("beta").context.links.get(peer).has_root_key = True
         yes = msgspec.structs.replace(cbor.decode_as(payload, JoinResponse), status=JoinStatus.ACCEPTED)
         return pack_message(MessageType.JOIN_RESPONSE, cbor.encode_struct(yes))
 
