@@ -1,7 +1,7 @@
 """An agent that runs the test suite in the directory that the borrower sent. It is a plain program (mode = "once").
 
-    zenmesh task submit --type tests --dir . --out report/ --wait
-    zenmesh task submit --type tests --input '{"command": ["make", "check"]}' --dir . --wait
+    zenmesh task submit --type tests --dir . --exclude .env --exclude __pycache__ --out report/ --wait
+    zenmesh task submit --type tests --input '{"command": ["make", "check"]}' --repo . --wait
 
 It executes the borrower's code, so its pool sets `runs_code = true`. The result says whether the tests passed and how
 long they took, and includes the end of their output. The full output is returned as `test-output.txt`.

@@ -52,7 +52,7 @@ def test_patch_applies_with_git_and_a_conflict_changes_nothing(cli: Machine, alp
 def test_directory_task_reports_sent_and_deleted_files(cli: Machine, repo: Path, tmp_path: Path) -> None:
     submit = ("task", "submit", "--type", "shell", "--dir", str(repo), "--wait", "--text", "rm unused.py; ls -A")
     assert ".env" in cli(*submit).err
-    task = cli.json(*submit, "--exclude", ".env", "--exclude", ".git*", "--out", str(tmp_path / "out"))
+    task = cli.json(*submit, "--exclude", ".env", "--exclude", ".gitignore", "--out", str(tmp_path / "out"))
     assert (task["result"].split(), task["deleted"]) == (["app.py"], ["unused.py"])
 
 

@@ -51,7 +51,7 @@ def test_submodule_is_withheld_once_it_is_decrypted(vault, tmp_path):
 def test_directory_upload_omits_encrypted_files_and_keys(vault):
     talk = Talk(vault)
     talk.at_home("mkdir .git/git-crypt; echo password > .git/git-crypt/default")
-    files.send_directory(vault, talk.store, talk.told.append)
+    files.send_directory(vault, talk.store, talk.told.append, include=[".git"])
     assert any(code_in(one) == "left_out" and mentions(one, "app/db.key", "is encrypted") for one in talk.told)
     assert not has_left(talk)
     files.send_directory(vault, talk.store, talk.told.append, include=["db.key"])

@@ -62,14 +62,41 @@ def test_missing_repository_is_reported(tmp_path):
         files.send_repository(tmp_path, MemoryChunks(), pytest.fail)
 
 
-def test_directory_send_warns_about_ignored_files_and_lists_what_is_not_sent(loan):
+def test_directory_send_omits_git_and_lists_what_is_not_sent(loan):
     sh(loan.directory, 'mkdir .venv; ln -s /usr/bin/python3 .venv/python; mkfifo pipe; ln -s "$PWD/app.py" main')
-    files.receive(files.send_directory(loan.directory, loan.store, loan.told.append), loan.store, loan.task)
+    root = files.send_directory(loan.directory, loan.store, loan.told.append, exclude=[".env"], include=["*"])
+    files.receive(root, loan.store, loan.task)
     assert [os.readlink(loan.task / name) for name in (".venv/python", "main")] == ["/usr/bin/python3", "app.py"]
-    assert code_in(loan.told[0]) == "left_out"
-    assert mentions(loan.told[0], "pipe ", "named pipe")
-    assert (loan.told[1].code, "git ignores: .env, .venv." in loan.told[1]) == ("possible_secret", True)
-    assert "sending .git," in loan.told[2]
+    assert not any((loan.task / name).exists() for name in (".git", ".env"))
+    assert list(map(code_in, loan.told)) == ["left_out"] * 2
+    assert mentions(loan.told[0], ".git ", "--include .git")
+    assert mentions(loan.told[1], "pipe ", "named pipe")
+
+
+@pytest.mark.parametrize(
+    ("script", "named"),
+    [
+        ("echo TOKEN=1 > .env", ".env"),
+        ("printf -- '-----BEGIN PRIVATE KEY-----%064d' 0 > id; git init -q; git add id", "id"),
+        ("mkdir -p a/logs; echo logs/ > a/.gitignore; touch a/logs/1 a/logs/2", "a/logs"),
+        ("git init -q ..; echo '*.db' > ../.gitignore; touch users.db", "users.db"),
+    ],
+)
+def test_a_directory_is_refused_until_its_keys_and_ignored_files_are_included_or_excluded(tmp_path, script, named):
+    (directory := tmp_path / "data").mkdir()
+    sh(directory, f"touch rows.csv; {script}")
+    with pytest.raises(files.DirectoryError, match=rf"\({named}\).*--exclude.*--include"):
+        files.send_directory(directory, None, pytest.fail)  # nothing is stored
+    for option, is_sent in ("exclude", False), ("include", True):
+        root = files.send_directory(directory, store := MemoryChunks(), print, **{option: [named]})
+        paths = [entry.path.decode() for entry in files.entries_of(root, store)]
+        assert ("rows.csv" in paths, named in paths) == (True, is_sent)
+
+
+def test_a_directory_that_its_repository_ignores_is_sent(tmp_path):
+    sh(tmp_path, "git init -q; echo data/ > .gitignore; mkdir data; touch data/rows.csv")
+    root = files.send_directory(tmp_path / "data", store := MemoryChunks(), pytest.fail)
+    assert [entry.path for entry in files.entries_of(root, store)] == [b"rows.csv"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from zenmesh.codes import Code, Coded, Serious
-from zenmesh.common.manifest import shown
+from zenmesh.common.manifest import Checkout, shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import Comparison, begin_comparison
 from zenmesh.files.borrower.last_walk import Candidates
@@ -20,6 +20,7 @@ from zenmesh.files.borrower.switching import current_branch
 from zenmesh.files.borrower.withheld import has_secret
 from zenmesh.files.git import git
 from zenmesh.files.git.encrypted import KEYS
+from zenmesh.files.git.ignoring import Ignores, read_gitignore
 from zenmesh.files.git.rules import Refusal, Rules, matcher, outermost
 from zenmesh.files.trees.disk import Found, opened, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
@@ -31,7 +32,7 @@ from zenmesh.files.trees.paths import IGNORE_FILE, STAGING, in_git_among, parent
 from zenmesh.files.trees.store import Chunks, deleted, size_of
 from zenmesh.files.trees.unpacking import check_out, unpack
 
-_ADVICE = f"To avoid sending files, use --repo, --exclude or {IGNORE_FILE}"
+_HISTORY = Coded(Code.LEFT_OUT, "is not sent, because it contains git's history. Use `--include .git` to send it")
 _STAYS = Coded(
     Code.LEFT_OUT, "is not sent, because it was ignored or left out earlier. Use `--include PATTERN` to send it"
 )
@@ -63,7 +64,8 @@ def send_directory(
 ) -> bytes:
     """Store `directory`, except for files matched by `exclude` or any `.zenmeshignore`. Raises DirectoryError.
 
-    A file that git encrypts is stored only if `include` matches it.
+    `.git`, and files that git encrypts, are stored only if `include` matches them. Keys and files that git ignores
+    must be either included or excluded.
     """
     with as_directory_error(directory):
         survey = DirectoryScan(Path(os.path.realpath(directory)), repo=False, exclude=exclude)
@@ -103,7 +105,7 @@ def pack_allowed(
     with Report(tell) as report, as_directory_error(place), opened(place) as top:
         rules = survey.completed(rules)
         _check_not_excluded(place, rules)
-        choice = _WholeDirectory(survey, rules, report) if checkout is None else _Repository(survey, rules, report)
+        choice = _Repository(survey, rules, report) if checkout else _WholeDirectory(survey, rules, report, top)
 
         def chosen(wanted: Filter | None = None) -> Iterator[Found]:
             for found in walk(top):
@@ -122,7 +124,7 @@ def pack_allowed(
             for found in chosen():
                 reader.read(found)
             root = packer.finish(origin=origins.name_of(place), rules=digest)
-    for warning in choice.warnings():
+    for warning in choice.warnings() if isinstance(choice, _Repository) else ():
         tell(warning)
     return root, rules
 
@@ -206,48 +208,65 @@ class _Repository:
 
 
 class _WholeDirectory:
-    def __init__(self, survey: DirectoryScan, rules: Rules, report: Report) -> None:
-        self._excluded = rules.exclusion()
+    """Selects the files of a plain directory. They are data, so possible secrets are refused, not omitted."""
+
+    def __init__(self, survey: DirectoryScan, rules: Rules, report: Report, top: int) -> None:
+        self._excluded, self._included = rules.exclusion(), matcher(rules.include)
         self._held = set(rules.refused(list(map(os.fsencode, rules.held))))
-        self._ignored, self._tracked = set[bytes](), set[bytes]()
-        with suppress(DirectoryError):  # no git, or no repository
-            self._ignored = set(git.ignored_in(survey.place)[1])
-            self._tracked = git.known_in(survey.place).tracked
-        self._sent_ignored, self._sent_git, self._secrets = set[bytes](), set[bytes](), set[bytes]()
-        for path in sorted(self._held):
-            report(path, _ENCRYPTED if path in survey.encrypted else _STAYS)
-        if (survey.place / os.fsdecode(KEYS)).exists() and not matcher(rules.include)(KEYS + b"/"):
-            self._held.add(KEYS)
-            report(KEYS, _KEYS)
+        undecided = {"look like private keys or .env files": set[bytes](), "git ignores": set[bytes]()}
+        secrets, ignored = undecided.values()
+        omitted = {path: _ENCRYPTED if path in survey.encrypted else _STAYS for path in self._held}
+        # `--include '*'` does not send the history, and `--include .git` does not send git-crypt's keys.
+        sends_git = matcher([pattern for pattern in rules.include if ".git" in pattern])
+        sends_keys = matcher([pattern for pattern in rules.include if "git-crypt" in pattern])
+        for found, ignored_as in self._walk(survey.place, top):
+            path = found.path + b"/" * found.is_directory
+            if found.name == b".git" and not sends_git(path):
+                found.enter, omitted[found.path] = False, _HISTORY
+            elif found.path == KEYS and not sends_keys(path):
+                found.enter, omitted[found.path] = False, _KEYS
+            elif found.is_directory or self._included(path):
+                continue
+            elif ignored_as:
+                ignored.add(ignored_as)
+            elif has_secret(found):
+                secrets.add(path)
+        if kinds := [f"files that {kind} ({_named(paths)})" for kind, paths in undecided.items() if paths]:
+            raise DirectoryError(
+                Coded(
+                    Code.POSSIBLE_SECRET,
+                    f"nothing was sent, because {shown(os.fsencode(survey.place))} contains {' and '.join(kinds)}."
+                    f" Omit them with --exclude PATTERN or {IGNORE_FILE}, or send them with --include PATTERN."
+                    " To send a repository without its ignored files, use --repo DIR",
+                )
+            )
+        self._held.update(omitted)
+        for path, why in sorted(omitted.items()):
+            report(path, why)
 
     def takes(self, found: Found) -> bool:
-        if found.path in self._held or self._excluded(found.path + b"/" * found.is_directory):
-            return False
-        if found.name == b".git":
-            self._sent_git.add(found.path)
-        elif not found.is_directory:
-            if ignored := self._ignored and self._ignored.intersection((found.path, *parents(found.path))):
-                self._sent_ignored |= ignored
-            elif found.path not in self._tracked and has_secret(found):
-                self._secrets.add(found.path)
-        return True
+        return found.path not in self._held and not self._excluded(found.path + b"/" * found.is_directory)
 
-    def warnings(self) -> Iterator[str]:
-        if self._sent_ignored:
-            yield Serious(
-                Code.POSSIBLE_SECRET, f"sending files that git ignores: {_named(self._sent_ignored)}. {_ADVICE}"
-            )
-        if self._sent_git:
-            yield Serious(
-                Code.POSSIBLE_SECRET,
-                f"sending {_named(self._sent_git)}, including the git history and any tokens in its config."
-                f" {_ADVICE}",
-            )
-        if self._secrets:
-            yield Serious(
-                Code.POSSIBLE_SECRET,
-                f"sending files that look like private keys or .env files: {_named(self._secrets)}. {_ADVICE}",
-            )
+    def _walk(self, place: Path, top: int) -> Iterator[tuple[Found, bytes | None]]:
+        """Yield each entry that is not excluded, with the outermost path of it that git ignores.
+
+        Git knows the rules from outside the directory. The `.gitignore` files inside it also count without git, and
+        in nested repositories.
+        """
+        ignored, tracked, ignores = set[bytes](), set[bytes](), Ignores(Checkout())
+        with suppress(DirectoryError):  # no git, or no repository
+            ignored, tracked = set(git.ignored_in(place)[1]), git.known_in(place).tracked
+        ignores.enter(b"", read_gitignore(top))
+        for found in walk(top, without={STAGING.encode()}):
+            found.enter = self.takes(found)
+            if not found.enter:
+                continue
+            if found.path not in tracked and ignores.match(found.path, found.is_directory):
+                ignored.add(found.path)
+            if found.inner is not None:
+                ignores.enter(found.path, read_gitignore(found.inner))
+            matches = ignored.intersection((found.path, *parents(found.path))) if ignored else ()
+            yield found, None if found.path in tracked else min(matches, default=None)
 
 
 def _check_not_excluded(place: Path, rules: Rules) -> None:

@@ -7,12 +7,15 @@ Rules are matched one path component at a time with `fnmatch`, which does not ba
 from __future__ import annotations
 
 import fnmatch
+import os
 import re
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 
 from zenmesh.common.manifest import KIB, Checkout
+from zenmesh.files.trees.disk import READ, opened
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.paths import parents
 
@@ -107,6 +110,13 @@ class Ignores:
                 "matching the new files against the .gitignore rules would take too long, because there are too many"
                 " files and rules"
             )
+
+
+def read_gitignore(directory: int) -> bytes:
+    """Return the text of the `.gitignore` in an open directory, or b"" if it has none."""
+    with suppress(OSError), opened(b".gitignore", directory, READ) as handle:
+        return os.read(handle, MAX_TEXT + 1)
+    return b""
 
 
 def rule_for(path: bytes) -> bytes:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Container, Iterator
-from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 
@@ -16,14 +15,14 @@ import msgspec
 
 from zenmesh.common.manifest import MAX_PATH, Checkout, Entry, Kind, Listing, read_root, shown
 from zenmesh.common.structs import prepare
-from zenmesh.files.git.ignoring import MAX_TEXT, Ignores
+from zenmesh.files.git.ignoring import Ignores, read_gitignore
 from zenmesh.files.lender.git_lending import is_worktree, pack_work
 from zenmesh.files.lender.inventory import Inventory
 from zenmesh.files.lender.left_behind import moved_into, summary
 from zenmesh.files.lender.repository import PackJob, RepositoryWriter, UsedTree
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.caches import is_cache
-from zenmesh.files.trees.disk import READ, Found, Skip, opened, stamp, walk
+from zenmesh.files.trees.disk import Found, Skip, opened, stamp, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, left_out
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.packing import Reader
@@ -212,7 +211,7 @@ def _candidates(
         yield from walk(top, skip=skip, without=without)
         return
     ignores, directories = Ignores(baseline.checkout), {b"": False}
-    ignores.enter(b"", _gitignore(top))
+    ignores.enter(b"", read_gitignore(top))
 
     def is_ignored(path: bytes, is_directory: bool) -> bool:
         return path in baseline.made or ignores.match(path, is_directory)
@@ -239,14 +238,8 @@ def _candidates(
             found.enter = False
             continue
         if found.inner is not None:
-            ignores.enter(found.path, _gitignore(found.inner))
+            ignores.enter(found.path, read_gitignore(found.inner))
         yield found
-
-
-def _gitignore(directory: int) -> bytes:
-    with suppress(OSError), opened(b".gitignore", directory, READ) as handle:
-        return os.read(handle, MAX_TEXT + 1)
-    return b""
 
 
 prepare(Baseline)
