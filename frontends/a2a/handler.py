@@ -6,7 +6,7 @@ import logging
 import secrets
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing, contextmanager
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
 from a2a import types
 from a2a.server.context import ServerCallContext
@@ -26,10 +26,12 @@ from google.protobuf.message import Message as ProtoMessage
 from frontends.a2a.following import Event, follow, wait_for_turn
 from frontends.a2a.gate import CALL, Call, HttpError
 from frontends.a2a.tasks import AgentTasks
-from frontends.a2a.views import TaskView, context_of, read_status
+from frontends.a2a.views import TaskView, context_of, needs_input, read_status
 from frontends.a2a.warnings import collect_warnings, with_warnings
 from zenmesh import AsyncTask, Unavailable, ZenmeshError
 from zenmesh.client.task import ENDED
+
+E = TypeVar("E", bound=Event)
 
 _LOGGER = logging.getLogger("zenmesh.a2a")
 
@@ -67,7 +69,7 @@ class AgentHandler(RequestHandler):
             task, codes = await self._deliver(user, params)
             if params.configuration.return_immediately:
                 return with_warnings(await self._snapshot(task), codes)
-            return with_warnings(await wait_for_turn(self._node, task), codes)
+            return with_warnings(await self._show(await wait_for_turn(self._node, task)), codes)
 
     async def on_message_send_stream(
         self, params: types.SendMessageRequest, context: ServerCallContext
@@ -76,6 +78,7 @@ class AgentHandler(RequestHandler):
             task, codes = await self._deliver(user, params)
             async with aclosing(follow(self._node, task, is_subscription=False)) as events:
                 async for event in events:
+                    await self._show(event)
                     yield with_warnings(event, codes) if isinstance(event, types.Task) else event
 
     async def on_subscribe_to_task(
@@ -87,7 +90,7 @@ class AgentHandler(RequestHandler):
                 raise errors.UnsupportedOperationError("the task has ended: use GetTask")
             async with aclosing(follow(self._node, task, is_subscription=True)) as events:
                 async for event in events:
-                    yield event
+                    yield await self._show(event)
 
     async def on_get_task(self, params: types.GetTaskRequest, context: ServerCallContext) -> types.Task:
         with _serving(params, context) as user:
@@ -119,6 +122,8 @@ class AgentHandler(RequestHandler):
             token = encode_list_tasks_cursor(_cursor(page[-1])) if len(rest) > size else ""
             if params.include_artifacts:
                 page = [await self._snapshot(await self._node.task(task.id)) for task in page]
+            else:
+                page = [await self._show(task) for task in page]
             return types.ListTasksResponse(tasks=page, next_page_token=token, page_size=size, total_size=len(found))
 
     async def _matching(self, user: str, params: types.ListTasksRequest) -> list[types.Task]:
@@ -140,7 +145,14 @@ class AgentHandler(RequestHandler):
             return await self._tasks.deliver(user, params.message), codes
 
     async def _snapshot(self, task: AsyncTask) -> types.Task:
-        return await TaskView(self._node, task.info).snapshot(task.info, await read_status(self._node, task.info))
+        status = await read_status(self._node, task.info)
+        return await self._show(await TaskView(self._node, task.info).snapshot(task.info, status))
+
+    async def _show(self, event: E) -> E:
+        """Return an event that is about to be sent. If it has a question, the token's next answer applies to that."""
+        if not isinstance(event, types.TaskArtifactUpdateEvent) and needs_input(event.status):
+            await self._tasks.shown(event.status.message.task_id, event.status.message.message_id)
+        return event
 
     async def on_get_extended_agent_card(self, params: object, context: ServerCallContext) -> NoReturn:
         raise errors.UnsupportedOperationError("this agent has no extended card")

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 MAX_CONTEXT = 128
 MAX_LISTED = 1000
+MAX_REMEMBERED = 50_000
 _NEVER = datetime(9000, 1, 1, tzinfo=UTC)  # `since` also selects the tasks that have not ended
 _NO_QUESTION = f"{DURABLE}0"
 
@@ -64,6 +65,9 @@ class AgentTasks:
         self._type = agent_type
         self._options = options
         self._quota = quota
+        self._shown: dict[
+            str, str
+        ] = {}  # question IDs by task, if a 0.11 leader of the shared tasks cannot store them
 
     async def find(self, user: str, task_id: str) -> AsyncTask:
         """Return a token's task. Someone else's task is indistinguishable from a missing one."""
@@ -135,8 +139,8 @@ class AgentTasks:
             raise InvalidParamsError("the contextId is not that of the task")
         content = read_parts(message.parts)
         candidates = [one["id"] for one in await caller_questions(self.node, task.info)]
-        if "questionId" in message.metadata:
-            candidates = [one for one in candidates if one == message.metadata["questionId"]]
+        meant = message.metadata["questionId"] if "questionId" in message.metadata else await self.shown(task.id)
+        candidates = [one for one in candidates if meant in (None, one)]
         fields = {
             "task": task.id,
             "key": _key_prefix(user) + _hash(task.id, message.message_id),
@@ -150,14 +154,31 @@ class AgentTasks:
                     raise
                 await self.node.call("task/answer", fields)  # the key is bound to an earlier question
         except Rejected:
-            why = "has ended" if task.info["state"] in ENDED else "is not waiting for this answer"
+            why = "has ended" if task.info["state"] in ENDED else "is not waiting for this answer: use GetTask"
             raise UnsupportedOperationError(f"the task {why}") from None
         except UsageError as error:
-            if error.error_code != Code.USAGE:
+            if error.error_code == Code.USAGE:
+                raise InvalidParamsError(str(error)) from None
+            if error.error_code != Code.NODE_TOO_OLD:  # only the repetition has no ID, which a 0.11 leader requires
                 raise
-            raise InvalidParamsError(str(error)) from None
         await task.refresh()
         return task
+
+    async def shown(self, task: str, question: str | None = None) -> str | None:
+        """Record that a question is shown to the task's token, and return the ID of the last one that was.
+
+        The node stores it, because the answer may reach another server. None stands for the task's first question.
+        """
+        try:
+            found: str | None = (await self.node.call("question/shown", {"task": task, "id": question}))["id"]
+        except UsageError as error:
+            if error.error_code != Code.NODE_TOO_OLD:
+                raise
+            found = question or self._shown.get(task, _NO_QUESTION)
+            self._shown[task] = found
+            if len(self._shown) > MAX_REMEMBERED:
+                del self._shown[next(iter(self._shown))]
+        return found
 
     async def _look_up(self, **which: Any) -> AsyncTask | None:
         try:

@@ -207,8 +207,9 @@ class Tools:
         plan, pass `approve`, with `text` as a comment. Ask your user if the decision is theirs.
         """
         found = self._own_turn(task)
-        # A repeated call must not answer the task's next question.
-        question = question or self._last_questions.get(found.id) or (found.info.get("question") or {"id": ""})["id"]
+        question = question or self._last_questions.get(found.id, "")
+        if not question and (asked := found.info.get("question")) and "schema" not in asked:
+            question = asked["id"]  # a coding agent's
         if question.startswith(CONSENT) and approve is not False:
             command = f"zenmesh task answer {found.id[:8]}"
             raise UsageError(

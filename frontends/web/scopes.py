@@ -78,6 +78,7 @@ SCOPES: Mapping[str, Scope] = {
     "task/standby": Scope.TASKS,
     "task/say": Scope.TASKS,
     "task/check": Scope.TASKS,
+    "question/shown": Scope.TASKS,
     "task/answer": Scope.TASKS,
     "task/send": Scope.TASKS,
     "task/cancel": Scope.TASKS,

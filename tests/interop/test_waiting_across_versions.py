@@ -77,7 +77,7 @@ def start_waiting_tasks(node: zenmesh.Client, ledgers: Path, number: int) -> dic
 def finish_on_their_paths(node: zenmesh.Client, waiting: dict[str, zenmesh.Task], ledgers: Path, number: int) -> None:
     tasks = {type_: node.task(task.id) for type_, task in waiting.items()}
     for task in tasks.values():
-        task.answer(value=True)
+        task.answer(task.info["question"]["id"], value=True)
     assert {type_: task.result(TURN_S) for type_, task in tasks.items()} == RESULTS
     for type_ in "pay", "hosted":
         assert (ledgers / f"{type_} {number}").read_text().split() == ["visa!", "amex"]

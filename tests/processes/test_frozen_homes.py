@@ -48,7 +48,8 @@ class Thawed:
         return self.task(label).result(TURN_S)
 
     def approve(self, label: str) -> Any:
-        self.task(label).answer(value=True)
+        (task := self.task(label)).wait_for_question(TURN_S)
+        task.answer(value=True)
         return self.result(label)
 
     def did(self, label: str, *actions: str) -> None:
@@ -168,7 +169,7 @@ def shared_tasks(it: Thawed) -> None:
     with zenmesh.connect(it.carol.directory, shared=True) as node:
         done, order = (node.task(it.reported["tasks"][label]) for label in ("shared-done", "shared-order"))
         assert done.result(TURN_S) == "shared-done"
-        order.answer(value=True)
+        order.answer(order.wait_for_question(TURN_S)["id"], value=True)
         assert order.result(TURN_S) == [3, "shared-order/quote", "pay", "blue", "ship"]
     it.actions.append("shared-done")
     it.did("shared-order", "parse", "quote", "pay", "ship")

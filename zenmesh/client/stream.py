@@ -54,11 +54,13 @@ class Stream:
         shared: bool = False,
         waiting: bool = False,
         cancel: Callable[[], object] | None = None,
+        on_question: Callable[[TaskEvent], None] = lambda question: None,
     ) -> None:
         self.cursor = after
         """The position after the last item that was returned. Pass it to `Task.stream` as `after` to resume there."""
         self._session, self._task, self._deadline, self._fail = session, task, deadline, fail
         self._cancel = cancel
+        self._on_question = on_question
         self._shared = shared
         self._member: Member | None = None
         self._leave: Callable[[], object] = lambda: None
@@ -149,5 +151,6 @@ class Stream:
             return item["value"]
         if kind == "waiting":
             self._is_at_question = True
+            self._on_question(item["value"])
             return Waiting(item["value"])
         return StreamRestart() if kind == "restart" else StreamGap()

@@ -77,6 +77,7 @@ class Task:
         self.info = cast("TaskInfo", info)
         self.id = self.info["id"]
         self._warned: set[str] = set()
+        self._shown: list[str] = []  # the IDs of the worker's questions that this handle has last returned
 
     def __repr__(self) -> str:
         return f"<Task {self.id[:8]} {self.info['type']} {self.info['state']}>"
@@ -162,6 +163,7 @@ class Task:
             shared=bool(self.info.get("shared")),
             waiting=waiting,
             cancel=self.cancel if cancel_on_close else None,
+            on_question=self._note_shown,
         )
 
     def typed_events(
@@ -182,7 +184,10 @@ class Task:
         until 30 seconds after you close the generator.
         """
         with self._attached() if attached else nullcontext():
-            yield from self._typed_events(self._deadline(timeout), after, follow, on_change)
+            for event in self._typed_events(self._deadline(timeout), after, follow, on_change):
+                if event["kind"] == "question":
+                    self._note_shown(event)
+                yield event
 
     @contextmanager
     def _attached(self) -> Iterator[None]:
@@ -262,30 +267,42 @@ class Task:
     ) -> Task:
         """Answer the agent's question, and return the turn that receives the answer.
 
-        `id` identifies the question, and defaults to the open one. Answer field by field with `answers`, or in free
-        form with `text`. To respond to a proposed plan, set `approve` and optionally add a comment in `text`. If the
-        last turn ended with a plan, the answer starts a new turn.
+        `id` identifies the question. For a coding agent, it defaults to the open one. Answer field by field with
+        `answers`, or in free form with `text`. To respond to a proposed plan, set `approve` and optionally add a
+        comment in `text`. If the last turn ended with a plan, the answer starts a new turn.
 
         To answer a question from a worker's `task.ask`, pass the answer as `value`, for example a `bool` or a
         pydantic model. An answer of the wrong type raises `UsageError`, and the question stays open. The first valid
-        answer is final: repeating it succeeds, and a different one raises `Rejected`. If several questions are open,
-        `id` is required. An answer with an idempotency `key` never answers a second question, even without an `id`.
-        `user` names the person who is answering, and appears in the task's `tree`.
+        answer is final: repeating it succeeds, and a different one raises `Rejected`. `id` defaults to the question
+        that this handle last returned, for example from `wait_for_question`, or else to the task's first question.
+        An answer with an idempotency `key` never answers a second question. `user` names the person who is answering,
+        and appears in the task's `tree`.
 
         Your own node may also ask for permission, for example to let the agent request a change. To approve such a
         request, you must specify its `id`.
         """
         if not isinstance(id, str | None):
             raise UsageError("the first argument is the question's ID: pass the answer as `value`")
-        question = self.refresh().get("question") if id is None else None
-        if question and not question["id"].startswith((CONSENT, DURABLE) if key else CONSENT):
-            id = question["id"]  # a retried request must not answer the next question
-            if id.startswith(DURABLE) and len(self.questions()) > 1:
-                raise UsageError(f"task {self.id[:8]} has several open questions: specify `id`")
         by_field = answers and {name: as_list(one) for name, one in answers.items()}
-        fields = without_none(id=id, answers=by_field, text=text, approve=approve, key=key or new_key())
+        fields = without_none(answers=by_field, text=text, approve=approve, key=key or new_key(), user=user)
         fields |= {} if value is NO_VALUE else value_fields("value", value, "answer")
-        return self._steer("task/answer", fields | without_none(user=user))
+        meant = self._default_question() if id is None else id
+        try:
+            turn = self._steer("task/answer", fields | without_none(id=meant))
+        except UsageError as error:
+            if id is not None or error.error_code != Code.KEY_REUSED:
+                raise
+            return self._steer("task/answer", fields)  # it repeats the key's answer to an earlier question
+        self._shown = [one for one in self._shown if one != meant]
+        return turn
+
+    def _default_question(self) -> str | None:
+        """Return the ID of the question for an answer that names none. None leaves the choice to the node."""
+        if (question := self.refresh().get("question")) and not question["id"].startswith(DURABLE):
+            return None if question["id"].startswith(CONSENT) else question["id"]
+        if len(self._shown) > 1:
+            raise UsageError(f"task {self.id[:8]} has several open questions: specify `id`")
+        return next(iter(self._shown), None)
 
     def send(self, name: str, value: object = None, *, key: str | None = None) -> None:
         """Store a message for this task, which its worker takes with `task.receive(name)`, now or later.
@@ -313,7 +330,9 @@ class Task:
 
     def questions(self) -> list[OpenQuestion]:
         """Return the open questions that this task and its subtasks have asked with `task.ask`, oldest first."""
-        return list(open_questions(self._session, self.id))
+        found = list(open_questions(self._session, self.id))
+        self._note_shown(*found)
+        return found
 
     def wait_for_question(self, timeout: float | None = None) -> TaskEvent | None:
         """Wait until this task or one of its subtasks has an open question, and return the oldest one.
@@ -325,7 +344,12 @@ class Task:
         self._update(self._session.retry("task/show", {"task": self.id}, deadline), deadline)
         while self.info["state"] not in ENDED and not self.info.get("question"):
             self._update(next(answers), deadline)
-        return self.info.get("question")
+        if question := self.info.get("question"):
+            self._note_shown(question)
+        return question
+
+    def _note_shown(self, *questions: Mapping[str, Any]) -> None:
+        self._shown = [one["id"] for one in questions if one["id"].startswith(DURABLE)] or self._shown
 
     def _steer(self, operation: str, fields: dict[str, object]) -> Task:
         self._check_next_turn()

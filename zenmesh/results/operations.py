@@ -25,6 +25,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/say": (tasks.TaskInfo,),
     "task/check": (tasks.TaskInfo,),
     "question/list": (tasks.QuestionList,),
+    "question/shown": (tasks.ShownQuestion,),
     "task/answer": (tasks.TaskInfo,),
     "task/send": (tasks.TaskInfo,),
     "task/messages": (task_data.MessageList,),

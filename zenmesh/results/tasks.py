@@ -286,6 +286,13 @@ class QuestionList(TypedDict):
     """The cursor to pass as `after` for the next page; null on the last page."""
 
 
+class ShownQuestion(TypedDict):
+    """The question that a client means if it answers without an ID."""
+
+    id: str | None
+    """The question that was last shown, or else the last one that has closed. If null, the task's first question."""
+
+
 class Words(TypedDict):
     """A message that the user sent to the agent of a queued or running task."""
 

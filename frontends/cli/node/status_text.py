@@ -266,7 +266,8 @@ def _question(task: Result) -> str:
     if question["kind"] == "plan":
         return f"task {short} has a plan awaiting your approval: `zenmesh task show {short}`"
     brief = shortened(" ".join(question["text"].split()), BRIEF)
-    return f'task {short} asks "{brief}": `zenmesh task answer {short}`'
+    named = f" --question {question['id']}" * ("schema" in question)
+    return f'task {short} asks "{brief}": `zenmesh task answer {short}{named}`'
 
 
 def _failed_cleanups(activity: Activity) -> Iterator[str]:

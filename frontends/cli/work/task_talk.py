@@ -75,7 +75,8 @@ def answer(
         typer.Option(
             "--question",
             metavar="ID",
-            help="Answer only the question with this ID. Required when your node is asking for your permission.",
+            help="Answer only the question with this ID. Required for a worker's second and later questions, and when"
+            " your node is asking for your permission.",
         ),
     ] = None,
     key: shared.KeyOption = None,
@@ -98,11 +99,6 @@ def answer(
     is_given = bool(text or field or approve or reject)
     if named and question is None and not (is_given and named.startswith(DURABLE)):  # it may be a repetition
         raise Rejected(f"that question is no longer open in task {last.id[:8]}")
-    if question and "schema" in question and is_given and not named and len(last.questions()) > 1:
-        raise UsageError(
-            f"task {last.id[:8]} has several open questions: choose one with --question. To list them, run"
-            f" `zenmesh task questions {last.id[:8]}`"
-        )
     if question and not is_given:
         if as_json or not has_keyboard():
             raise UsageError(f"an answer is required: {how_to_answer({**last.info, 'question': question})}")
@@ -122,7 +118,7 @@ def answer(
         )
     verdict = approve if approve or reject else None
     turn = last.answer(
-        question["id"] if question else named or None,
+        question["id"] if question and "schema" not in question else named or None,
         answers=answers or None,
         text=text,
         approve=verdict,

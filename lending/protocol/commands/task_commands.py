@@ -452,8 +452,8 @@ class TaskAnswer(ServiceOperation):
     task: Id
     """The task ID, or a prefix of it."""
     id: Type | None = None
-    """The ID of the question or plan. If null, the one that is open. Required to approve a question from the node
-    itself."""
+    """The ID of the question or plan. If null, the one that is open. Required for a worker's second and later
+    questions, and to approve a question from the node itself."""
     answers: Annotated[dict[str, Answer], Meta(max_length=MAX_FIELDS)] | None = None
     """The answers, keyed by the `name` of each question field."""
     text: Annotated[str, at_most(MAX_WORDS)] | None = None

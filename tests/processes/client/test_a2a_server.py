@@ -238,6 +238,17 @@ def test_an_answer_that_is_sent_again_does_not_answer_the_next_question(desk: De
 
 
 @both_kinds
+def test_an_answer_applies_to_the_question_that_the_token_last_received(desk: Desk, agent: str) -> None:
+    client = desk.client(agent=agent)
+    task = client.send("twice")
+    (handle := desk.node.task(task["id"])).answer(value=True)
+    desk.federation.wait_for(lambda: [one["text"] for one in handle.questions()] == ["Two?"])
+    assert reason(client.post("yes", taskId=task["id"])) == "UNSUPPORTED_OPERATION"
+    assert status_text(client.get(task).json()) == "Two?"
+    assert artifacts(client.send("no", taskId=task["id"])) == {"result": [{"data": [True, False]}]}
+
+
+@both_kinds
 def test_a_context_that_needs_input_accepts_no_new_task(desk: Desk, agent: str) -> None:
     client = desk.client(agent=agent)
     task = client.send("twice", contextId="chat", messageId="opening")

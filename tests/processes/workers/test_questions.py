@@ -69,6 +69,33 @@ def test_a_busy_task_does_not_poll_for_an_answer_a_message_or_a_timer(tmp_path, 
         assert (task.result(PATIENCE_S), task.info["attempt"]) == ([["yes", "hello"], [2, 2, 2]], 1)
 
 
+def test_an_answer_without_an_id_applies_only_to_the_question_that_its_sender_saw(tmp_path, monkeypatch) -> None:
+    (tmp_path / "asking.py").write_text("def desk(task): return [task.ask(one, answer_type=bool) for one in 'abcd']")
+    monkeypatch.syspath_prepend(tmp_path)
+    with Federation("shop") as federation:
+        shop = federation["shop"]
+        shop.lend("desk", worker="asking:desk")
+        task = shop.submit("desk")
+        slow, yes = (
+            shop.task(task.id),
+            ("task", "answer", task.id, "yes", "--home", str(federation.directory / "shop")),
+        )
+        slow.wait_for_question(PATIENCE_S)
+        cli(*yes)
+        assert task.wait_for_question(PATIENCE_S)["text"] == "b"
+        assert "--question" in cli(*yes, check=False).err
+        slow.answer(value=True)  # a repetition
+        with pytest.raises(zenmesh.Rejected, match="earlier question"):
+            shop.task(task.id).answer(value=True)
+        task.answer(value=False, key="event")
+        assert next(task.stream(PATIENCE_S, waiting=True)).question["text"] == "c"
+        task.answer(value=False, key="event")  # a repetition
+        task.answer(value=True)
+        federation.wait_for(task.questions)
+        task.answer(value=False)
+        assert task.result(PATIENCE_S) == [True, False, True, False]
+
+
 def test_a_subtask_and_its_caller_wait_without_slots_across_crashes(tmp_path, monkeypatch) -> None:
     (tmp_path / "refunds.py").write_text(WORKERS)
     monkeypatch.syspath_prepend(tmp_path)

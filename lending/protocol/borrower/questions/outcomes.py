@@ -1,4 +1,4 @@
-"""Remembers how each question of a task has ended, and which question each idempotency key was meant for.
+"""Remembers how each question of a task has ended, and which question each key or A2A client means.
 
 A client can therefore repeat an answer for as long as the task is stored. The records are kept beside the task's
 steps, so they are replicated, inherited by a retry and erased with them. They are outside its `step_prefix`, so a
@@ -40,15 +40,24 @@ class QuestionOutcomes:
         self._store = store
 
     def find(self, task: Task, id_: str | None) -> Outcome | None:
-        """Return the outcome of a question of the task or its subtasks. Without an ID, return the latest."""
+        """Return the outcome of a question of the task or its subtasks. Without an ID, return the user's latest."""
         if id_ is None:
             id_ = self._read(task, f"question:{_LAST}").decode()
         record = self._read(task, f"question:{id_}")
         return msgspec.json.decode(record, type=Outcome) if record else None
 
-    def save(self, task: Task, outcome: Outcome, now: Instant, out: Outbox) -> None:
+    def save(self, task: Task, outcome: Outcome, now: Instant, out: Outbox, *, is_for_user: bool) -> None:
         self._write(task, f"question:{outcome.id}", msgspec.json.encode(outcome), now, out)
-        self._write(task, f"question:{_LAST}", outcome.id.encode(), now, out)
+        if is_for_user:
+            self._write(task, f"question:{_LAST}", outcome.id.encode(), now, out)
+
+    def last_shown(self, task: Task) -> str:
+        """Return the ID of the question that was last shown to the task's remote client, or ""."""
+        return self._read(task, "shown").decode()
+
+    def note_shown(self, task: Task, id_: str, now: Instant, out: Outbox) -> None:
+        if id_ != self.last_shown(task):
+            self._write(task, "shown", id_.encode(), now, out)
 
     def question_for(self, task: Task, key: str) -> str:
         """Return the ID of the question that a key is bound to, or ""."""

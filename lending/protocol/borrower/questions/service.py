@@ -8,6 +8,9 @@ step records the answer, so the first answer is final, and every later attempt r
 A question is also shown on the task's ancestors, and can be answered through them, because a client usually knows
 only the task that it submitted.
 
+An answer without an ID applies only to the task's first question to this node's user. Once that has closed, the node
+cannot know which question the sender has read.
+
 A named sleep is a question that is never shown, and whose timeout is a successful result. A wait for a message is not
 shown either, and ends when `mailbox/service.py` has stored its step.
 """
@@ -37,7 +40,7 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import SUMMARY, Answerer, Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
-from lending.protocol.commands.task_commands import Cursor, Id, TaskAnswer, TaskState
+from lending.protocol.commands.task_commands import Cursor, Id, TaskAnswer, TaskState, Type
 from lending.protocol.common.task_events import Answered, escaped
 from lending.protocol.effects.agent_io import StepQuestion, StepResult
 from lending.protocol.messages.step_messages import StepRequest
@@ -49,6 +52,7 @@ from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import StoreError
 from wire.ids import PeerId, sha256
+from wire.text import shortened
 from wire.time import MILLISECOND, Instant, seconds
 from wire.types import KIB, MIB
 from zenmesh import results
@@ -85,6 +89,20 @@ class ListQuestions(ServiceOperation):
     """List the questions that this node's hosted agents have sent to their callers, instead of those for you."""
 
 
+@operation("question/shown")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShownQuestion(ServiceOperation):
+    """Record or look up which question was last shown to the client that submitted a task.
+
+    This is for gateways such as `zenmesh a2a`, whose clients answer without a question ID.
+    """
+
+    task: Id
+    """The task ID, or a prefix of it."""
+    id: Type | None = None
+    """The ID of the question that is being shown. If null, nothing is recorded."""
+
+
 class DurableQuestions(Service):
     """Maintains `Tasks.questions`, and stores each question's outcome as a step."""
 
@@ -106,7 +124,7 @@ class DurableQuestions(Service):
         steps.hold_for_question = self._hold
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {ListQuestions: refusable(self._list)}
+        return {ListQuestions: refusable(self._list), ShownQuestion: refusable(self._shown)}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {TaskEnded: self._on_ended, TaskSuspended: self._on_suspended}
@@ -230,7 +248,7 @@ class DurableQuestions(Service):
         for id_ in (question.task, *question.callers):
             with suppress(StoreError):  # only an ended task is read from the archive
                 if (task := self._store.get(id_)) is not None:
-                    self._outcomes.save(task, outcome, now, out)
+                    self._outcomes.save(task, outcome, now, out, is_for_user=question.is_for_user)
 
     def _close(
         self,
@@ -247,6 +265,7 @@ class DurableQuestions(Service):
         if question.is_timer:
             closed = replace(closed, name=question.name)
         else:
+            closed = replace(closed, is_forwarded=question.is_forwarded)
             self._remember(question, why, reply, answer, now, out)
         self._save(closed, now, out)
         self._show(question, shown, now, out)
@@ -346,6 +365,14 @@ class DurableQuestions(Service):
         cursor = page[-2].number if len(page) > operation.limit else None
         self._answers.reply(request_id, results.QuestionList(questions=rows, total=len(found), next=cursor), now, out)
 
+    def _shown(self, request_id: int, operation: ShownQuestion, now: Instant, out: Outbox) -> None:
+        task = self._answers.find(operation.task)
+        if operation.id is not None:
+            self._outcomes.note_shown(task, operation.id, now, out)
+        if not (id_ := self._outcomes.last_shown(task)) and (closed := self._find_outcome(task, None)):
+            id_ = closed.id
+        self._answers.reply(request_id, results.ShownQuestion(id=id_ or None), now, out)
+
     def answer(
         self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox, *, from_caller: bool = False
     ) -> bool:
@@ -366,8 +393,14 @@ class DurableQuestions(Service):
             why = f"task {task.id[:8]} has no open question for you: it waits for an answer from its caller"
             raise Refused(FailureKind.REJECTED, why)
         if len(found) > 1:
-            why = f"task {task.id[:8]} has {len(found)} open questions: specify the ID of the one to answer"
-            raise Refused(FailureKind.USAGE, why)
+            why = f"task {task.id[:8]} has {len(found)} open questions: choose one with --question (in Python: id)"
+            raise Refused(FailureKind.USAGE, f"{why}. To list them, run `zenmesh task questions {task.id[:8]}`")
+        if found and id_ is None and self._find_outcome(task, None) is not None:
+            asked = escaped(shortened(" ".join(found[0].text.split()), SUMMARY))
+            why = f"this answer may be meant for an earlier question of task {task.id[:8]}, which now asks {asked!r}"
+            raise Refused(
+                FailureKind.REJECTED, f"{why}: to answer that, add --question {found[0].id} (in Python: id)"
+            )
         if found:
             id_, value = found[0].id, _value_of(found[0].schema, operation)
             self._bind(task, operation.key, id_, now, out)  # first, so that no crash can leave the key free
@@ -393,12 +426,14 @@ class DurableQuestions(Service):
             self._outcomes.bind(task, key, id_, now, out)
 
     def _find_outcome(self, task: Task, id_: str | None) -> Outcome | None:
-        """Return how a question has ended, or else the task's last one.
+        """Return how a question has ended, or else the task's last one to this node's user.
 
         A closed question may have no `Outcome`, for example because its task's archive was unreadable at the time.
         """
         closed = (one for one in reversed(self._closed.values()) if task.id in (one.task, *one.callers))
-        if (recent := next((one for one in closed if id_ in (None, one.id)), None)) is None:
+        if (
+            recent := next((one for one in closed if one.id == id_ or (id_ is None and one.is_for_user)), None)
+        ) is None:
             return self._outcomes.find(task, id_)
         return self._outcomes.find(task, recent.id) or Outcome(id=recent.id, closed=recent.closed, reply=recent.reply)
 

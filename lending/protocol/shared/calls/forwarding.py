@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from lending.protocol.commands.task_commands import TaskSubmit, TaskSubmitMany
+from lending.protocol.commands.task_commands import TaskAnswer, TaskSubmit, TaskSubmitMany
 from lending.protocol.shared.calls.messages import STABLE_BYTES, SharedCall, SharedReply
 from lending.protocol.shared.calls.receipts import REPEAT_WITHIN
 from lending.protocol.shared.restrictions import refusal
@@ -43,6 +43,14 @@ RESEND = seconds(5)  # after the time that an operation itself may wait
 FIRST_PAUSE, LAST_PAUSE = seconds(0.05), seconds(0.5)
 
 _FIELDS = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_ID_REQUIRED = Failure(
+    kind=FailureKind.USAGE,
+    message=Coded(
+        Code.NODE_TOO_OLD,
+        "the leader of the shared tasks runs zenmesh 0.11, which could apply this answer to a later question: specify"
+        " the question with --question (in Python: id), or upgrade the voters",
+    ),
+)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -125,6 +133,10 @@ class Forwarding(Service):
             operation = replace(waiting, wait_s=left_s)
         leader = self._log.leader()
         call.leader = leader.peer if leader is not None else None
+        is_unaddressed = isinstance(operation, TaskAnswer) and operation.id is None
+        if is_unaddressed and call.leader and self._context.links.runs_previous_release(call.leader):
+            self._finish(call, _ID_REQUIRED, out)
+            return
         if self._tell(call, now, out, *encode(operation)):
             self._plan(call, now + seconds(operation.patience_s()) + RESEND, self._on_silence)
             return

@@ -35,6 +35,7 @@ from mesh.protocol.events import Command, Notice, RequestWithdrawn
 from mesh.protocol.members.fleet.notices import SecretChanged
 from mesh.protocol.parsing import Shared
 from tests.support.borrower import pool, refused, sim_of
+from tests.support.claimed_releases import claim_releases
 from tests.support.lenders import Tap, ask, forge
 from tests.support.shared_fleet import NAMES, SECRET, shared_fleet
 from tests.support.simulated_agents import SimulatedAgents
@@ -172,6 +173,18 @@ def test_a_repeated_retry_reports_that_it_started_the_task():
     assert (repeated(made, TaskRetry(tasks=(failed["id"],)))["started"], len(made.agents.runs)) == (1, 2)
 
 
+def test_a_leader_of_the_previous_release_gets_no_answer_without_a_question_id(monkeypatch):
+    claim_releases(monkeypatch).update(dict.fromkeys(NAMES, "zenmesh/0.11.0"))
+    made = shared_fleet()
+    task = made.start(input=msgspec.json.encode(Ask(at_ms=0, host="alpha")), swarm=made.one)
+    made.sim.world.run(SECOND)
+    answer = TaskAnswer(task=task["id"], value=b"7")
+    assert code_in(refused(made.sim, made.one, Shared(answer)).message) == "node_too_old"
+    question = ask(made.sim, made.one, Shared(TaskShow(task=task["id"])))["question"]
+    ask(made.sim, made.one, Shared(replace(answer, id=question["id"])))
+    assert made.wait(task)["state"] == "DONE"
+
+
 def test_a_repeated_answer_needs_no_question_id():
     made = shared_fleet()
     task = made.start(input=msgspec.json.encode(Ask(at_ms=0, host="alpha")), swarm=made.one)
@@ -207,6 +220,7 @@ def test_every_operation_that_changes_a_task_gets_a_receipt():
     others = {name for name, kind in SERVICE_OPERATIONS.items() if is_shareable(name) and kind not in CHANGES}
     assert others == {
         "question/list",
+        "question/shown",
         "session/list",
         "session/show",
         *(f"task/{name}" for name in f"{reads} {refused}".split()),

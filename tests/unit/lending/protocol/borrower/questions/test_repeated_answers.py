@@ -1,10 +1,10 @@
-"""Repeating an answer succeeds, and a repetition with a key never answers another question."""
+"""Repeating an answer succeeds, and never answers another question."""
 
 from __future__ import annotations
 
 import pytest
 
-from lending.protocol.borrower.questions.service import DurableQuestions
+from lending.protocol.borrower.questions.service import DurableQuestions, ShownQuestion
 from lending.protocol.commands.task_commands import TaskAnswer
 from lending.protocol.effects.agent_io import StepQuestion
 from tests.support.borrower import ask, refused, show
@@ -54,8 +54,33 @@ def test_a_key_never_answers_a_second_question(worker: Worker) -> None:
         assert "answered differently" in refused(sim, "alpha", answer(worker, text="no", key=key)).message
         assert refused(sim, "alpha", answer(worker, id=second, text="yes", key=key)).message.code == Code.KEY_REUSED
     assert worker.get("second") is None
-    ask(sim, "alpha", answer(worker, text="no", key="new"))
+    ask(sim, "alpha", answer(worker, id=second, text="no", key="new"))
     assert (worker.get("first"), worker.get("second")) == (b"true", b"false")
+
+
+@pytest.mark.parametrize("is_answered", [True, False], ids=["answered", "timed out"])
+def test_an_answer_without_an_id_never_reaches_a_second_question(worker: Worker, is_answered: bool) -> None:
+    open_question(worker, "first", timeout_ms=1000)
+    if is_answered:
+        ask(worker.sim, "alpha", answer(worker, text="yes"))
+    worker.sim.world.run(2 * SECOND)
+    second = open_question(worker, "second")
+    worker.sim.restart("alpha")
+    assert f"--question {second}" in refused(worker.sim, "alpha", answer(worker, text="yes")).message
+    assert show(worker.sim, worker.task)["question"]["id"] == second
+
+
+def test_the_node_remembers_which_question_a_gateway_has_shown(worker: Worker) -> None:
+    def shown(id_: str | None = None) -> str | None:
+        return ask(worker.sim, "alpha", ShownQuestion(task=worker.task["id"], id=id_))["id"]
+
+    first = open_question(worker, "first")
+    assert shown() is None
+    ask(worker.sim, "alpha", answer(worker, text="yes"))
+    second = open_question(worker, "second")
+    assert (shown(), shown(second)) == (first, second)
+    worker.sim.restart("alpha")
+    assert shown() == second
 
 
 def test_an_invalid_answer_does_not_use_up_its_key(worker: Worker) -> None:
