@@ -160,19 +160,22 @@ class AgentServer:
                 call.lock()
             else:
                 call = request.call = self._calls.claim(tool.type, arguments)
-                if not self._calls.is_own(call) and (earlier := await self._find_by_key(call.key)):
+                earlier = None if call.is_new else await self._find_by_key(call.key)
+                resumes = earlier is not None and _can_resume(earlier)
+                if earlier is not None and not (resumes or self._calls.is_own(call)):
                     # Its result may be stale, or meant for another session.
                     return error_result(
                         f"Nothing was submitted. An earlier session made the same call, and did not receive the"
                         f" outcome of its task {earlier.id}, which is {earlier.info['state']}. Call wait_task for"
                         " that outcome. After that, this call starts a new task."
                     )
-                task = await self._submit(tool, arguments, call)
+                task = await self._submit(tool, arguments, call, rerun=resumes)
             request.task = task
             request.is_settled.set()
         if (reply := await self._follower.follow(context, params, task)) is None:
             reply = await self._report_outcome(task, tool)
-            call.finish()
+            if not _can_resume(task):
+                call.finish()
         return reply
 
     async def _use_task(self, context: Context, params: types.CallToolRequestParams, request: _Request) -> Reply:
@@ -182,20 +185,28 @@ class AgentServer:
         request.task = task
         if params.name == _CANCEL.name:
             if not await task.cancel() and not task.info.get("cleanup_state"):
-                return text_result(f"Task {task.id} had already ended. Call wait_task for its outcome.")
+                if not _can_resume(task):
+                    return text_result(f"Task {task.id} had already ended. Call wait_task for its outcome.")
+                call.finish()
+                return text_result(f"Task {task.id} had failed. The same call now starts from the beginning.")
             reply: Reply | None = text_result(await _describe_cancellation(task))
         elif (reply := await self._follower.follow(context, params, task)) is not None:
             return reply
         tool = next(tool for tool in self._tools.values() if tool.type == task.info["type"])
         reply = reply or await self._report_outcome(task, tool, max(0, arguments.offset))
         request.call = call
-        call.finish()
+        if params.name == _CANCEL.name or not _can_resume(task):
+            call.finish()
         return reply
 
-    async def _submit(self, tool: AgentTool, arguments: dict[str, Any], call: PendingCall) -> AsyncTask:
+    async def _submit(
+        self, tool: AgentTool, arguments: dict[str, Any], call: PendingCall, *, rerun: bool
+    ) -> AsyncTask:
         try:
             given = tool.submit_arguments(arguments)
-            return await self._node.submit(tool.type, key=call.key, rerun=False, **self._options, **given)
+            return await self._node.submit(
+                tool.type, key=call.key, rerun=rerun, shared=False, **self._options, **given
+            )
         except UsageError as error:
             if call.is_new:  # the node has refused the task
                 call.finish()
@@ -228,8 +239,8 @@ class AgentServer:
             is_explained = task.info.get("cleanup_state") or warn_of_owner(task.info)
             if error.error_code != Code.INVALID_INPUT and not is_explained:
                 head += (
-                    " It may have done part of its work. Another call would start from the beginning, but your user"
-                    f" can try to resume this task with `zenmesh task retry {task.id[:8]}`."
+                    " It may have done part of its work. The same call resumes it, without repeating finished steps."
+                    " A call with other arguments starts from the beginning."
                 )
             return error_result(f"{head}\n{quote_note(str(error))}")
         structured, text = tool.structure_result(result), quoted(result, offset)
@@ -254,6 +265,11 @@ class AgentServer:
             await request.is_settled.wait()
             if request.owns_task and request.task is not None:
                 await request.task.cancel()
+
+
+def _can_resume(task: AsyncTask) -> bool:
+    """Return True if a repeated call must reuse the task's key, because a new key would repeat its actions."""
+    return task.info["state"] == "FAILED" and not (task.info.get("cleans_up") or task.info.get("cleanup_state"))
 
 
 async def _describe_cancellation(task: AsyncTask) -> str:

@@ -144,6 +144,7 @@ def test_the_api_has_all_settings_with_their_bounds():
         "made_from",
         "rerun",
         "submission_id",
+        "files_digest",
         "hints",
         "hosts",
         "tools",

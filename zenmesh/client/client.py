@@ -27,6 +27,7 @@ from zenmesh.client.submission import (
     apply_id_of,
     as_list,
     data_fields,
+    digest_fields,
     json_fields,
     key_fields,
     new_key,
@@ -162,6 +163,7 @@ class Client:
         binary file). `TaskOptions` lists the remaining keyword arguments, such as `repo`, `to` and `max_usd`.
 
         - `key`: an idempotency key. Submitting the same key again returns the existing task, unless that task failed.
+          Other input raises `Rejected`, unless it corrects a failed task that has started no once-only action.
         - `rerun`: if false, return the task with this `key` even if it failed or was cancelled.
         - `shared`: make the task belong to the fleet, so that it survives this machine, and its key means the same
           task on every machine. Defaults to the client's setting. Raises `NoQuorum` without a majority of the voters.
@@ -206,6 +208,8 @@ class Client:
             own = Project(self._session, as_list(type), options, parent, is_chat=is_chat)
             fields |= own.fields
         fields |= option_fields(self._session, options, last_turn)
+        if key is not None:
+            fields |= digest_fields(self._session, fields)
         send = partial(send_task, self._session, fields)
         task = Task(self._session, undo_if_cancelled(send, self._cancel_task) if key is None else send())
         if own:
@@ -526,7 +530,8 @@ class Client:
             from zenmesh.coding.conversation.project import Project
 
             common |= Project(self._session, [type], options).fields
-        return common | option_fields(self._session, options)
+        common |= option_fields(self._session, options)
+        return common | digest_fields(self._session, common)
 
     # plans
 

@@ -31,7 +31,7 @@ RECONNECT_S = 60.0
 POLL_S = 20  # maximum duration of one long poll
 _OWN_CONNECTIONS = 8  # a synchronous client starts to multiplex once it has this many long polls
 _RETRY_S = 0.2
-_UNKNOWN_HINTS = re.compile("no field 'hints'|unknown field `hints`")
+_UNKNOWN_HINTS = re.compile("no field '(hints|files_digest)'|unknown field `hints`")
 _CHECK_QUEUE_S = 1.0  # how long a call waits for another call's version check before it makes its own
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 _MAX_DIGITS = 4300  # Python's limit for parsing an integer
@@ -336,8 +336,8 @@ def session_of(owner: _HasSession) -> Session:
 
 
 def without_hints(fields: Fields) -> Fields:
-    """Return the fields of a request, or of an item in a batch, with only the JSON form of their values."""
-    kept = {name: value for name, value in fields.items() if name != "hints"}
+    """Return the fields of a request, or of an item in a batch, without what describes their values and files."""
+    kept = {name: value for name, value in fields.items() if name not in ("hints", "files_digest")}
     return kept | ({"items": list(map(without_hints, items))} if isinstance(items := kept.get("items"), list) else {})
 
 

@@ -59,6 +59,24 @@ def key_fields(shared: bool | None, rerun: bool) -> dict[str, object]:
     return without_none(shared=shared, rerun=None if rerun else False)
 
 
+def digest_fields(session: Session, fields: Mapping[str, object]) -> dict[str, object]:
+    """Return the field by which the node recognizes a request's files if they are uploaded again with its key.
+
+    Their root hash also depends on the directory's path, and on the files' times.
+    """
+    if not (root := fields.get("files")):
+        return {}
+    from hashlib import sha256
+
+    from zenmesh.files import entries_of
+
+    digest = sha256()
+    for entry in entries_of(bytes.fromhex(str(root)), session.chunks()):
+        described = entry.path, int(entry.kind), entry.size, entry.offset, entry.content, entry.target
+        digest.update(repr(described).encode())
+    return {"files_digest": digest.hexdigest()}
+
+
 def uses_files(session: Session, arguments: Mapping[str, object]) -> bool:
     """Return True if `submit` or `map` may read the user's files when called with these keyword arguments."""
     names = (*_OF_FILES, "handover", "continues", "settings_of")

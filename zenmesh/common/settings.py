@@ -44,7 +44,7 @@ class TaskOptions(TypedDict, total=False):
     - `schema`: the `hash` from `Client.schema`. Use only agents that have this schema, or a compatible one.
     - `session`: tasks of one type with the same session run one at a time, in order, and share a state.
     - `if_busy`: if the session has unfinished tasks, "queue" behind them, "cancel" them, or "reject" this task.
-    - `strict_key`: raise `Rejected` if `key` belongs to a task with different input. Sessions always do.
+    - `strict_key`: refuse other input for a `key` even if its task has failed. Sessions always do.
     - `retries`: how many times to retry if the agent reports an error.
     - `best_of`: run this many attempts, and use the smallest change that passes the check.
 
@@ -267,7 +267,7 @@ _ROWS = (
         _all(_AT_SUBMISSION), "submit",
     ),
     Setting(
-        "strict_key", bool, "--strict-key", "Fail if --key belongs to a task with different input.",
+        "strict_key", bool, "--strict-key", "Refuse other input for --key even if its task has failed.",
         _all(_AT_SUBMISSION), "submit map",
     ),
     Setting(

@@ -27,7 +27,8 @@ from frontends.cli.work.task_progress import Bar
 from frontends.coding.cli.user_settings import NoSettingsOption
 from wire.errors import FailureKind
 from wire.text import NOT_UTF8, saved_text
-from zenmesh import TaskFailed, TaskOptions, UsageError
+from zenmesh import Rejected, TaskFailed, TaskOptions, UsageError
+from zenmesh.codes import Code
 from zenmesh.common.directories import state_directory
 
 _BLANK = object()  # stands for a blank line of text, which runs no task
@@ -138,6 +139,11 @@ def _batch_key(given: str | None, work: object, scope: list[str]) -> Iterator[tu
     except KeyboardInterrupt:
         warn(f"the submitted tasks are still running: run {how} to resume the batch")
         warn(f"to stop them, run: zenmesh task cancel --batch {shlex.join([key, *scope])}")
+        raise
+    except Rejected as error:
+        if error.error_code == Code.KEY_REUSED and given is None:
+            warn("the interrupted batch had other files: run the same command again to start a new batch")
+            record.unlink(missing_ok=True)
         raise
     with suppress(OSError):
         record.unlink()

@@ -196,9 +196,11 @@ class TaskOptions(AgentOptions, ServiceOperation):
     session_prefix: User | None = None
     """Allow subtasks in the sessions whose names start with this prefix. An empty prefix allows all."""
     strict_key: bool = False
-    """Fail with `key_reused` if the key belongs to a task with different input. Sessions always do."""
+    """Refuse other input for a key even if its task has failed, and could be corrected. Sessions always do."""
     schema: SchemaHash | None = None
     """The `hash` from `agents/schema`. The task runs only on agents that have this schema, or a compatible one."""
+    files_digest: Root | None = None
+    """A hash of only the names and contents in `files`. A repeated key compares it instead of `files`."""
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):
@@ -228,7 +230,8 @@ class TaskSubmit(TaskOptions):
     """Treat the file in `input_files` as JSON text instead of raw bytes."""
     key: Key | None = None
     """An idempotency key. Repeating it returns the same task, unless that task failed or was cancelled. A new task
-    with the same key does not repeat once-only effects."""
+    with the same key does not repeat once-only effects. Other input fails with `key_reused`, unless it corrects such
+    a task before any once-only effect."""
     continues: Id | None = None
     """The task ID of a conversation's last turn. The new task becomes its next turn."""
     wait_s: Wait = 0

@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec import Struct
 
+from lending.protocol.borrower.api.same_input import has_once_records
 from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.notices import TaskEnded
@@ -27,7 +28,7 @@ from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import Allowance
 from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.channel import Call, Channel
-from lending.protocol.hosted.choices import Choice, has_once_records, load_choice, save_choice
+from lending.protocol.hosted.choices import Choice, load_choice, save_choice
 from lending.protocol.hosted.forwarding import OutgoingMessages
 from lending.protocol.hosted.late_costs import LateCosts
 from lending.protocol.hosted.messages import (

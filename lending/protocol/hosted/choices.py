@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import HOSTED_CHOICE, Effect
-from lending.protocol.effects.archive_io import STEP_PREFIX
 from mesh.protocol.outbox import Outbox
 from wire.ids import SwarmId
 from wire.time import Instant
@@ -47,8 +46,3 @@ def save_choice(store: TaskStore, key: str, choice: Choice | None, now: Instant,
         details = f"{choice.owner.hex()} {choice.paid_task}"
         effect = replace(effect, run=choice.run, done=choice.is_accepted, question=details)
     store.save_effect(effect, now, out)
-
-
-def has_once_records(store: TaskStore, key: str) -> bool:
-    """Return True if an ordinary agent has started a once-only action for this key. Raises StoreError."""
-    return any(name != HOSTED_CHOICE and not name.startswith(STEP_PREFIX) for name in store.effect_sizes(key))

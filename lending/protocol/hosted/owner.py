@@ -16,11 +16,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.replies import Refused
+from lending.protocol.borrower.api.same_input import may_have_acted, reuse_work
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.notices import GrantAwaitsCaller
 from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.borrower.records.task import Task, work_digest
+from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.task_settings import Terms
 from lending.protocol.borrower.scheduling.hosted_tasks import owner_key
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.streams.log import StreamLog
@@ -199,11 +201,13 @@ class Hosting(Service):
         work = request.work
         if known is not None and known.terms.caller != caller:
             raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, "the owner has used this key: use another one"))
-        if known is not None and work is not None and not _is_same(known, work):
-            why = "this key was used for a request with a different type, input, user or session: use a new key"
-            raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, why))
         is_refused = (caller, request.id) in self._refused  # a new queen may repeat what the old one has cancelled
-        if known is not None and (work is None or is_refused or not _reruns(request, known)):
+        if known is not None and work is not None and (differs := reuse_work(self._store, known, _as_task(work))):
+            if is_refused or work.session or not _corrects(request, known) or may_have_acted(self._store, known):
+                self._never_start(caller, request)  # a delayed copy could otherwise correct a later failure
+                why = f"this key was used for a request with {differs}: use a new key"
+                raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, why))
+        elif known is not None and (work is None or is_refused or not _reruns(request, known)):
             return known
         if known is None and request.was_accepted:
             raise Refusal(Status.UNKNOWN, "")
@@ -480,10 +484,18 @@ def _session_of(caller: SwarmId, request: HostedRequest, known: Task | None) -> 
     return known.session_key if known is not None and known.terms.caller == caller else ""
 
 
-def _is_same(task: Task, work: HostedWork) -> bool:
-    """Return True if the request is the one that the task was made for. Its steps would be wrong for any other."""
-    is_same_work = task.digest == work_digest(work.type, work.raw, work.input)
-    return is_same_work and (task.terms.user, task.terms.session) == (work.user, work.session)
+def _as_task(work: HostedWork) -> Task:
+    """Return the part of a request that is compared with an earlier task of its key."""
+    task = Task(id="", number=0, key="", type=work.type, input=work.input, submitted_ms=0, raw=work.raw)
+    task.input_hints, task.terms = work.hints, Terms(user=work.user, session=work.session)
+    task.describe()
+    return task
+
+
+def _corrects(request: HostedRequest, task: Task) -> bool:
+    """Return True if a request with other input may replace this task, unless the task has acted."""
+    has_failed = task.state is TaskState.FAILED and not (task.cleans_up or task.terms.session)
+    return has_failed and not (request.cancel or _was_started_by(task, request))
 
 
 def _was_started_by(task: Task, request: HostedRequest) -> bool:

@@ -60,6 +60,10 @@ async def hosted(task, order: Order) -> Receipt:
 async def ship(task, parcels: list[int]) -> list[Address]:
     return [await task.ask_async(f"Address of {parcel}?", answer_type=Address) for parcel in parcels]
 
+def pay(task, ledger: str) -> str:
+    receipt = task.step("pay", lambda: task.id, once=True)
+    return open(ledger).read() + receipt
+
 async def relay(task, number: int) -> list[bool]:
     return (await task.call("refund", {"number": number, "questions": 1}))["answers"]
 '''
@@ -259,6 +263,22 @@ def test_only_a_call_without_an_outcome_is_a_repetition(
                 calls.start_soon(call)
         assert tasks[0] == slow
         assert len(set(tasks)) == 4
+
+    anyio.run(session)
+
+
+def test_a_call_that_is_repeated_after_a_failure_resumes_its_task(shop: zenmesh.Client, tmp_path: Path) -> None:
+    shop.lend("pay", "mcp_workers:pay")
+    order = {"input": str(ledger := tmp_path / "ledger")}
+
+    async def session() -> None:
+        async with connect(shop, "auto", agents=["pay"]) as client:
+            payer = id_in(failure(await client.call_tool("pay", order)))
+            assert id_in(failure(await client.call_tool("pay", order))) != payer
+        ledger.write_text("paid by ")
+        async with connect(shop, "auto", agents=["pay"]) as client:
+            assert (await client.call_tool("pay", order)).structured_content == {"result": f"paid by {payer}"}
+            assert payer not in (await client.call_tool("pay", order)).structured_content["result"]
 
     anyio.run(session)
 

@@ -54,6 +54,8 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
             )
         task.origin = task.repository = ""  # otherwise `last` in the user's directory could select this subtask
     _inherit(kind, task, parent, among)
+    if kind is Derived.SUBTASK and task.files:  # they can only be its parent's
+        task.terms = structs.replace(task.terms, files_digest=parent.terms.files_digest)
     if kind in (*TURNS, Derived.CHECK):
         task.budget.count_turns([parent])
 
@@ -89,6 +91,8 @@ def derive_rerun(task: Task, failed: Task) -> None:
         )
     if terms.is_unconfirmed:
         task.terms = structs.replace(task.terms, is_unconfirmed=True)
+    if failed.files:
+        task.terms = structs.replace(task.terms, files_digest=terms.files_digest, first_files=terms.first_files)
     copy_schedule(task, failed)
 
 

@@ -14,7 +14,7 @@ from consensus.governance.actions import Priority
 from lending.protocol.borrower.api.derivation import charge_to, derive, derive_replacement
 from lending.protocol.borrower.api.plan_step_inputs import changed_inputs, step_key
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.api.same_input import reuse_input
+from lending.protocol.borrower.api.same_input import may_have_acted, reuse_work
 from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from lending.protocol.borrower.notices import Attached, CheckSubmitted
 from lending.protocol.borrower.records.comparison import Comparison
@@ -124,12 +124,12 @@ class Submission(Service):
 
     def call(self, options: TaskSubmit, parent: Task, now: Instant, out: Outbox) -> Task:
         """Queue the subtask for a `task.call`, or return the one that has its key. Raises Refused."""
-        return self._accept(options, [_item_of(options)], parent, now, out)[0][0]
+        return self._accept(options, [_item_of(options)], parent, now, out, is_step=True)[0][0]
 
     def start(self, options: TaskSubmit, starter: Task, now: Instant, out: Outbox) -> Task:
         """Queue the task for a `task.start`, or return the one that has its key. Raises Refused."""
         once = dataclasses.replace(options, rerun=False)
-        return self._accept(once, [_item_of(options)], starter, now, out, is_detached=True)[0][0]
+        return self._accept(once, [_item_of(options)], starter, now, out, is_step=True, is_detached=True)[0][0]
 
     def host(self, options: TaskSubmit, prepare: Callable[[Task], None], now: Instant, out: Outbox) -> Task:
         """Queue the task for a request to a hosted agent. `prepare` changes it before any check. Raises Refused."""
@@ -294,12 +294,14 @@ class Submission(Service):
         now: Instant,
         out: Outbox,
         *,
+        is_step: bool = False,
         is_detached: bool = False,
         prepare: Callable[[Task], None] = lambda draft: None,
     ) -> list[tuple[Task, str]]:
         """Return a task and a warning for each item. The task is either new, or an existing task with the same key.
 
-        Either all items are accepted or none is.
+        Either all items are accepted or none is. The key of a step's subtask is derived from its arguments, which its
+        worker has already compared.
         """
         prepare(draft := self._draft(options, parent, now))
         if parent is not None and is_detached:
@@ -313,16 +315,17 @@ class Submission(Service):
                 task.id = task.key
             elif options.submission_id:  # a retry derives the same ID, and so recognizes the task that it created
                 task.id = sha256(f"{options.submission_id}/{task.key}".encode())[:16].hex()
-            if known is not None:
-                reuse_input(self._store, known, task)
-                if options.strict_key or task.terms.session or known.terms.session:
-                    _check_same_work(known, task)
             may_rerun = options.rerun and known is not None and known.state in _REPEATABLE and not is_final(known)
-            if known is None or (may_rerun and self._store.get(task.id) is None):
+            may_rerun = may_rerun and self._store.get(task.id) is None
+            if known is not None and (differs := reuse_work(self._store, known, task)):
+                is_strict = options.strict_key or bool(task.terms.session or known.terms.session)
+                if is_strict or not is_step:
+                    self._check_correction(known, differs, may_replace=may_rerun and not is_strict)
+            if known is None or may_rerun:
                 self._check_not_queens(task, known)
                 task.reuses_key = known is not None
                 known = new[task.key] = task
-            accepted.append((known, _other_work(known, task) or self._offers.block_warning(known)))
+            accepted.append((known, self._offers.block_warning(known)))
         if new:
             self._admit(options, list(new.values()), now, parent)
         self._count_subtasks(draft, len(new), now)
@@ -338,6 +341,15 @@ class Submission(Service):
                 out.notify(Attached(task, options.wait_s))
         self._tasks.may_begin(now, out)
         return accepted
+
+    def _check_correction(self, known: Task, differs: str, *, may_replace: bool) -> None:
+        """Raise Refused unless other work may take the key of `known`. It would receive its once-only results."""
+        why = f"task {known.id[:8]} has the same key but {differs}"
+        if may_replace:
+            if not may_have_acted(self._store, known):
+                return
+            why += ", and may have started a once-only action. To resume it, repeat its original request"
+        raise Refused(FailureKind.REJECTED, Coded(Code.KEY_REUSED, f"{why}. To submit a new task, use another key"))
 
     def _check_not_queens(self, task: Task, known: Task | None) -> None:
         """Refuse a key at a backup if its queen has used it, because both nodes would grant its once-only actions."""
@@ -657,6 +669,7 @@ def _terms(options: TaskOptions) -> Terms:
         session=options.session or "",
         session_prefix=options.session_prefix,
         schema=options.schema or "",
+        files_digest=bytes.fromhex(options.files_digest or ""),
     )
     return NO_TERMS if terms == NO_TERMS else terms
 
@@ -787,17 +800,6 @@ def _comparison(draft: Task, options: TaskOptions) -> Comparison | None:
     return Comparison(best_of=options.best_of, types=types)
 
 
-def _difference(known: Task, asked: Task) -> str:
-    """Return how two tasks with the same key differ, or "" if they request the same work."""
-    differences = {
-        "a different type or input": known.digest != asked.digest,
-        "different files, paths or modification times": known.files_known and known.files != asked.files,
-        "a different user": known.terms.user != asked.terms.user,
-        "a different session": known.terms.session != asked.terms.session,
-    }
-    return next((what for what, differs in differences.items() if differs), "")
-
-
 def _item_of(operation: TaskSubmit) -> TaskItem:
     return TaskItem(
         input=Raw(operation.input),
@@ -807,19 +809,6 @@ def _item_of(operation: TaskSubmit) -> TaskItem:
         key=operation.key,
         hints=operation.hints,
     )
-
-
-def _check_same_work(known: Task, asked: Task) -> None:
-    if differs := _difference(known, asked):
-        why = f"task {known.id[:8]} has the same key but {differs}: use a different key to submit a new task"
-        raise Refused(FailureKind.REJECTED, Coded(Code.KEY_REUSED, why))
-
-
-def _other_work(known: Task, asked: Task) -> str:
-    if not (differs := _difference(known, asked)):
-        return ""
-    why = f"returning the existing task {known.id[:8]}, which has the same key but {differs}"
-    return Coded(Code.KEY_REUSED, f"{why}. Use a different --key to submit a new task")
 
 
 def _refuse(failure: Failure | None) -> None:

@@ -568,7 +568,8 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def input_prefix(self) -> str:
         """Like `step_prefix`, but the same for every state of the session."""
-        return f"{STEP_PREFIX}{sha256(cbor.encode([self.digest, self.files, list(self.after)]))[:8].hex()}:"
+        work = [self.digest, self.terms.first_files or self.files, list(self.after)]
+        return f"{STEP_PREFIX}{sha256(cbor.encode(work))[:8].hex()}:"
 
     @property
     def _revisions(self) -> int:

@@ -54,6 +54,8 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     superseded_by: str = ""  # not a setting: the ID of the first task whose record has a copy of its input
     farther_sessions: tuple[str, ...] = ()  # those of its other ancestors, so that `task/rm` finds it by their names
     is_unconfirmed: bool = False  # at the owner of a hosted agent: the caller may not know that this task exists
+    files_digest: bytes = b""  # identifies the names and contents of its files, if its client has sent that
+    first_files: bytes | None = None  # the first upload of the same files with its key, which names the steps
 
 
 NO_TERMS = Terms()

@@ -27,7 +27,7 @@ from mesh.protocol.effects import RecordKind
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import ask, batch, pool, refused, restart, running, show, sim_of, status, submit, wait
 from tests.support.lenders import pass_days
-from tests.support.outcomes import mentions, warns
+from tests.support.outcomes import mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -269,14 +269,3 @@ def test_a_failed_task_keeps_its_output_status_and_files() -> None:
     assert (agents.runs[0].order.input, agents.runs[0].order.raw) == (b"\xff\x00", True)
     assert (row["state"], row["result"], row["exit_status"], row["files"]) == ("FAILED", None, 1, "72" * 32)
     assert b64decode(ask(sim, "alpha", TaskGetOutput(task=task["id"]))["output"]) == b"K\xf6ln\r\n"
-
-
-def test_reusing_a_key_for_a_different_task_is_reported() -> None:
-    sim, _ = sim_of({"beta": (pool(),)})
-    work = {"key": "report", "input": b"1"}
-    first = submit(sim, **work, wait_s=30)
-    sim.world.run(SECOND)
-    assert submit(sim, **work)["warnings"] == []
-    for other in ({"input": b"2"}, {"type": "painter"}, {"input": b"null", "data": b"1"}, {"files": "ab" * 32}):
-        row = submit(sim, **(work | other))
-        assert (row["id"], warns(row, "key_reused")) == (first["id"], True), other

@@ -330,18 +330,6 @@ def test_the_next_task_waits_for_a_cancelled_run_to_stop(restarts: bool) -> None
     assert chat.keys()[-1] == "third"
 
 
-@pytest.mark.parametrize("fields", [{"session": "chat"}, {"strict_key": True}, {}])
-def test_a_key_with_other_input_is_an_error_in_a_session_or_on_request(fields: dict) -> None:
-    sim, _ = sim_of({"beta": (pool(),)})
-    first = submit(sim, key="k", input=b"1", **fields)
-    assert submit(sim, key="k", input=b"1", **fields)["id"] == first["id"]
-    if fields:
-        failure = refused(sim, "alpha", TaskSubmit(type="indexer", key="k", input=b"2", **fields))
-        assert code_in(failure.message) == "key_reused"
-    else:
-        assert submit(sim, key="k", input=b"2")["warning_codes"] == ["key_reused"]
-
-
 def test_a_key_ignores_the_formatting_of_its_input() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     first = submit(sim, key="k", input=b'{"a":1,"b":{"c":0.1,"d":[1,2]}}', strict_key=True)

@@ -136,12 +136,13 @@ def test_the_caller_cannot_rerun_what_the_owner_has_cancelled_or_failed_permanen
 
 
 @pytest.mark.parametrize("change", [{"input": b"2"}, {"user": "other"}])
-def test_a_key_cannot_be_rerun_as_a_different_request(change):
+@pytest.mark.parametrize(("effects", "code", "runs"), [(("pay",), "key_reused", 1), ((), "run_failed", 2)])
+def test_a_failed_request_can_be_corrected_only_before_a_once_only_action(change, effects, code, runs):
     world = World()
-    world.agents.fails = lambda run: "down"
+    world.agents.fails, world.agents.effects = lambda run: "down", effects
     wait(world.sim, submit(world.sim, key="k", input=b"1"))
     again = wait(world.sim, submit(world.sim, **{"key": "k", "input": b"1", **change}))
-    assert (again["error_code"], len(world.agents.runs)) == ("key_reused", 1)
+    assert (again["error_code"], len(world.agents.runs)) == (code, runs)
 
 
 def test_a_key_stays_with_the_kind_of_agent_that_has_acted_on_it():

@@ -135,12 +135,15 @@ def test_a_retry_reads_archived_steps_and_the_lost_attempt_stores_nothing(worker
 
 def test_a_reused_key_inherits_steps_only_with_the_same_input(worker: Worker) -> None:
     worker.put("a", b"1")
-    tell(worker.sim, "beta", EffectAsked(run=worker.run.order.run, key="pay"))
-    worker.put("pay", b"2", once=True)
     for input_, expected in ((b'"other"', None), (b"null", b"1")):
         worker.cancel()
         worker.submit(input=input_)
-        assert (worker.get("a"), worker.get("pay", once=True)) == (expected, b"2")
+        assert worker.get("a") == expected
+    tell(worker.sim, "beta", EffectAsked(run=worker.run.order.run, key="pay"))
+    worker.put("pay", b"2", once=True)
+    worker.cancel()
+    worker.submit()
+    assert worker.get("pay", once=True) == b"2"
 
 
 def test_removing_a_task_erases_its_steps(worker: Worker) -> None:
