@@ -170,6 +170,7 @@ class Code(StrEnum):
     POOL_REFUSED = auto()
     SOURCE_CHANGED = auto()
     GUEST_DISTRUSTED = auto()
+    HOSTING_UNDECLARED = auto()
     DRAINING = auto()
     HOOK_FAILED = auto()
     NOTIFY_FAILED = auto()

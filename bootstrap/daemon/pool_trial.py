@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import tempfile
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -66,8 +67,8 @@ def check_declared(home: Home, config: Config, pool: Pool) -> list[str]:
     return unset + try_pool(home, config, pool)
 
 
-def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
-    """Test a pool's agent by starting it once, and return any warnings.
+def try_pool(home: Home, config: Config, pool: Pool, on_output: Callable[[str], None] = lambda _: None) -> list[str]:
+    """Test a pool's agent by starting it once, pass its output to `on_output`, and return any warnings.
 
     Agents that are not confined to the closed sandbox are skipped, because a test run could modify the user's files.
     Python functions are skipped too, because they are tested when their release is deployed.
@@ -77,6 +78,7 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
     if not wants_closed(pool) or function_of(pool.command)[0]:
         return []
     ran = run_in_sandbox(home, config, pool, (), TRIAL_TIMEOUT_S[pool.mode])
+    on_output(ran.output)
     if pool.mode is Mode.ACP:
         answer = json.loads(ran.output.splitlines()[-1]) if ran.output else {}
         if answer.get("op") != "result":

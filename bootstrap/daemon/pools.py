@@ -16,6 +16,7 @@ import trio
 from msgspec import Struct
 
 from bootstrap.daemon.declared_pools import DeclaredPoolHealth
+from bootstrap.daemon.hosting_check import check_hosting, fleet_names, new_outsiders
 from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.pools_file import with_declared
 from bootstrap.daemon.releases.deployment import Deployment, settings_of
@@ -29,6 +30,7 @@ from bootstrap.daemon.releases.waiting_tasks import TasksUnavailable, WaitingTas
 from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import MAX_AGENTS, Config
 from bootstrap.home.home import Home
+from bootstrap.home.kept_borrowers import kept_notes, narrow_kept, with_kept
 from bootstrap.home.socket_path import socket_directory
 from lending.agents.calls import CallServer
 from lending.agents.context import Report
@@ -39,6 +41,7 @@ from lending.gateway.refused import allow_command
 from lending.protocol.effects.agent_io import AgentReady, Engine, Hold, Pool, SchemaDeployed
 from lending.protocol.effects.check_io import CheckerStarted, StartChecker
 from lending.protocol.effects.notify_io import NotifyConfigured
+from lending.protocol.lender.entitlement import hosting_advice
 from lending.ray.agent import RayAgent
 from lending.ray.cluster import ray_secrets
 from lending.sandbox.images.pulling import INSTALL, missing_programs
@@ -49,7 +52,7 @@ from lending.sandbox.sandbox import Sandbox, find_sandbox, wants_closed
 from lending.storage.chunks import ChunkStore
 from mesh.api import sockets
 from mesh.api.server import serve_calls
-from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from mesh.protocol.commands import Failure, FailureKind, GetStatus, Outcome, Success
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from wire.errors import ConfigError, UsageError, ZenmeshError
@@ -288,15 +291,21 @@ class Pools:
             return number != self._reloads  # a worker that hangs at startup must not delay its own fix
 
         early = partial(start_early, self.agents, sandbox, lambda: number != self._reloads)
+        running, fleet = {pool.type: pool for pool in self.agents.pools}, await self._fleet(pools, schemas.execute)
+        checks = schemas.check, schemas.check_ordinary, lambda one: check_hosting(running.get(one.type), one, fleet)
         try:
-            yield Deployment(
-                self._releases, sandbox, self.agents.pools, is_cancelled, early, schemas.check, schemas.check_ordinary
-            )
+            yield Deployment(self._releases, sandbox, self.agents.pools, is_cancelled, early, *checks)
         except ZenmeshError:
             for pool in pools:
                 self.agents.stop_early(pool.type)
             await trio.to_thread.run_sync(self._releases.remove_unused, self.agents.code_versions())
             raise
+
+    async def _fleet(self, pools: Sequence[Pool], execute: Execute | None) -> set[str]:
+        """Return the borrowers for which `pools` need not say whether they are hosted."""
+        is_needed = any(pool.lacks_hosting and pool.lend_to for pool in pools)
+        status = await execute(GetStatus()) if execute and is_needed else None
+        return fleet_names(self._config, status.result if isinstance(status, Success) else {})
 
     def _change(self, pools: Sequence[Pool], sandbox: Sandbox, schemas: SchemaCheck) -> None:
         self._allow_slots(pools)
@@ -341,6 +350,8 @@ class Pools:
             self._config = config
             old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
             self._change(pools, sandbox, schemas)
+            with suppress(ZenmeshError):  # the next reload tries again
+                await trio.to_thread.run_sync(narrow_kept, self._home.path, {**dict.fromkeys(old), **new})
             edited = self._list_edited(versions)
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
@@ -360,6 +371,11 @@ class Pools:
             schemas.warnings += await WaitingTasks(execute).check_shared(schemas) if execute else []
         except TasksUnavailable as error:
             schemas.warnings.append(f"the new schema was not checked against the shared tasks: {error}")
+        if deploy is None:  # the remaining programs were not tested, so their `ready` message may still declare it
+            fleet = await self._fleet(pools, execute)
+            for pool in (pool for pool in pools if new_outsiders(old.get(pool.type), pool, fleet)):
+                advice = hosting_advice(pool, new_outsiders(old.get(pool.type), pool, fleet))
+                schemas.warnings.append(f"{pool.type} does not set hosted. If its program does not either, {advice}")
         if schemas.warnings:
             result["schema_warnings"] = schemas.warnings
         if own_files.have_changed():
@@ -393,7 +409,7 @@ class Pools:
             row["refused_hosts"] = [{"host": host, "command": allow_command(pool, host)} for host in refused]
         if lacks := self.agents.requests(pool.type):
             row["requests"] = [{"needs": str(one), "remedy": remedy_for(pool.type, one)} for one in lacks]
-        if notes := self.agents.gateway_notes(pool.type):
+        if notes := [*kept_notes(pool), *self.agents.gateway_notes(pool.type)]:
             row["notes"] = notes
         listed = next((one for one in self._config.agents if one.type == pool.type and one.images), pool)
         stored = self.agents.stored_images(listed)
@@ -498,10 +514,11 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
     - A script with a relative name always resolves to `agents/`, even if the file does not exist. Otherwise, a
       borrower could supply a script with that name.
     - If no sandbox is available, pools that execute borrowers' code are not lent.
+    - Each pool includes the access that it kept in an upgrade.
     """
     pools = []
     keys = {pool.key_env for pool in config.agents}
-    for pool in config.agents:
+    for pool in (with_kept(home.path, pool) for pool in config.agents):
         if pool.type == CHECKER and (pool.command, pool.mode, pool.runs_code, pool.closed) != _CHECKS_BY:
             raise ConfigError(
                 f"agents[{CHECKER}]",

@@ -15,6 +15,7 @@ from typing import Any
 
 from bootstrap.home.config import Config, check_field, read_fields
 from bootstrap.home.home import Home
+from bootstrap.home.kept_borrowers import with_kept
 from bootstrap.home.running_settings import running_setting
 from lending.protocol.effects.agent_io import Pool
 from wire.errors import ConfigError
@@ -85,6 +86,7 @@ def config_with_all_pools(home: Home) -> Config:
 def known_pools(home: Home) -> tuple[Pool, ...]:
     """Return all of the home's pools, or only those of config.toml if the pools file is missing or invalid."""
     try:
-        return config_with_all_pools(home).agents
+        pools = config_with_all_pools(home).agents
     except ConfigError:
-        return home.config().agents
+        pools = home.config().agents
+    return tuple(with_kept(home.path, pool) for pool in pools)

@@ -9,9 +9,19 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from bootstrap.daemon.pools_file import with_declared
+from bootstrap.home.config import Config
 from bootstrap.home.home import Home
+from bootstrap.home.kept_borrowers import Kept, is_upgraded, kept_notes, with_kept, write_kept
+from consensus.chain import Chain
+from lending.protocol.upgrade import PastBorrowers
 from lending.workspaces.workspace import CURRENT
+from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_SWARM
+from mesh.protocol.core.names import unique_name
+from mesh.protocol.node.assembly import Recovered, load_chain, stored_records
+from mesh.runtime.reporting import LOGGER
 from wire.errors import ZenmeshError
+from wire.ids import SwarmId
 from zenmesh import files
 
 
@@ -23,6 +33,30 @@ def upgrade_files(home: Home) -> None:
     for link in [*private.glob("agents/*/attempt"), *private.glob("agents/*/attempt-*")]:
         with suppress(OSError):  # the attempt then starts from scratch
             _replace_attempt_link(link)
+
+
+def keep_past_borrowers(home: Home, config: Config, recovered: Recovered) -> None:
+    """At the first start after 0.11, record the access that each pool keeps. Raises ConfigError or StoreError."""
+    if is_upgraded(home.path):
+        return
+    names: dict[SwarmId, str] = {}
+    if (genesis := home.genesis()) is not None:
+        load_chain(chain := Chain.from_genesis(genesis, anchor=home.anchor()), recovered)
+        others = (member.swarm for member in chain.members() if member.name != config.swarm)
+        names = {swarm: unique_name(chain, swarm) for swarm in others}
+    if not (config.secret_file or config.blocked):  # a block excludes `@fleet` only from pools that do not name it
+        names[FLEET_SWARM] = FLEET_NAME
+    past, kept = PastBorrowers(stored_records(recovered, PastBorrowers.SNAPSHOTS)), {}
+    for pool in with_declared(config).agents:
+        borrowers = tuple(sorted(names[swarm] for swarm in past.of(pool) & names.keys()))
+        borrowers = borrowers if pool.has_default_borrowers else ()
+        kept[pool.type] = Kept(borrowers, (borrowers or pool.lend_to) if pool.lacks_hosting else ())
+    write_kept(home.path, kept)
+    for pool in with_declared(config).agents:
+        if pool.has_default_borrowers:
+            LOGGER.warning("%s is no longer lent to every member: to add one, use `zenmesh lend --add`", pool.type)
+        for note in kept_notes(with_kept(home.path, pool)):
+            LOGGER.warning("%s: %s", pool.type, note)
 
 
 def _replace_attempt_link(link: Path) -> None:

@@ -101,6 +101,7 @@ _EXAMPLE = """\
 # type = "echo"        # the name that borrowers request
 # command = ["cat"]    # reads the task's input from stdin and writes the result to stdout
 # count = 2            # how many run concurrently
+# lend_to = ["bob"]    # who may borrow them; by default, only this swarm and its fleet
 """
 
 
@@ -536,7 +537,9 @@ POOL_FIELDS: dict[str, _Field] = {
         _number(1, MAX_AGENTS), 1, "The number of tasks that each process runs concurrently (mode lines only)."
     ),
     "hosted": _Field(
-        _switch, False, "Run other swarms' requests as this node's own tasks, instead of lending the agents to them."
+        lambda value: None if value is None else _switch(value),
+        None,
+        "Run other swarms' requests as this node's own tasks, instead of lending the agents to them.",
     ),
     "subtask_depth": _Field(_number(0, 4), HOSTED_DEPTH, "How many levels of subtasks a hosted agent may start."),
     "memory_prefix": _Field(_prefix(128), "", "The shared memory keys that a hosted agent may use."),
@@ -560,7 +563,7 @@ POOL_FIELDS: dict[str, _Field] = {
         _number(0, MAX_AGENTS), 0, "The number of spare processes to start in advance (mode lines only)."
     ),
     "lend_to": _Field(
-        _swarms, [ANY_SWARM], 'The swarms that may borrow these agents; "*" for all members, [] for local use only.'
+        _swarms, [], 'The swarms that may borrow these agents; "*" for all members. Default: your swarm and fleet.'
     ),
     "runs_code": _Field(
         _switch,
@@ -701,7 +704,8 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
     checked["allow_hosts"] = tuple(dict.fromkeys((*checked["allow_hosts"], *hosts)))
     if repository := checked["works_on"] or checked["knows"]:
         checked["project"] = checked["project"] or default_name(repository)
-    pool = Pool(cost_milli=checked.pop("cost"), sets_concurrency="concurrency" in table, **checked)
+    checked |= {"sets_concurrency": "concurrency" in table, "has_default_borrowers": "lend_to" not in given}
+    pool = Pool(cost_milli=checked.pop("cost"), **checked)
     for name, rule in _conflicts(pool):
         raise ConfigError(f"{place}.{name}", given.get(name), rule)
     if pool.model_api and not pool.model_url:
@@ -792,7 +796,8 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
         yield "closed", "agents that have a model and either runs_code or indexes need a closed sandbox"
     if pool.images and not (pool.closed and pool.runs_commands and pool.engine is Engine.LOCAL):
         yield "images", "requires a closed sandbox on this machine, and either a coding agent or runs_code"
-    if ANY in pool.images and pool.lend_to:  # a borrower could make skopeo connect to any host on the LAN
+    # A borrower could make skopeo connect to any host on the LAN.
+    if ANY in pool.images and (pool.lend_to or pool.has_default_borrowers):
         yield "images", '"*" is only allowed for agents that are not lent: list each registry, such as "docker.io"'
     if pool.key_file and pool.key_env:
         yield "key_env", "cannot be used with key_file"

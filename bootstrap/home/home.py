@@ -3,6 +3,7 @@
     format          the layout version; a newer one is rejected, an older one is backed up and migrated
     config.toml     the user's configuration                     (bootstrap.home.config)
     config.defaults the options of `init`, if config.toml was there   (bootstrap.home.defaults)
+    pools.kept      the access that pools kept in an upgrade      (bootstrap.home.kept_borrowers)
     keys/           root.key, node.key, queen-<term>.key, backup.key   (bootstrap.home.keyfiles)
     genesis         the federation's genesis; not secret
     member.cert     the root-signed certificate of this swarm
@@ -64,6 +65,7 @@ from bootstrap.home.format import (
     occupied,
     unpacked_in,
 )
+from bootstrap.home.kept_borrowers import write_kept
 from bootstrap.home.keyfiles import MAX_KEY_FILE, KeyName, holds_root_key, write_key
 from bootstrap.home.ownership import chown_to_node_user, chown_to_parent_owner, make_private
 from bootstrap.home.utf16_config import convert_config
@@ -155,6 +157,7 @@ class Home:
             for name, key in keys.items():
                 write_key(home.keys, name, key)
             Store.create(home.state)
+            write_kept(home.path, {})
             if keep is not None:
                 keep(home)
             if home.has_config:

@@ -19,6 +19,7 @@ from chaos.live.networks import DirectNetwork, LoopbackNetwork
 from chaos.live.settings import MAX_SWARMS, RESERVED, merged
 from chaos.live.swarm import Launch
 from lending.protocol.effects.agent_io import Pool
+from mesh.protocol.core.fleet_borrower import FLEET_NAME
 from wire.errors import Busy, UsageError
 
 MARKER = ".local-federation"  # lists the swarms. It is locked while they are running
@@ -86,7 +87,8 @@ def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool, earlier_problem
         time.sleep(STARTUP_POLL_S)
     deadline = time.monotonic() + OFFER_S
     for other in cluster.awake:
-        while other is not swarm and {"*", other.name} & {*pool.lend_to} and time.monotonic() < deadline:
+        is_borrower = pool.has_default_borrowers or {"*", FLEET_NAME, other.name} & {*pool.lend_to}
+        while other is not swarm and is_borrower and time.monotonic() < deadline:
             offers = other.ask("agents").get("offers", ())
             if any((row["swarm"], row["type"], row["total"]) == (lender, pool.type, pool.slots) for row in offers):
                 break

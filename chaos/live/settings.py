@@ -6,11 +6,12 @@ import os
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Any
 
-from bootstrap.home.config import ASK, Config, check_config
+from bootstrap.home.config import ANY_SWARM, ASK, Config, check_config, check_field
 from chaos.live import worker
 from chaos.scenarios.mistakes import at
 from chaos.scenarios.scenario import LIVE_ONLY, Policy, Scenario, given
@@ -19,6 +20,7 @@ from wire.errors import ConfigError, UsageError
 
 MAX_SWARMS = 16
 SHARED = "CHAOS_DIR"  # the environment variable for the directory that the scenario's agents and its check share
+FOR_ALL = {"lend_to": [ANY_SWARM], "hosted": False}  # fields of a pool
 
 _USED = (
     *("seed", "swarms", "actions", "name", "profile", "faults_s", "settle_s", "policy"),
@@ -85,7 +87,15 @@ def _check_script(command: Sequence[str], folder: Path, *path: str | int) -> Non
 def built_in_pool(count: int) -> dict[str, Any]:
     """Return the `[[agents]]` table for the built-in agents, which run tasks that have no type."""
     command = [sys.executable, "-I", "-S", worker.__file__]
-    return {"type": worker.TYPE, "mode": "lines", "command": command, "count": count}
+    return {"type": worker.TYPE, "mode": "lines", "command": command, "count": count} | FOR_ALL
+
+
+def lent_to_all(table: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a pool's table with the defaults of a test federation: every member borrows, and nothing is hosted."""
+    with suppress(ConfigError):  # the caller reports it
+        if check_field("agents", [dict(table)])[0].has_default_borrowers:
+            return {**FOR_ALL, **table}
+    return {"hosted": False, **table} if table.get("mode") == "lines" else dict(table)
 
 
 def merged(fields: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
@@ -103,7 +113,8 @@ def _is_program(word: str, folder: Path) -> bool:
 
 
 def _fields(scenario: Scenario, host: str, folder: Path) -> dict[str, Any]:
-    pools = [_own_pool(pool, folder) for pool in scenario.pools if host in pool.get("hosts", scenario.hosts)]
+    own = (pool for pool in scenario.pools if host in pool.get("hosts", scenario.hosts))
+    pools = [lent_to_all(_own_pool(pool, folder)) for pool in own]
     if host in scenario.agents:
         pools.append(built_in_pool(scenario.agents_each))
     vote = Random(f"{scenario.seed} {host}").choice(_VOTES[scenario.policy])

@@ -19,7 +19,7 @@ from typing import Any
 from bootstrap.home.config import read_fields, render_config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
-from chaos.live.settings import merged
+from chaos.live.settings import FOR_ALL, merged
 from chaos.live.worker import DONE
 from lending.protocol.effects.agent_io import FINISH_ACTIONS_S
 from mesh.storage.files import replace_file
@@ -75,7 +75,7 @@ class Swarm:
 
     def lend(self, kind: str, command: Sequence[str], count: int = 1) -> None:
         """Add a pool of JSON-lines agents. Call this before the node starts."""
-        pool = {"type": kind, "mode": "lines", "command": command, "count": count}
+        pool = {"type": kind, "mode": "lines", "command": command, "count": count} | FOR_ALL
         with (self.path / "config.toml").open("a") as config:
             config.write("\n[[agents]]\n" + "".join(f"{name} = {json.dumps(pool[name])}\n" for name in pool))
 

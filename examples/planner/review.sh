@@ -19,7 +19,7 @@ until_shown() {  # TEXT COMMAND…: wait until the command prints the text
 }
 
 lend() {  # SWARM TYPE
-  zenmesh lend "$2" --home "$place/$1" --mode lines -- python "$here/$2.py" >/dev/null
+  zenmesh lend "$2" --home "$place/$1" --to '*' --no-hosted --mode lines -- python "$here/$2.py" >/dev/null
 }
 
 join=()

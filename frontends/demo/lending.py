@@ -43,7 +43,7 @@ _IN_SANDBOX = _Variant(
 # An ordinary open pool: the node does not run a check for it, or collect its commits or history.
 _WITHOUT_SANDBOX = _Variant(
     agent="the demo's script, run as an ordinary program that performs its own check",
-    lend=f"--open --mode lines -- {shlex.join(launch.command('frontends.demo.stand_in'))}",
+    lend=f"--open --no-hosted --mode lines -- {shlex.join(launch.command('frontends.demo.stand_in'))}",
     first="--repo . --branch draft",
     between=("git worktree add -q ../draft draft",),
     second="--type coder --repo ../draft --branch fix",

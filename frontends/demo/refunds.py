@@ -30,14 +30,14 @@ def play(story: Story, swarms: list[Swarm]) -> None:
         source = Path(str(module.__file__))
         shutil.copyfile(source, shop_of(shop) / source.name)
     with story.step("billing offers a hosted agent: its steps and approvals stay on billing's node"):
-        _lend(story, billing, shop, "refund", "billing:refund")
+        _lend(story, billing, shop, "refund", "-- billing:refund")
     with story.step(f"{first.name} lends spare capacity to the shop's support agent, a typed Python function"):
-        _lend(story, first, shop, "support", "support:support")
+        _lend(story, first, shop, "support", "--no-hosted -- support:support")
     with contextlib.closing(story.start(shop, _SUBMIT)) as output:
         with story.step("the shop submits a ticket, and the agent streams its progress"):
             _show_until(story, output, support.WAITING)
         with story.step(f"in the middle of the task, the agent migrates to {second.name}"):
-            _lend(story, second, shop, "support", "support:support")
+            _lend(story, second, shop, "support", "--no-hosted -- support:support")
             story.type(first, f"zenmesh migrate support-1 --to {second.name} --wait")
         _crash(story, shop, second)
         _approve(story, shop, billing)
@@ -49,14 +49,14 @@ def play(story: Story, swarms: list[Swarm]) -> None:
         story.say((shop_of(billing) / "payments.txt").read_text().rstrip())
 
 
-def _lend(story: Story, lender: Swarm, shop: Swarm, type_: str, function: str) -> None:
+def _lend(story: Story, lender: Swarm, shop: Swarm, type_: str, options: str) -> None:
     def is_free() -> bool:
         seen = shop.ask("agents")
         rows = seen.get("agents" if lender is shop else "offers", ())
         pools = (row for row in rows if (row["swarm"], row["type"]) == (lender.name, type_))
         return any(row.get("free") or row.get("state") == "free" for row in pools)
 
-    story.type(lender, f"zenmesh lend {type_} --to shop --count 1 {_OPEN} -- {function}", quiet=True)
+    story.type(lender, f"zenmesh lend {type_} --to shop --count 1 {_OPEN} {options}", quiet=True)
     until(is_free, f"{lender.name}'s agent is free")  # a task waits for an agent to start, but a migration would fail
 
 

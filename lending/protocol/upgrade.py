@@ -8,15 +8,20 @@ Each conversion appends a complete record that 0.11 can read, and is repeated if
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.records.upgrade import warning_code
-from lending.protocol.lender.audit.history import History
+from lending.protocol.costs.monthly_usage import MonthTotal
+from lending.protocol.costs.usage import Ledger
+from lending.protocol.effects.agent_io import Pool
+from lending.protocol.lender.audit.history import Entry, History
 from lending.protocol.lender.blocks import Blocked, Blocks
+from lending.protocol.lender.keys import Keys, OwnedKeys
 from lending.protocol.plans.plans import Plans
 from lending.protocol.plans.records import Plan
 from mesh.protocol.core.context import Context
@@ -24,6 +29,8 @@ from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from wire import cbor
+from wire.errors import RemoteError
+from wire.ids import SwarmId
 from wire.time import Instant
 
 Record = TypeVar("Record", bound=Struct)
@@ -66,6 +73,31 @@ def count_hosts(history: History, out: Outbox) -> None:
         if entry.counts.hosts < len(entry.hosts):
             counts = replace(entry.counts, hosts=len(entry.hosts))
             write_record(history, RecordKind.LENT_RUN, replace(entry, counts=counts), out)
+
+
+class PastBorrowers:
+    """The swarms that have run tasks on this node's pools, according to its records.
+
+    A pool with a model has its own history and ledger. For other pools, only the task keys are recorded, and they do
+    not show which of the node's pools a swarm used.
+    """
+
+    SNAPSHOTS = Keys.name, History.name, Ledger.name
+
+    def __init__(self, records: Iterable[tuple[int, bytes]]) -> None:
+        self._runs: set[tuple[bytes, str]] = set()  # swarm and agent type; the type is empty if unknown
+        for kind, body in records:
+            with suppress(RemoteError):  # the node reports a damaged record when it loads it
+                if kind == RecordKind.KEYS:
+                    self._runs.add((cbor.decode_as(body, OwnedKeys, len(body)).swarm, ""))
+                elif kind == RecordKind.LENT_RUN:
+                    entry = cbor.decode_as(body, Entry, len(body))
+                    self._runs.add((entry.caller or entry.swarm, entry.type))
+                elif kind == RecordKind.MONTH_USAGE and (account := cbor.decode_as(body, MonthTotal).account).lent:
+                    self._runs.add((account.swarm, account.type))
+
+    def of(self, pool: Pool) -> set[SwarmId]:
+        return {SwarmId(swarm) for swarm, type_ in self._runs if type_ == pool.type or not pool.model_api}
 
 
 def add_warning_codes(plans: Plans, out: Outbox) -> None:

@@ -35,6 +35,7 @@ from typing import IO, Any
 from bootstrap.home.config import render_config
 from bootstrap.home.socket_path import find_socket
 from chaos.live.relays import free_port
+from chaos.live.settings import lent_to_all
 from chaos.live.swarm import INVITES
 from tests.support import forking
 from tests.support.api_client import CallFailed, Client
@@ -128,8 +129,11 @@ class Home:
         return self
 
     def lend(self, **pool: object) -> Home:
-        """Add a pool of agents to config.toml, as an `[[agents]]` table with these fields."""
-        lines = [f"{name} = {json.dumps(value)}" for name, value in pool.items()]
+        """Add a pool of agents to config.toml, as an `[[agents]]` table with these fields.
+
+        Most tests are not about trust, so an ordinary pool is lent to every member and not hosted, unless it says so.
+        """
+        lines = [f"{name} = {json.dumps(value)}" for name, value in lent_to_all(pool).items()]
         with (self.directory / "config.toml").open("a") as file:
             file.write("\n".join(["", "[[agents]]", *lines, ""]))
         return self

@@ -190,7 +190,7 @@ def agent(
     loop: Literal["asyncio", "trio"] = "asyncio",
     concurrency: int = 1,
     strict: bool = True,
-    hosted: bool = False,
+    hosted: bool | None = None,
     on_warning: Literal["warn", "fail"] = "fail",
 ) -> Callable[[AgentFunction], Agent]: ...
 
@@ -205,7 +205,7 @@ def agent(
     loop: Literal["asyncio", "trio"] = "asyncio",
     concurrency: int = 1,
     strict: bool = True,
-    hosted: bool = False,
+    hosted: bool | None = None,
     on_warning: Literal["warn", "fail"] = "fail",
 ) -> Agent | Callable[[AgentFunction], Agent]:
     """Turn a function, plain or async, into an `Agent`. Use it as `@agent`, or with options as `@agent(...)`.
@@ -219,7 +219,8 @@ def agent(
             than 1 requires an async function.
         strict: The default for `strict` in the agent's ordinary steps. See `Task.step`.
         hosted: Run each request from another swarm as this node's own task, whose steps, questions and subtasks the
-            caller can neither see nor change.
+            caller can neither see nor change. To lend the agent outside your swarm and fleet, you must specify True
+            or False, here or in `lend`.
         on_warning: By default, a replay warning stops the task before its next action. With "warn", the task
             continues, and may repeat an action or return a wrong result.
     """
@@ -237,7 +238,7 @@ def agent(
         if isinstance(inner := inspect.unwrap(work), Agent):
             raise TypeError(f"`@agent` must be the top decorator of {inner.__name__}: move the others below it")
         ready: dict[str, object] = {"version": version, "state": True, "dependencies": dependencies}
-        ready |= {"hosted": True} if hosted else {}
+        ready |= {} if hosted is None else {"hosted": bool(hosted)}
         if _is_async(work):
             ready["concurrency"] = concurrency
         elif concurrency > 1:

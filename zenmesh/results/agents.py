@@ -152,7 +152,7 @@ class PoolStatus(TypedDict):
     images: NotRequired[PoolImages]
     """The pool's container images."""
     notes: NotRequired[list[str]]
-    """What the pool's gateway removed from requests, or could not meter."""
+    """The access that the pool kept in an upgrade, and what its gateway removed from requests or could not meter."""
     requests: NotRequired[list[PoolRequest]]
     """What borrowers' projects required, but the pool does not provide."""
     release: NotRequired[str]

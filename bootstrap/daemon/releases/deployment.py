@@ -11,8 +11,8 @@ from bootstrap.daemon.releases.startup import (
     Outcome,
     add_startup_hint,
     declared_concurrency,
+    declared_hosting,
     declared_schema,
-    declares_hosted,
     startup_problem,
 )
 from bootstrap.daemon.releases.store import Release, ReleaseStore
@@ -31,7 +31,8 @@ class Deployment:
 
     `running` lists the pools that are serving. When `is_cancelled` returns True, the current test fails.
     `start_early` is tried first for a new pool: see `early_start.py`. `check_schema` receives the schema of each
-    tested pool, and `check_ordinary` each pool that may have stopped being hosted. Both may raise ZenmeshError.
+    tested pool, `check_ordinary` each pool that may have stopped being hosted, and `check_hosting` each pool
+    whose agent's declaration of hosting is known. All three may raise ZenmeshError.
     """
 
     def __init__(
@@ -43,7 +44,9 @@ class Deployment:
         start_early: Callable[[Pool], Outcome | None] = lambda pool: None,
         check_schema: Callable[[Pool, bytes], None] = lambda pool, schema: None,
         check_ordinary: Callable[[Pool], None] = lambda pool: None,
+        check_hosting: Callable[[Pool], None] = lambda pool: None,
     ) -> None:
+        self._check_hosting = check_hosting
         self._check_ordinary = check_ordinary
         self._check_schema = check_schema
         self._start_early = start_early
@@ -99,7 +102,7 @@ class Deployment:
         before, release = self._running.get(pool.type), self._store.current().get(pool.type)
         if pool.hold:  # its last release never runs, but tells whether its callers expect it to be hosted
             self._releases |= {pool.type: release} if release else {}
-            return replace(pool, hosted=pool.hosted or bool(release and release.is_hosted))
+            return pool.with_hosting(release.hosted if release else None)
         is_function = bool(function_of(pool.command)[0])
         is_unchanged = before is not None and without_terms(settings_of(before)) == without_terms(pool)
         if before and is_unchanged and not (is_deployed or before.release or release):
@@ -126,6 +129,8 @@ class Deployment:
         before = self._running.get(pool.type)
         if (before.hosted if before else pool.declared) and not (pool.hosted or pool.hold):
             self._check_ordinary(pool)
+        if function_of(pool.command)[0] and not pool.hold:
+            self._check_hosting(pool)
         return pool
 
     def _test(self, pool: Pool) -> Pool:
@@ -145,16 +150,18 @@ class Deployment:
         if (release := self._releases.get(pool.type)) is not None:
             release.record_hosted(outcome.hosted)
         pool = self._with_concurrency(pool, outcome.concurrency)
-        if not (is_hosted := pool.hosted or outcome.hosted):
+        declared = pool.with_hosting(outcome.hosted)
+        if not declared.hosted:
             self._check_ordinary(pool)
-        self._check_schema(replace(pool, hosted=is_hosted), outcome.schema)
+        self._check_hosting(declared)
+        self._check_schema(declared, outcome.schema)
         return pool
 
     def _start_apart(self, pool: Pool) -> Outcome:
         outputs: list[str] = []
         problem = startup_problem(pool, self._sandbox, self._is_cancelled, outputs.append)
         output = "".join(outputs)
-        return Outcome(problem, declared_concurrency(output), declared_schema(output), declares_hosted(output))
+        return Outcome(problem, declared_concurrency(output), declared_schema(output), declared_hosting(output))
 
     def _with_concurrency(self, pool: Pool, declared: int) -> Pool:
         release = self._releases.get(pool.type)

@@ -23,7 +23,7 @@ class SchemaCheck:
     """Collects the schemas and warnings of one deployment."""
 
     def __init__(self, execute: Execute | None, *, force: bool) -> None:
-        self._execute = execute
+        self.execute = execute
         self._force = force
         self.schemas: dict[str, bytes] = {}  # by agent type
         self.incompatible: dict[str, Unfinished] = {}  # the types whose shared tasks must be checked too
@@ -58,9 +58,9 @@ class SchemaCheck:
         self.warnings.append(f"{pool.type} is no longer hosted, and still has {requests}")
 
     def _unfinished(self, pool: Pool) -> Unfinished:
-        if self._execute is None:
+        if self.execute is None:
             return Unfinished([], b"", [])
-        outcome = trio.from_thread.run(self._execute, GetUnfinished(type=pool.type))
+        outcome = trio.from_thread.run(self.execute, GetUnfinished(type=pool.type))
         if isinstance(outcome, Failure):
             raise UsageError(refusal_of(pool, outcome.message))
         return cast("Unfinished", outcome.result["unfinished"])

@@ -46,7 +46,7 @@ class Outcome(NamedTuple):
     problem: str  # empty if the agent became ready
     concurrency: int  # as it has declared; 0 if it cannot share its process
     schema: bytes = b""  # as in `AgentReady`
-    hosted: bool = False  # the same
+    hosted: bool | None = None  # the same
 
 
 def not_ready() -> str:
@@ -154,12 +154,13 @@ def declared_concurrency(output: str) -> int:
     return 0
 
 
-def declares_hosted(output: str) -> bool:
-    """Return True if the `ready` message in an agent's output says that the agent must be hosted."""
+def declared_hosting(output: str) -> bool | None:
+    """Return whether the `ready` message in an agent's output says that it is hosted, or None if it does not say."""
     for line in filter(READY.search, output.split("\n")):
         with suppress(ValueError, RecursionError):
-            return json.loads(line[line.find("{") :]).get("hosted") is True
-    return False
+            hosted = json.loads(line[line.find("{") :]).get("hosted")
+            return hosted if isinstance(hosted, bool) else None
+    return None
 
 
 def declared_schema(output: str) -> bytes:

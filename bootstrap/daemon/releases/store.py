@@ -78,16 +78,19 @@ class Release:
             self._record(_CONCURRENCY, concurrency)
 
     @property
-    def is_hosted(self) -> bool:
-        """Whether the function declares that it is hosted. It is known only once the release has been started."""
+    def hosted(self) -> bool | None:
+        """Whether the function declares that it is hosted. None if it does not say, or has never been started."""
         with suppress(OSError):
             return (self.directory / _HOSTED).read_bytes() == b"1"
-        return False
+        return None
 
-    def record_hosted(self, is_hosted: bool) -> None:
+    def record_hosted(self, hosted: bool | None) -> None:
         """Store whether the function declares that it is hosted. Raises StoreError."""
-        if is_hosted != self.is_hosted:
-            self._record(_HOSTED, is_hosted)
+        if hosted is None and self.hosted is not None:  # the value may come from an environment variable
+            with disk_errors(self.directory):
+                (self.directory / _HOSTED).unlink()
+        elif hosted is not None and hosted != self.hosted:
+            self._record(_HOSTED, hosted)
 
     def _record(self, name: str, value: int) -> None:
         with disk_errors(self.directory):
@@ -100,7 +103,7 @@ class Release:
 
     def applied_to(self, pool: Pool) -> Pool:
         """Return `pool` with the settings that make its agents run this release."""
-        manifest, pool = self.manifest, replace(pool, code_version=self.id, hosted=pool.hosted or self.is_hosted)
+        manifest, pool = self.manifest, replace(pool.with_hosting(self.hosted), code_version=self.id)
         if pool.engine is Engine.LOCAL:
             pool = replace(pool, release=str(self.directory))
         if not (pool.sets_concurrency or concurrency_conflict(shared := replace(pool, concurrency=self.concurrency))):

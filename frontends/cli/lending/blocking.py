@@ -73,7 +73,7 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
         file.set_field("blocked", blocked or None)
         file.checked()
         running = save_and_reload(home, file)
-    types = [pool.type for pool in known_pools(home) if {"*", name} & {*map(members.name, pool.lend_to)}]
+    types = [pool.type for pool in known_pools(home) if {"*", name} & members.with_fleet(pool)]
     tasks = _running_at(option, name) if running and members.known else []
     return {"swarm": name, "types": types, "blocked": blocked, "running": running, "tasks": tasks}
 

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
 
+from bootstrap.daemon.hosting_check import fleet_names
 from bootstrap.home.config import ANY_SWARM
 from bootstrap.home.home import Home
+from bootstrap.home.running_settings import running_setting
 from frontends.cli.asking import ask
 from lending.protocol.effects.agent_io import Pool
 from mesh.protocol.core.fleet_borrower import FLEET_NAME
 from mesh.protocol.core.names import near_miss
-from wire.errors import NotRunning, UsageError
+from wire.errors import ConfigError, NotRunning, UsageError
 
 
 class Members:
@@ -27,12 +31,27 @@ class Members:
         self.own = status.get("swarm")
         self._names: dict[str, str] = {row["swarm_id"]: row["swarm"] for row in status.get("members", ())}
         self.others = sorted(name for name in self._names.values() if name != self.own)
+        self.fleet: set[str] = set()  # the names and IDs that mean this swarm or its fleet
+        with suppress(ConfigError):  # the caller may be about to fix config.toml
+            config = home.config()
+            config = replace(config, secret_file=running_setting(home, "secret_file", config.secret_file))
+            self.fleet = fleet_names(config, status)
 
     def name(self, text: str) -> str:
         return self._names.get(text, text)
 
     def without(self, listed: Sequence[str], swarm: str) -> list[str]:
         return [one for one in listed if self.name(one) != self.name(swarm)]
+
+    def listed(self, pool: Pool) -> list[str]:
+        """Return the `lend_to` list that is equivalent to a pool's borrowers."""
+        serves_fleet = pool.has_default_borrowers and FLEET_NAME in self.fleet
+        return [FLEET_NAME, *pool.lend_to] if serves_fleet else list(pool.lend_to)
+
+    def with_fleet(self, pool: Pool) -> set[str]:
+        """Return the names in `listed`, with the fleet's machines if it includes the fleet."""
+        names = set(map(self.name, self.listed(pool)))
+        return names | self.fleet if FLEET_NAME in names else names
 
     def borrowers(self, pool: Pool | None) -> list[str]:
         """Return the names of the swarms that may borrow a pool.
@@ -41,9 +60,10 @@ class Members:
         """
         if pool is None:
             return []
-        listed = list(map(self.name, pool.lend_to))
+        listed = list(map(self.name, self.listed(pool)))
         if self.known:
-            listed = [name for name in (*self.others, *self._fleet) if name in listed or ANY_SWARM in listed]
+            included = self.with_fleet(pool)
+            listed = [name for name in (*self.others, *self._fleet) if {name, ANY_SWARM} & included]
         return [name for name in listed if name not in map(self.name, pool.blocked)]
 
 

@@ -54,7 +54,9 @@ def lend(
         typer.Argument(metavar="-- COMMAND...", help="The program and its arguments, or a Python MODULE:FUNCTION."),
     ] = None,
     preset: Annotated[Text, _option("--preset NAME", f"Lend this coding agent: {listed(PRESETS)}.")] = None,
-    to: Annotated[Texts, _option("--to SWARM", "Lend to this swarm, replacing the current list. Repeatable.")] = None,
+    to: Annotated[
+        Texts, _option("--to SWARM", "Lend to this swarm, or to '*' for all members, replacing the list. Repeatable.")
+    ] = None,
     count: Annotated[
         Number, _option("--count N", "Run up to N agent processes. Default: 1, or 2 for a coding agent.")
     ] = None,
@@ -229,6 +231,8 @@ def lend(
 ) -> None:
     """Lend a Python agent, a coding agent or any program.
 
+    Other swarms can borrow it only if you name them, or they are machines of your fleet.
+
     This command tests the program in its sandbox, writes config.toml, and updates the running node. If TYPE already
     exists, only the options that you specify are changed. An empty value, such as --available "", removes a setting.
     If the code of TYPE has changed, its workers restart after their current task. Other types are not redeployed.
@@ -387,12 +391,12 @@ def _absolute(path: str) -> str:
 
 def _show_pool(pool: Pool, result: Result) -> None:
     from bootstrap.daemon.worker_code import function_of
+    from bootstrap.home.kept_borrowers import kept_notes
     from frontends.cli.lending.lend_change import restart_notice
     from frontends.cli.lending.lend_quota import quota_text
     from lending.sandbox.sandbox import wants_closed
 
     function, _ = function_of(pool.command)
-    borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)
     network = "network limited to " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
     limits = {"MiB of memory": pool.memory_mib, "MiB of disk": pool.disk_mib, "processes": pool.max_processes}
     serves = "answers questions" + " and accepts change requests" * bool(pool.works_on)
@@ -409,7 +413,8 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "follows": f"branch {branch}" if pool.follow and not pool.works_on else None,
             "reviews": f"kept for {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
             "notifies": shlex.join(pool.notify) or None,
-            "lent to": borrowers or "only your own swarm; add others with --to SWARM",
+            "lent to": _borrowers_text(pool),
+            "upgrade": list(kept_notes(pool)) or None,
             "hosted": _hosting_lines(pool) if pool.hosted else None,
             "blocked": ", ".join(pool.blocked) or None,
             "terms": _TERMS if pool.lend_to and (pool.key_file or pool.key_env) else None,
@@ -442,6 +447,13 @@ def _show_pool(pool: Pool, result: Result) -> None:
     sys.stdout.flush()
     for warning in result["warnings"]:
         warn(warning)
+
+
+def _borrowers_text(pool: Pool) -> str:
+    if pool.has_default_borrowers:
+        return f"{', '.join(('your swarm and its fleet', *pool.lend_to))}; add others with --add SWARM"
+    borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)
+    return borrowers or "only your own swarm; add others with --to SWARM"
 
 
 def _hosting_lines(pool: Pool) -> list[str]:

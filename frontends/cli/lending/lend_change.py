@@ -7,19 +7,23 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 from typing import Any, NotRequired, TypedDict
 
+from bootstrap.daemon.hosting_check import check_hosting, new_outsiders
 from bootstrap.daemon.pool_trial import try_pool
 from bootstrap.daemon.pools import BUILT_IN, pools_of, sandbox_of
 from bootstrap.daemon.pools_file import config_with_all_pools
 from bootstrap.daemon.releases.deployment import Deployment
+from bootstrap.daemon.releases.startup import declared_hosting
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.format import holder_of
 from bootstrap.home.home import Home
+from bootstrap.home.kept_borrowers import is_upgraded, narrow_kept, with_kept
 from bootstrap.system.agents import newest_of
 from frontends.cli.asking import ask, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
@@ -129,9 +133,11 @@ def change_pool(
         raise UsageError(f"{CHECKER} runs your own checks and cannot be lent: omit --to")
     members = Members(home)
     with editing(home.config_file) as file:
-        old = _configured(file, type_)
+        old = _configured(home, file, type_)
         if add or remove:
-            listed = old.lend_to if old else file.pool(type_).get("lend_to", ())
+            if old and old.has_default_borrowers and not is_upgraded(home.path):
+                raise UsageError(f"the past borrowers of {type_} are not known yet: restart the node, or use --to")
+            listed = members.listed(old) if old else file.pool(type_).get("lend_to", ())
             given = {**given, "lend_to": edited(listed, add, remove, members)}
         new: dict[str, Any] = {"type": type_}
         if not trusted or given.get("closed"):
@@ -166,6 +172,10 @@ def change_pool(
             if found.readable:
                 table["readable"] = list(dict.fromkeys([*found.readable, *pool.readable]))
         config, pool = _checked(file, table, for_python=python is not None)
+        if pool.has_default_borrowers and not (before or is_upgraded(home.path)):
+            table["lend_to"] = members.listed(pool)  # 0.11 would serve everyone, and the upgrade would add others
+            config, pool = _checked(file, table, for_python=python is not None)
+        pool = with_kept(home.path, pool)
         if pool.key_file and (problem := key_problem(pool)):
             raise UsageError(problem)
         if problem := token_problem(pool.index_tokens) or mirror_problem(pool.indexes):
@@ -183,8 +193,14 @@ def change_pool(
         warnings += environment_warnings(pool, before.get("tools", ()))
         # A broken agent must not prevent removing a borrower.
         deploys = given.keys() != {"lend_to"}
-        if pool.engine is Engine.LOCAL and deploys:
-            warnings += try_pool(home, config, pool)
+        outputs: list[str] = []
+        if pool.engine is Engine.LOCAL and (deploys or new_outsiders(old, pool, members.fleet)):
+            warnings += try_pool(home, config, pool, outputs.append)
+        check = partial(check_hosting, old, fleet=members.fleet)
+        if not function_of(pool.command)[0]:
+            check(pool := pool.with_hosting(declared_hosting("".join(outputs))))
+        elif not deploys:  # otherwise, the deployment checks the new code
+            check(_as_released(home, pool))
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
         warnings += _key_warnings(home, config.agents) if {"key_file", "readable"} & given.keys() else ()
         warnings += default_quota_notice(pool, before, given) if python else ()
@@ -195,16 +211,23 @@ def change_pool(
         edited_types: list[str] = []
         unset: list[str] = []
         running = save_and_reload(
-            home, file, edited_types.extend, [type_] if deploys else [], unset.extend, warnings.extend, force=force
+            home,
+            file,
+            edited_types.extend,
+            [type_] if deploys else [],
+            unset.extend,
+            warnings.extend,
+            force=force,
+            check_hosting=check,
         )
     if unset and not trusted:  # a local federation has its own warning, and cannot be restarted
         warnings.append(
             f"agents will not receive {', '.join(unset)}, which the node's environment lacks: restart the node with"
             f" {'it' if len(unset) == 1 else 'them'} set"
         )
-    if function_of(pool.command)[0] and (release := ReleaseStore(home).current().get(type_)):
-        declared = release.applied_to(pool)
-        pool = replace(pool, concurrency=declared.concurrency, hosted=declared.hosted)
+    pool = _as_released(home, pool)
+    if not running:
+        narrow_kept(home.path, {type_: pool})
     warnings += _hosting_warnings(pool, given)
     if wants_closed(pool) and "command" in given and not trusted:
         warnings[:0] = _release_warnings(home, pool)
@@ -224,9 +247,17 @@ def change_pool(
     return pool, lent
 
 
+def _as_released(home: Home, pool: Pool) -> Pool:
+    """Return `pool` with the settings that the current release of its function declares."""
+    if not (function_of(pool.command)[0] and (release := ReleaseStore(home).current().get(pool.type))):
+        return pool
+    declared = release.applied_to(pool)
+    return replace(pool, concurrency=declared.concurrency, hosted=declared.hosted)
+
+
 def _hosting_warnings(pool: Pool, given: Mapping[str, Any]) -> Iterator[str]:
     if pool.hosted and given.get("hosted") is False:
-        yield f"{pool.type} is still hosted, because its function has @agent(hosted=True)"
+        yield f"{pool.type} is still hosted, because its code declares hosted=True"
     if not pool.hosted and (unused := [name for name in _OF_HOSTED if given.get(name)]):
         yield f"only a hosted agent uses {' and '.join(unused)}: add --hosted (in Python: hosted=True)"
 
@@ -237,9 +268,10 @@ def remove_pool(home: Home, type_: str) -> Lent:
     with editing(home.config_file) as file:
         if not file.pool(type_):
             raise UsageError(f"this swarm has no agents of type {type_}: see `zenmesh agents`")
-        lost = losing(_configured(file, type_), None, members := Members(home))
+        lost = losing(_configured(home, file, type_), None, members := Members(home))
         file.set_pool(type_, {})
-        running = save_and_reload(home, file)
+        if not (running := save_and_reload(home, file)):
+            narrow_kept(home.path, {type_: None})
     return _result(type_, None, running, list(access_warnings(type_, lost, None, members)), lost)
 
 
@@ -255,9 +287,10 @@ def _check_not_declared(home: Home, type_: str) -> None:
             raise UsageError(f"{type_} is declared in the pools file: edit that file, and run `zenmesh reload`")
 
 
-def _configured(file: ConfigFile, type_: str) -> Pool | None:
+def _configured(home: Home, file: ConfigFile, type_: str) -> Pool | None:
     with suppress(ConfigError):  # the change may fix the file
-        return next((pool for pool in file.checked().agents if pool.type == type_), None)
+        pools = (pool for pool in file.checked().agents if pool.type == type_)
+        return next((_as_released(home, with_kept(home.path, pool)) for pool in pools), None)
     return None
 
 
@@ -291,7 +324,7 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     if any(given.get("images", ())):
         kept = () if "" in given["images"] else old.get("images", ())
         table["images"] = list(dict.fromkeys(filter(None, [*kept, *given["images"]])))
-    # Omitting the field would allow every member.
+    # Omitting these fields would allow more swarms.
     table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}
     if given.get("closed") is False and table.get("runs_code"):
         raise UsageError("--open cannot be used for an agent that executes code sent by borrowers")
@@ -423,13 +456,15 @@ def save_and_reload(
     on_warnings: Callable[[list[str]], None] = lambda warnings: None,
     *,
     force: bool = False,
+    check_hosting: Callable[[Pool], None] = lambda pool: None,
 ) -> bool:
     """Save the config file, reload the node, and deploy the code of the agent types in `deploy`.
 
     Return False if no node is running. If the reload or the deployment fails, the previous file is restored. If the
     code of some agent types has changed, `on_edited` is called with those types. Without that callback, a notice is
     printed. `on_unset` is called with the environment variables that the deployed types need and the node lacks.
-    `on_warnings` is called with the warnings about their schemas and waiting tasks.
+    `on_warnings` is called with the warnings about their schemas and waiting tasks. `check_hosting` replaces the
+    node's check of new code if no node is running.
     """
     file.save()
     try:
@@ -439,7 +474,7 @@ def save_and_reload(
             if on_unset:
                 on_unset(reloaded.get("unset_variables", []))
         except NotRunning:
-            _deploy_without_node(home, file.checked(), deploy)
+            _deploy_without_node(home, file.checked(), deploy, check_hosting)
             return False
     except KeyboardInterrupt:
         file.restore()
@@ -460,7 +495,7 @@ def save_and_reload(
     return True
 
 
-def _deploy_without_node(home: Home, config: Config, types: Sequence[str]) -> None:
+def _deploy_without_node(home: Home, config: Config, types: Sequence[str], check: Callable[[Pool], None]) -> None:
     """Create and test the releases that the node will run when it starts."""
     if not types:
         return
@@ -468,7 +503,7 @@ def _deploy_without_node(home: Home, config: Config, types: Sequence[str]) -> No
     try:
         for pool in pools_of(home, config, sandbox):
             if pool.type in types:
-                Deployment(store, sandbox).deploy_one(pool)
+                Deployment(store, sandbox, check_hosting=check).deploy_one(pool)
     finally:
         if holder_of(home.path) is None:  # a node that is starting may be using an earlier release
             store.remove_unused()

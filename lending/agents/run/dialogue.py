@@ -95,7 +95,7 @@ class _Line(msgspec.Struct):
     dependencies: Any = None
     concurrency: Any = 0
     creates_directories: Any = False
-    hosted: Any = False
+    hosted: Any = None
     checks_input: Any = False
     public: Any = False
     task: Any = ""
@@ -444,7 +444,7 @@ class Dialogue:
             release=context.pool.code_version if context.pool.release else "",
             schema=self._valid_schema(bytes(said.schema)),
             concurrency=max(0, said.concurrency) if type(said.concurrency) is int else 0,
-            hosted=said.hosted is True,
+            hosted=said.hosted if isinstance(said.hosted, bool) else None,
             checks_input=said.checks_input is True,
         )
         self.uses_state, self.creates_directories = said.state is True, said.creates_directories is True

@@ -10,7 +10,7 @@ detected.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -98,6 +98,7 @@ class Pool:
     memory_mib: int = 0  # per agent, including child processes; 0 means no limit
     standby: int = 0  # pre-started processes in addition to `count` (mode `lines`)
     lend_to: tuple[str, ...] = ("*",)  # swarm names; "*" means every member, () means no other swarm
+    has_default_borrowers: bool = False  # the table has no `lend_to`, so the pool also serves this node's fleet
     runs_code: bool = False  # the agent executes code sent by the borrower
     environment: tuple[str, ...] = ()  # names of the node's environment variables to pass to the agent
     readable: tuple[str, ...] = ()  # paths that are readable in the sandbox
@@ -146,12 +147,14 @@ class Pool:
     follow: bool = False  # fetch `base` from its remote, and start agents from the fetched commit
     concurrency: int = 1  # the number of slots in each of the `count` processes
     sets_concurrency: bool = False  # the configuration overrides the concurrency that a Python function declares
-    hosted: bool = False  # other swarms send requests, which become this node's own tasks, instead of leasing agents
+    # Other swarms send requests, which become this node's own tasks, instead of leasing agents. None: not declared.
+    hosted: bool | None = False
     subtask_depth: int = HOSTED_DEPTH  # this and the next two fields are the permissions of a hosted agent's tasks
     memory_prefix: str = ""
     topic_prefix: str = ""
     requests_per_day: int = REQUESTS_PER_DAY  # per calling swarm; 0 means no limit
     # The node sets the fields below.
+    exempt: tuple[str, ...] = ()  # borrowers for which `hosted` need not be declared, as they predate the upgrade
     code_version: str = ""  # changes when new code of a long-running program is deployed; for a release, its ID
     release: str = ""  # the directory of the release that a Python function runs
     released: tuple[str, ...] = ()  # the paths at which a closed sandbox shows the release's copies
@@ -164,6 +167,11 @@ class Pool:
     def confined(self) -> bool:
         """Whether the pool's agents must run in a closed sandbox, without the lender's files or network."""
         return self.closed or self.runs_code or self.mode is Mode.ACP
+
+    @property
+    def lacks_hosting(self) -> bool:
+        """Whether the pool must still say if it is hosted, before it is lent outside the swarm and its fleet."""
+        return self.hosted is None and self.mode is Mode.LINES and not self.runs_code
 
     @property
     def coding_agent(self) -> str:
@@ -181,6 +189,10 @@ class Pool:
         """
         shell = self.mode is Mode.ONCE and len(self.command) == 1 and self.command[0].rpartition("/")[2] in _SHELLS
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
+
+    def with_hosting(self, declared: bool | None) -> Pool:
+        """Return the pool with its agent's declaration of `hosted`. If either says True, the pool is hosted."""
+        return self if self.hosted or declared is None else replace(self, hosted=declared)
 
     def start_ref(self, branch: str) -> str:
         """Return the git ref that agents start from, given the base `branch`.
@@ -815,7 +827,7 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     release: str = ""  # the ID of the release that its process runs, if it is a Python function
     schema: bytes = b""  # JSON text; see `lending.protocol.schemas`
     concurrency: int = 0  # the concurrency that the agent declares; 0 if it cannot share its process
-    hosted: bool = False  # the agent declares that it must be hosted
+    hosted: bool | None = None  # whether the agent declares that it is hosted; None if it does not say
     checks_input: bool = False  # it refuses the unknown fields of an input, unless the task has no hints
 
 

@@ -153,8 +153,7 @@ class Destinations(Service):
 
     def _offer(self, pool: Pool) -> MoveOffer:
         borrowers = *self._context.others(), FLEET_SWARM
-        named = [swarm for swarm in borrowers if self._entitlement.is_named(swarm, pool.lend_to)]
-        allowed = (swarm for swarm in named if not self._entitlement.is_blocked(swarm))
+        allowed = (swarm for swarm in borrowers if self._entitlement.is_lent_to(swarm, pool))
         return MoveOffer(pool.type, pool.cost_milli, tuple(allowed))
 
     def _on_offers(self, peer: PeerId, offers: MoveOffers, now: Instant, out: Outbox) -> None:

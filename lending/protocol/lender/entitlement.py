@@ -1,8 +1,8 @@
 """Decides which agents a swarm may borrow from this node, for how long, and with which priority.
 
-The configuration determines which swarms may use a pool. The federation's policy limits the number of agents per
-swarm, and the queens can vote to allocate more. Waiting borrowers are ordered by the priority that the queens have
-assigned to them.
+A pool serves this node's swarm and fleet, unless its configuration lists other borrowers. The federation's policy
+limits the number of agents per swarm, and the queens can vote to allocate more. Waiting borrowers are ordered by the
+priority that the queens have assigned to them.
 """
 
 from __future__ import annotations
@@ -38,6 +38,16 @@ class Allocation(NamedTuple):
     left_s: int
 
 
+def hosting_advice(pool: Pool, outsiders: Sequence[str]) -> str:
+    """Explain that a pool must say whether it is hosted, before it can be lent to `outsiders`."""
+    who = "every member" if "*" in outsiders else ", ".join(outsiders)
+    how = "set hosted = true or false in the pools file" if pool.declared else "use --hosted or --no-hosted"
+    return (
+        f"to lend it to {who}, say whether it is hosted: {how}, or in Python, hosted=True or hosted=False. Unless it"
+        " is hosted, the borrower reads its steps, errors and logs, and answers its questions"
+    )
+
+
 class Entitlement:
     """Authorizes borrowers' requests."""
 
@@ -55,15 +65,36 @@ class Entitlement:
         if peer == self._context.me.peer:
             return True
         swarm = self._context.swarm_behind(peer)
-        if swarm is None or self._context.is_out() or pool.type == CHECKER or self.is_blocked(swarm):
+        if swarm is None or self._context.is_out() or pool.type == CHECKER:
             return False
         if peer == FLEET_PEER and (pool.works_on or not self._roster.fleet_namespace):
             return False
         types = self._context.chain.standing.policy_of(swarm).allowed_types
         if types is not None and pool.type not in types:
             return False
-        is_for_all = "*" in pool.lend_to and not pool.runs_code
-        return (is_for_all and not self.blocks.why_distrusted(swarm)) or self.is_named(swarm, pool.lend_to)
+        return self.is_lent_to(swarm, pool)
+
+    def is_lent_to(self, swarm: SwarmId, pool: Pool) -> bool:
+        """Return True if this node's configuration lets `swarm` use the pool."""
+        return self._is_borrower(swarm, pool) and not self._awaits_hosting(swarm, pool)
+
+    def _is_borrower(self, swarm: SwarmId, pool: Pool) -> bool:
+        if self.is_blocked(swarm):
+            return False
+        # `@fleet` in the list also stands for the machines that can submit its tasks, and any list for the backups.
+        is_for_fleet = pool.has_default_borrowers or FLEET_NAME in pool.lend_to
+        is_included = (
+            ("*" in pool.lend_to and not pool.runs_code)
+            or (is_for_fleet and self._context.is_in_fleet(swarm))
+            or (bool(pool.lend_to) and swarm == self._context.me.swarm)
+        )
+        return (is_included and not self.blocks.why_distrusted(swarm)) or self.is_named(swarm, pool.lend_to)
+
+    def _awaits_hosting(self, swarm: SwarmId, pool: Pool) -> bool:
+        """Return True if the pool must say whether it is hosted before `swarm` may use it."""
+        return self._roster.lacks_hosting(pool) and not (
+            self._context.is_in_fleet(swarm) or "*" in pool.exempt or self.is_named(swarm, pool.exempt)
+        )
 
     def is_blocked(self, swarm: SwarmId | None) -> bool:
         return self.blocks.is_blocked(swarm)
@@ -103,8 +134,9 @@ class Entitlement:
     def warnings(self) -> Iterator[str]:
         """Yield warnings about who can access this node's pools.
 
-        A warning is issued for each name in `lend_to` or `move_to` that matches no member, and for each swarm that
-        cannot use a public pool because it joined through a blocked swarm.
+        A warning is issued for each name in `lend_to` or `move_to` that matches no member, for borrowers that wait
+        for a pool to say whether it is hosted, and for each swarm that cannot use a public pool because it joined
+        through a blocked swarm.
         """
         chain, known = self._context.chain, ("*", FLEET_NAME, self._context.me.name)
         borrowers = [*self._context.others(), *([FLEET_SWARM] if self._roster.fleet_namespace else [])]
@@ -113,6 +145,10 @@ class Entitlement:
                 if name not in known and chain.member(swarm_named(chain, name)) is None:
                     whom = f"{name}, but {self._why_nobody(name, pool)}"
                     yield Coded(Code.POOL_NAMES_NOBODY, pool_names(pool.type) + whom)
+            waiting = (swarm for swarm in borrowers if self._awaits_hosting(swarm, pool))
+            if names := [unique_name(chain, swarm) for swarm in waiting if self._is_borrower(swarm, pool)]:
+                advice = hosting_advice(pool, names)
+                yield Coded(Code.HOSTING_UNDECLARED, f"{pool.type} refuses some of its borrowers; {advice}")
             if "*" not in pool.lend_to:
                 continue
             for swarm in borrowers:

@@ -72,7 +72,7 @@ from lending.protocol.messages.task_messages import (
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
-from mesh.protocol.core.notices import Departed
+from mesh.protocol.core.notices import Departed, TrustChanged
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Instruct
@@ -128,6 +128,7 @@ class Lending(Service):
             AgentGone: self._agent_gone,
             ProjectSeen: self._project_seen,
             Departed: self._on_departed,
+            TrustChanged: lambda notice, now, out: self._apply_access(now, out),
         }
 
     def begin(self, now: Instant, out: Outbox) -> None:
@@ -537,15 +538,19 @@ class Lending(Service):
     # events from the runtime
 
     def reconfigure(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
-        """Apply a new pool configuration, and end the leases that it no longer allows.
-
-        A lease with a running task is ended only if its borrower is now blocked.
-        """
+        """Apply a new pool configuration."""
         self._roster.configure(notice.pools, notice.blocked)
         self._entitlement.blocks.update(out)
         self._lender.availability.reconfigured()
         out.notify(Reconfigured())
         self._lender.metering.share(now, out)
+        self._apply_access(now, out)
+
+    def _apply_access(self, now: Instant, out: Outbox) -> None:
+        """Update the offers, and end the leases that are no longer allowed.
+
+        A lease with a running task is ended only if its borrower is now blocked.
+        """
         self._lender.destinations.publish(now, out)
         for lent in list(self._roster.leases.values()):
             distrusted = self._entitlement.blocks.why_distrusted(self._entitlement.swarm_of(lent.borrower))
@@ -571,8 +576,8 @@ class Lending(Service):
             clipped(notice.version, 64),
             tuple(clipped(one, 128) for one in notice.dependencies),
         )
-        if notice.hosted != (agent.pool.type in self._roster.declared_hosted):
-            self._roster.declared_hosted ^= {agent.pool.type}
+        if notice.hosted != self._roster.declared_hosted.get(agent.pool.type):
+            self._roster.declared_hosted[agent.pool.type] = notice.hosted
             self._lender.destinations.publish(now, out)
             self._publish(now, out)
         if agent.run is not None:

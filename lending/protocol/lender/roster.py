@@ -231,7 +231,7 @@ class Roster:
         self.stopping: dict[str, tuple[PeerId, str]] = {}  # runs without a lease: their borrower and conversation
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
-        self.declared_hosted: set[str] = set()  # the types whose last agent to start declared that it is hosted
+        self.declared_hosted: dict[str, bool | None] = {}  # by type: what its last agent to start declared
         self.commits: dict[str, str] = {}  # of the pools' projects, by type
         self.schemas = PublishedSchemas()
         self.booked: list[Agent] = []  # the agents that are set aside for bookings
@@ -263,7 +263,11 @@ class Roster:
         return self._context.swarm_behind(peer) or peer
 
     def is_hosted(self, pool: Pool) -> bool:
-        return pool.hosted or pool.type in self.declared_hosted
+        return bool(pool.hosted or self.declared_hosted.get(pool.type))
+
+    def lacks_hosting(self, pool: Pool) -> bool:
+        """Return True if neither a pool nor its agent has said whether it is hosted, although it could be."""
+        return pool.lacks_hosting and self.declared_hosted.get(pool.type) is None
 
     def namespace_of(self, peer: PeerId) -> bytes:
         """Return what distinguishes the keys of a borrower from those of all others. It is empty if unknown."""

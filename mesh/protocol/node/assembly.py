@@ -196,6 +196,11 @@ def _saved(recovered: Recovered, name: str) -> tuple[list[Any], int]:
     return saved if isinstance(saved, list) else [], 0
 
 
+def stored_records(recovered: Recovered, services: Iterable[str]) -> list[tuple[int, bytes]]:
+    """Return the records in the snapshots of `services`, followed by all those of the journal."""
+    return [*(tuple(row) for name in services for row in _saved(recovered, name)[0]), *recovered.records]
+
+
 def load_shared_log(recovered: Recovered) -> LogStorage:
     """Return the stored log of shared tasks, up to its first invalid record."""
     log, (records, _) = LogStorage(), _saved(recovered, SharedLog.name)

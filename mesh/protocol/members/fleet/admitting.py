@@ -66,7 +66,8 @@ class FleetAdmission(Service):
         if self._holder.secret is None:
             return {}
         config = self._context.config
-        return {"fleet": results.Fleet(expect=config.expect, admits=self._holder.votes, autopilot=config.autopilot)}
+        fleet = results.Fleet(expect=config.expect, admits=self._holder.votes, autopilot=config.autopilot)
+        return {"fleet": fleet, "fleet_machines": sorted(swarm.hex() for swarm in self._context.fleet_machines)}
 
     def warnings(self, now: Instant) -> Iterator[str]:
         """Warn about offline members that may have been reinstalled, because another machine with the same name is
