@@ -47,7 +47,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bootstrap.home import checksummed_file, defaults
+from bootstrap.home import checksummed_file, defaults, kept_borrowers
 from bootstrap.home.config import Config, check_config, load_config, read_fields, render_config
 from bootstrap.home.format import (
     CONFIG,
@@ -65,7 +65,6 @@ from bootstrap.home.format import (
     occupied,
     unpacked_in,
 )
-from bootstrap.home.kept_borrowers import write_kept
 from bootstrap.home.keyfiles import MAX_KEY_FILE, KeyName, holds_root_key, write_key
 from bootstrap.home.ownership import chown_to_node_user, chown_to_parent_owner, make_private
 from bootstrap.home.utf16_config import convert_config
@@ -157,7 +156,7 @@ class Home:
             for name, key in keys.items():
                 write_key(home.keys, name, key)
             Store.create(home.state)
-            write_kept(home.path, {})
+            kept_borrowers.write_kept(home.path, {})
             if keep is not None:
                 keep(home)
             if home.has_config:
@@ -271,7 +270,7 @@ class Home:
         if not self._is_unfinished():
             return
         made = (self.keys, self.agents, self.state, self.defaults_file, self.backup_file, self.ticket_file)
-        names = {path.name for path in made} | set(unpacked_in(self.path))
+        names = {kept_borrowers.FILE, *(path.name for path in made), *unpacked_in(self.path)}
         with disk_errors(self.path):
             for path in [path for path in self.path.iterdir() if path.name in names]:
                 if path.is_dir() and not path.is_symlink():

@@ -60,11 +60,12 @@ def test_steps_work_in_both_directions_with_an_old_node(
         new.join(old.invite())
         new.run().wait_ready(TURN_S)
         for home in old, new:
-            typed(home, "lend", home.name, "--open", "--", "stepping:work")
-            typed(home, "lend", f"{home.name}-chat", "--open", "--concurrency", "10", "--", "stepping:chat")
+            ordinary = "--open", "--to", "*", "--no-hosted"
+            typed(home, "lend", home.name, *ordinary, "--", "stepping:work")
+            typed(home, "lend", f"{home.name}-chat", *ordinary, "--concurrency", "10", "--", "stepping:chat")
             for name in "double", "use_tool":
-                typed(home, "lend", f"{home.name}-{name}", "--open", "--", f"stepping:{name}")
-            typed(home, "lend", f"{home.name}-hosted", "--hosted", "--open", "--", "stepping:work")
+                typed(home, "lend", f"{home.name}-{name}", *ordinary, "--", f"stepping:{name}")
+            typed(home, "lend", f"{home.name}-hosted", "--hosted", "--open", "--to", "*", "--", "stepping:work")
         backup_of(federation, new, "spare", previous.launch)
         monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
         for borrower, lender in (old, new), (new, old):

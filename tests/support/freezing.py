@@ -62,7 +62,7 @@ class Scene:
         self.bob.wait_offered(type_)
 
     def lend_open(self, type_: str, *options: object) -> None:
-        self.lend(type_, "--open", "--env", "LEDGER", *options)
+        self.lend(type_, "--open", "--no-hosted", "--env", "LEDGER", *options)
 
     def start(self, label: str, type_: str, input_: object, **options: object) -> None:
         task = self.bob.call("task/submit", {"type": type_, "input": input_, "key": label, **options})

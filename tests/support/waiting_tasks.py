@@ -18,7 +18,7 @@ def lend_workers(home: Home) -> None:
     """Lend the workers of `orders.py` on a running node. Commands must run in the parent directory of its home."""
     shutil.copy(STORED / "orders.py", home.directory.parent)
     for name in (*WORKERS, "quote"):
-        options = "--open", "--env", "STAGE", "--home", str(home.directory)
+        options = "--open", "--to", "*", "--no-hosted", "--env", "STAGE", "--home", str(home.directory)
         run_command("lend", name, *options, "--", f"orders:{name}", launch=home.launch)
 
 

@@ -348,6 +348,7 @@ def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypat
 @pytest.mark.long
 def test_borrowers_can_be_added_and_removed_and_lost_access_is_reported(home):
     home.config_file.write_text(BY_HAND)
+    lend("a", "--to", "*")
     assert "lent to every member" in command("lend", "a", "--remove", "bob").error(2)
     assert lend("a", "--to", "bob")["lost"] == ["*"]
     assert lend("a", "--add", "eli-vm", "--add", "bob")["pool"]["lend_to"] == ["bob", "eli-vm"]
@@ -370,6 +371,8 @@ def test_a_borrower_is_removed_although_the_agent_is_broken(home, tmp_path):
 @pytest.mark.long
 def test_block_applies_to_every_pool_and_leaves_no_trace(home):
     home.config_file.write_text(BY_HAND)
+    for type_ in "ab":
+        lend(type_, "--to", "*")
     before = home.config()
     conforms(command("lent", "block", "bob", "--json").json, "lent-block")
     assert [pool.blocked for pool in home.config().agents] == [("bob",)] * 2

@@ -156,8 +156,9 @@ def test_agents_are_parsed_and_determine_the_swarms_capabilities(tmp_path: Path)
         memory_mib=512,
         lend_to=("beta",),
         environment=("MODEL_KEY",),
+        hosted=None,
     )
-    tests = Pool(type="tests", command=("make", "test"), runs_code=True, lend_to=())
+    tests = Pool(type="tests", command=("make", "test"), runs_code=True, lend_to=(), hosted=None)
     assert config.agents == (indexer, tests)
     assert (config.capabilities.worker_types, config.capabilities.max_workers) == (("indexer", "tests"), 3)
     assert check_config(tomllib.loads(render_config(tomllib.loads(AGENTS)))) == config
@@ -166,7 +167,8 @@ def test_agents_are_parsed_and_determine_the_swarms_capabilities(tmp_path: Path)
 def test_example_in_a_new_config_is_valid() -> None:
     text = render_config(NAMES)
     example = re.sub(r"(?m)^# ", "", text[text.index("# [[agents]]") :])
-    assert check_config({**NAMES, **tomllib.loads(example)}).agents == (Pool(type="echo", command=("cat",), count=2),)
+    echo = Pool(type="echo", command=("cat",), count=2, lend_to=("bob",), hosted=None)
+    assert check_config({**NAMES, **tomllib.loads(example)}).agents == (echo,)
 
 
 @pytest.mark.parametrize(

@@ -188,7 +188,7 @@ def test_a_migration_keeps_its_copy_on_the_volume(volume: Path, monkeypatch: pyt
     monkeypatch.setattr(os.path, "ismount", lambda path: path == volume)
     assert Home.open(volume).format == FORMAT
     assert os.listdir(volume.parent) == ["volume"]
-    assert sorted(os.listdir(volume / ".format-1")) == ["agents", "config.toml", "format", "keys", "state"]
+    assert {*os.listdir(volume / ".format-1")} == {"agents", "config.toml", "format", "keys", "pools.kept", "state"}
 
 
 def test_doctor_ignores_preexisting_volume_files(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
