@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from zenmesh.agent.common.secret_variables import read_secrets
 from zenmesh.agent.errors import is_group
 from zenmesh.agent.replay.error_attributes import MAX_DEPTH, is_http, is_record, read_state, write_attribute
-from zenmesh.agent.replay.stored_errors import STORED, describe_error, is_validation_error, rebuild_error, text_of
+from zenmesh.agent.replay.stored_errors import STORED, create_validation_error, is_validation_error, text_of
 from zenmesh.codes import Coded
 
 _NAME = (
@@ -164,6 +164,6 @@ def _redact_message(error: Any) -> None:
         error.args = (redact_text(text),)
         return
     if is_validation_error(kind):
-        replayed = rebuild_error(describe_error(error), "", lambda failure: None)
+        redacted = create_validation_error(kind, error.title, error.errors(), text)
         for name in ("__str__", "__repr__", "json"):
-            setattr(subclass, name, staticmethod(getattr(replayed, name)))
+            setattr(subclass, name, staticmethod(getattr(redacted, name)))

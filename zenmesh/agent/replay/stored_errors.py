@@ -1,7 +1,8 @@
 """Converts a step's exception to JSON, and rebuilds it in a later attempt.
 
 The JSON comes back from another swarm, so rebuilding imports nothing, and calls no constructor of a class that it
-names. An attribute without a JSON form is lost, and reading it fails the task instead of changing its path.
+names. An attribute that has no JSON form or may be private is lost, and reading it fails the task instead of changing
+its path.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from types import BuiltinFunctionType
 from typing import Any, NoReturn
 
@@ -23,6 +25,8 @@ from zenmesh.agent.replay.error_attributes import (
     read_state,
     write_attribute,
 )
+from zenmesh.agent.replay.library_errors import is_shown, may_store
+from zenmesh.agent.replay.lost_values import guard_exception, guard_validation_error
 
 _MAX_BYTES = 256 << 10  # of JSON. Past this, the largest attributes are lost
 _MAX_TEXT = 16 << 10  # characters
@@ -30,6 +34,7 @@ _MAX_DEPTH = 8  # of causes and groups
 STORED = "_zenmesh_stored"  # the attribute of a generated class that holds its instance's JSON
 _IGNORED = ("__cause__", "__context__", "__suppress_context__", "__traceback__", "__weakref__")
 _OF_GROUPS = ("message", "exceptions")
+_OF_VALIDATION = ["errors", "json"]  # listed as lost if an input is, so that a 0.11 worker does not read None instead
 
 OnLost = Callable[[BaseException], None]
 Stored = dict[str, Any]
@@ -109,12 +114,16 @@ class _Describer:
             stored["group"] = [error.message, list(map(self.describe, error.exceptions))]  # type: ignore[attr-defined]
             state = {name: value for name, value in state.items() if name not in _OF_GROUPS}
         elif is_validation_error(type(error)):
-            stored["invalid"] = [error.title, self._describe_validation(error)]  # type: ignore[attr-defined]
+            stored["invalid"] = [error.title, lines := self._describe_validation(error)]  # type: ignore[attr-defined]
+            if any(map(_list_lost_details, lines)):
+                stored["lost"] = list(_OF_VALIDATION)
         else:
             state["args"] = error.args
+        message = text_of(error)
         for name, value in state.items():
             try:
-                stored.setdefault("state", {})[name] = self._encode(value)
+                data = self._encode(value, partial(may_store, error, name, value, message))
+                stored.setdefault("state", {})[name] = data
             except Unstorable:
                 stored.setdefault("lost", []).extend([name, *_forwarded_names(error, value)])
         with suppress(Unstorable):
@@ -126,17 +135,20 @@ class _Describer:
         return stored
 
     def _describe_validation(self, error: Any) -> list[Stored]:
-        lines = []
+        lines, message = [], text_of(error)
         for line in error.errors():
             lines.append({"type": line["type"], "msg": _valid(line["msg"]), "loc": self._encode(line["loc"])})
-            for name in ("input", "ctx"):
-                with suppress(Unstorable, KeyError):
-                    lines[-1][name] = self._encode(line[name])
+            with suppress(Unstorable):
+                lines[-1]["input"] = self._encode(line["input"], partial(is_shown, line["input"], message))
+            try:
+                lines[-1] |= {"ctx": self._encode(line["ctx"])} if "ctx" in line else {}
+            except Unstorable:
+                lines[-1]["lost"] = ["ctx"]
         return lines
 
-    def _encode(self, value: object) -> object:
+    def _encode(self, value: object, is_allowed: Callable[[], bool] = lambda: True) -> object:
         try:
-            if size_of(data := self._encoder.encode(value)) <= self._limit:
+            if size_of(data := self._encoder.encode(value)) <= self._limit and is_allowed():
                 return data
         except Exception as problem:  # for example, invalid Unicode
             raise Unstorable from problem
@@ -152,6 +164,8 @@ class _Rebuilder:
     def rebuild(self, stored: Stored) -> Exception:
         classes = next(filter(None, (find_classes(name, Exception) for name in stored["classes"])), [Exception])
         state, lost = {}, list(stored.get("lost", ()))
+        if "invalid" in stored and any(map(_list_lost_details, stored["invalid"][1])):
+            lost += _OF_VALIDATION
         for name, data in stored.get("state", {}).items():
             try:
                 state[name] = self._decoder.decode(data)
@@ -163,14 +177,16 @@ class _Rebuilder:
             lost += (name for name, value in state.items() if value is not None and written.get(name) is None)
         if not (lost or classes[1:]):
             is_exact = name_class(classes[0]) == stored["classes"][0]
-            if "invalid" in stored or (is_exact and text_of(error).startswith(stored["text"])):
+            if is_exact and text_of(error).startswith(stored["text"]):
                 return error
         return self._create(self._derive(classes, stored, lost), stored, state)
 
     def _create(self, kind: type[Exception], stored: Stored, state: dict[str, object]) -> Exception:
         error: Exception
         if "invalid" in stored and is_validation_error(kind):
-            error = self._create_validation_error(kind, *stored["invalid"])
+            title, lines = stored["invalid"]
+            decoded = [{key: self._decoder.decode(data) for key, data in line.items()} for line in lines]
+            error = create_validation_error(kind, title, decoded, stored["text"])
         elif "group" in stored and (base := _group_base(kind)) is not None:
             error = base.__new__(kind, stored["group"][0], members := list(map(self.rebuild, stored["group"][1])))
             BaseException.__init__(error, stored["group"][0], members)
@@ -189,51 +205,57 @@ class _Rebuilder:
             write_attribute(error, "__context__", self.rebuild(stored["context"]))
         return error
 
-    def _create_validation_error(self, kind: Any, title: str, lines: list[Stored]) -> Any:
-        details = []
-        for line in lines:
-            detail: Stored = {"type": line["type"], "input": None}
-            detail.update(
-                (name, self._decoder.decode(line[name])) for name in ("loc", "input", "ctx") if name in line
-            )
-            try:
-                is_builtin = kind.from_exception_data(title, [detail]).errors()[0]["msg"] == line["msg"]
-            except (KeyError, TypeError):
-                is_builtin = False
-            if not is_builtin:
-                custom = sys.modules["pydantic_core"].PydanticCustomError
-                detail["type"] = custom(line["type"], line["msg"], detail.pop("ctx", None))
-            details.append(detail)
-        return kind.from_exception_data(title, details)
-
     def _derive(self, classes: list[type[Exception]], stored: Stored, lost: list[str]) -> type[Exception]:
         """Return a subclass with the stored name and text, which fails the task if a lost attribute is read."""
         module, qualified_name = stored["classes"][0]
-        namespace: dict[str, object] = {name: self._guard(name, qualified_name) for name in lost}
+        fail = partial(self._fail, qualified_name)
+        namespace = guard_exception(classes[0], lost, stored["text"], fail) if lost else {}
+        if lost and "invalid" in stored and is_validation_error(classes[0]):
+            namespace |= guard_validation_error(classes[0], list(map(_list_lost_details, stored["invalid"][1])), fail)
+        if "invalid" in stored:
+            namespace["__repr__"] = lambda error: stored["text"]
         namespace |= {"__module__": module, "__qualname__": qualified_name, STORED: stored}
         namespace["__str__"] = lambda error: stored["text"]
-        if lost:
-            namespace["__getattr__"] = object.__getattribute__  # the original may depend on a lost attribute
-            namespace["__repr__"] = lambda error: f"{type(error).__name__}({stored['text']!r})"
-        return type(qualified_name.rpartition(".")[2], tuple(classes), namespace)
+        metaclass: Any = type(classes[0])
+        if name_class(classes[0]) == stored["classes"][0]:  # for `type(error) == X` and `handlers[type(error)]`
+            equality = {"__eq__": lambda one, other: other is one or other is classes[0]}
+            metaclass = type("Copy", (metaclass,), equality | {"__hash__": lambda one: hash(classes[0])})
+        return metaclass(qualified_name.rpartition(".")[2], tuple(classes), namespace)  # type: ignore[no-any-return]
 
-    def _guard(self, name: str, class_name: str) -> property:
-        def read(error: Exception) -> NoReturn:
-            failure = Failed(
-                f"the task has read the attribute {name!r} of the {class_name} that step {self._step!r} raised in an"
-                " earlier attempt, but that attribute could not be stored. Catch the exception inside the step, and"
-                " return what you need from it",
-                retry=False,
-            )
-            self._on_lost(failure)
-            raise failure
+    def _fail(self, class_name: str, name: str) -> NoReturn:
+        failure = Failed(
+            f"the task has read the attribute {name!r} of the {class_name} that step {self._step!r} raised in an"
+            " earlier attempt, but that attribute could not be stored, or may be private. Catch the exception inside"
+            " the step, and return what you need from it",
+            retry=False,
+        )
+        self._on_lost(failure)
+        raise failure
 
-        return property(read)
+
+def create_validation_error(kind: Any, title: str, lines: list[Stored], text: str) -> Any:
+    """Return a pydantic `ValidationError` with these `errors()`. It hides the inputs if its message `text` did."""
+    details = []
+    for line in lines:
+        detail: Stored = {"input": None, **{key: line[key] for key in ("type", "loc", "input", "ctx") if key in line}}
+        try:
+            is_builtin = kind.from_exception_data(title, [detail]).errors()[0]["msg"] == line["msg"]
+        except (KeyError, TypeError):
+            is_builtin = False
+        if not is_builtin:
+            custom = sys.modules["pydantic_core"].PydanticCustomError
+            detail["type"] = custom(line["type"], line["msg"], detail.pop("ctx", None))
+        details.append(detail)
+    return kind.from_exception_data(title, details, hide_input="input_value=" not in text)
+
+
+def _list_lost_details(line: Stored) -> set[str]:
+    return {"input", *line.get("lost", ())} - line.keys()
 
 
 def _forwarded_names(error: Exception, value: object) -> list[str]:
     """Return the attributes of `value` that `error` may offer as its own, like the `read` of urllib's HTTPError."""
-    if not hasattr(type(error), "__getattr__"):
+    if not hasattr(type(error), "__getattr__") or type(value).__module__ == "builtins":
         return []
     own = {*dir(type(error)), *vars(error)}
     return [name for name in dir(value) if not name.startswith("_") and name not in own]

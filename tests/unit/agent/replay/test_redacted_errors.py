@@ -144,7 +144,7 @@ def test_a_caught_error_has_no_credential_and_the_same_text_in_a_replay(name, se
     assert run_worker(worker, answers=["yes"]).step_calls == ["fetch"]
     first, replayed = caught
     assert (type(first).__name__, str(first)) == (type(replayed).__name__, str(replayed))
-    assert "***" in readable(describe_error(first))
+    assert "***" in (first.url if name == "urllib" else readable(describe_error(first)))  # its URL is not stored
     assert "hunter2" not in str(first) + readable([describe_error(first), describe_error(replayed)])
 
 

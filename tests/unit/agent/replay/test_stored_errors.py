@@ -10,7 +10,7 @@ import pickle
 import subprocess
 import traceback
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated
@@ -78,11 +78,9 @@ DETAILS += [Card("42", datetime.date(2030, 1, 2)), Order(cents=2), datetime.time
     [
         *((Declined(detail=detail), ["detail"]) for detail in DETAILS),
         (raised(open, "/no/such/file"), ["errno", "strerror", "filename"]),
-        (raised(b"\xff".decode), ["encoding", "object", "start", "end", "reason"]),
-        (raised(json.loads, "{"), ["msg", "pos", "doc"]),
-        (raised(compile, "1 +", "name", "exec"), ["lineno", "filename", "text"]),
+        (raised(int, "many"), []),
         (raised({}.__getitem__, ("a", 1)), []),
-        (subprocess.CalledProcessError(3, ["git"], b"out"), ["returncode", "cmd", "stdout"]),
+        (subprocess.CalledProcessError(3, ["git"]), ["returncode", "cmd", "stdout"]),
         (Failed("busy", retry_after_s=3, retry=False), ["retry_after_s", "retry"]),
         (TaskFailed(Coded(Code.RUN_FAILED, "it failed"), "ab", None, "KeyError"), ["error_code", "error_type"]),
     ],
@@ -239,3 +237,75 @@ def test_invalid_value_keeps_the_name_that_earlier_releases_store() -> None:
     assert find_missing_class(stored) == ""
     assert describe_error(error) == stored
     assert type(pickle.loads(pickle.dumps(error))) is InvalidValue
+
+
+@dataclass
+class Settings:
+    key: str = field(repr=False)
+
+
+class Login(pydantic.BaseModel, hide_input_in_errors=True):
+    region: str
+    password: str
+
+
+class BadSettings(json.JSONDecodeError):
+    def __init__(self, text: str) -> None:
+        super().__init__("no region", text, 1)
+        self.section = "billing"
+
+
+def fail_in_a_library(status: int | None = None, **attributes: object) -> Exception:
+    error = ConnectionError("it failed")
+    vars(error).update(attributes, **({"status_code": status} if status else {}))
+    return error
+
+
+PRIVATE = [
+    (raised(json.loads, '{"password": "hunter2",}'), ["msg", "pos", "lineno", "args"], "doc"),
+    (BadSettings("hunter2"), ["section", "pos"], "doc"),
+    (raised(getattr, Settings("hunter2"), "typo"), ["name", "args"], "obj"),
+    (raised(b"hunter2\xff".decode), ["encoding", "start", "reason"], "object"),
+    (raised(compile, "hunter2 +", "name", "exec"), ["lineno", "filename"], "text"),
+    (subprocess.CalledProcessError(3, ["env"], stderr="hunter2"), ["returncode", "cmd"], "stderr"),
+    (LookupError(Settings("hunter2")), [], "args"),
+    (fail_in_a_library(params=("hunter2",), pgcode="23505"), ["pgcode"], "params"),
+    (fail_in_a_library(body={"password": "hunter2"}), [], "body"),
+    (fail_in_a_library(429, body={"error": "slow"}, sent="hunter2"), ["status_code", "body"], "sent"),
+]
+
+
+@pytest.mark.parametrize(("error", "kept", "lost"), PRIVATE, ids=[case[2] for case in PRIVATE])
+def test_what_a_library_attaches_is_not_stored_and_reading_it_fails_the_task(error, kept, lost) -> None:
+    stored, failures = json.dumps(describe_error(error)), []
+    assert not any(text in stored for text in ("hunter2", "aHVudGVy"))  # also in base64
+    copy = rebuild_error(json.loads(stored), "pay", failures.append)
+    assert (isinstance(copy, type(error)), type(copy) in {type(error)}, str(copy)) == (True, True, str(error))
+    assert [getattr(copy, name) for name in kept] == [getattr(error, name) for name in kept]
+    assert type(error).__name__ in "".join(traceback.format_exception(copy))
+    with suppress(Failed):
+        assert repr(copy) == repr(error)
+    assert len(failures) == (lost in ("object", "text", "args"))  # `repr` shows these
+    assert f"attribute {lost!r}" in str(raised(getattr, copy, lost, None))
+    assert isinstance(raised(lambda: vars(copy)), Failed)
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda error: type(error.errors()[0]["input"]),
+        lambda error: error.errors()[0].get("input"),
+        lambda error: isinstance(dict(error.errors()[0])["input"], dict),
+        lambda error: str(error.errors()),
+        lambda error: json.dumps(error.errors()),
+        lambda error: error.json(),
+    ],
+)
+def test_the_input_of_a_validation_error_is_stored_only_if_its_message_shows_it(read) -> None:
+    stored = describe_error(error := raised(Login, password="hunter2"))
+    assert "hunter2" not in json.dumps(stored)
+    copy = rebuild_error(stored, "pay", (failures := []).append)
+    assert (str(copy), repr(copy), copy.errors()[0]["loc"]) == (str(error), repr(error), ("region",))
+    assert copy.errors(include_input=False) == error.errors(include_input=False)
+    assert (copy.json(include_input=False), failures) == (error.json(include_input=False), [])
+    assert [raised(read, copy)] == failures[-1:]
