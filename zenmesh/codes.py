@@ -33,6 +33,7 @@ class Code(StrEnum):
     UNKNOWN_TASK = auto()
     UNKNOWN_PROJECT = auto()
     UNKNOWN_AGENT_TYPE = auto()
+    UNTRUSTED_LENDER = auto()
     BAD_SETTING = auto()
     UNKNOWN_SETTING = auto()
     NODE_TOO_OLD = auto()

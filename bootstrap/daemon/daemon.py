@@ -172,7 +172,7 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
     except Rejected as refusal:
         LOGGER.warning("federation switch cancelled: %s", refusal)
     saved = home.config()
-    reloadable = "agents", "relays", "blocked", "notify", "price_table"  # may have changed since the process started
+    reloadable = "agents", "relays", "blocked", "trusted", "notify", "price_table"  # may have changed since startup
     config = replace(config, **{name: getattr(saved, name) for name in reloadable})
     store, recovered = Store.open(home.state, expected=True)
     for damage in recovered.damage:
@@ -520,6 +520,7 @@ class Daemon:
             relays=config.relays,
             notifies=bool(self._pools.notify),
             blocked=self._pools.blocked,
+            trusted=self._pools.trusted,
             secret=self._secret_file.secret,
             secret_file=config.secret_file,
             home=str(self._home.path.absolute()),

@@ -152,11 +152,20 @@ class Pools:
     def blocked(self) -> tuple[str, ...]:
         return self._config.blocked
 
+    @property
+    def trusted(self) -> tuple[str, ...]:
+        return self._config.trusted
+
     def with_reloaded(self, config: Config) -> Config:
         """Return `config` with the current values of the settings that a reload updates."""
         own = self._config
         return replace(
-            config, agents=own.agents, notify=self.notify, blocked=own.blocked, price_table=own.price_table
+            config,
+            agents=own.agents,
+            notify=self.notify,
+            blocked=own.blocked,
+            trusted=own.trusted,
+            price_table=own.price_table,
         )
 
     async def serve(self) -> None:

@@ -79,6 +79,7 @@ _PROJECT_RULE = f"expected letters, digits and . _ -, starting with a letter or 
 # These fields are written as comments unless they are set.
 _COMMENTED_OUT = (
     *("gossip_writes", "relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
+    "trusted",
     *("secret_file", "expect", "seed_hosts", "federation", "pools_file", "stop_timeout_s"),
     *("autopilot", "replace_voter_after_s", "expire_worker_after_s", "limits.agents_per_borrower"),
 )
@@ -154,6 +155,7 @@ class Config:
     map_port: bool = False
     notify: tuple[str, ...] = field(default=(), repr=False)  # it may contain a token
     blocked: tuple[str, ...] = ()
+    trusted: tuple[str, ...] = ()
     price_table: str = ""
     secret_file: str = ""
     expect: int = 0
@@ -895,6 +897,11 @@ FIELDS: dict[str, _Field] = {
         _each(1024, "swarm names", lambda name: name == FLEET_NAME or is_name(name), NAME_RULE),
         [],
         "Swarms that may not borrow any of your agents.",
+    ),
+    "trusted": _Field(
+        _each(1024, "swarm names", lambda name: name == ANY_SWARM or is_name(name), NAME_RULE),
+        [],
+        'Swarms that may run your tasks without --to, besides your fleet. "*" means every member.',
     ),
     "price_table": _Field(
         _optional(_paths, "expected a path"), "", "The table of model prices, as downloaded by `zenmesh lent update`."

@@ -134,6 +134,7 @@ def _config(world: Environment, host: Host) -> NodeConfig:
     return NodeConfig(
         profile=PROFILES[scenario.profile],
         agents=(*_pools(scenario, host.name), *refund_pools(scenario, host.swarm_name)),
+        trusted=("*",),
         govern=scenario.govern,
         proposes_rules=scenario.upgrades_rules,
         gossip_writes=scenario.gossip_writes,

@@ -20,6 +20,8 @@ import msgspec
 from frontends.hive.hives import PRIVATE
 from frontends.hive.journal import Answer, Journal
 from zenmesh import Client, NotRunning, StorageError, Task, Unavailable, UsageError, ZenmeshError
+from zenmesh.client.restrictions import check_model_choice
+from zenmesh.client.submission import as_list
 from zenmesh.plans.plan_file import PlanFile
 from zenmesh.results import Priority, Subject
 
@@ -179,6 +181,7 @@ class Requests:
             return {"state": "FAILED", "error": str(error)}
 
     def _submit(self, id_: str, request: Submit) -> Task:
+        check_model_choice(self._node._session, as_list(request.to))
         fields = msgspec.structs.asdict(request)
         last_turn = self._own_task(request.continues) if request.continues is not None else None
         if fields.pop("repo") or (last_turn and last_turn.info.get("repo")):
@@ -191,6 +194,7 @@ class Requests:
 
         The plan is named after the request, so it cannot overwrite a user's plan.
         """
+        check_model_choice(self._node._session, [step.swarm for step in request.steps.values() if step.swarm])
         steps = json.loads(msgspec.json.encode(request.steps))
         for step in steps.values():
             if step.get("repo"):
@@ -239,6 +243,7 @@ class Requests:
             case Cancel():
                 return {"cancelled": self._own_task(request.task).cancel()}
             case Borrow():
+                check_model_choice(self._node._session, as_list(request.to))
                 return {"leases": self._node.lease(**fields)}
             case Release():
                 return {"released": self._node.release(request.lease)["lease"]}

@@ -16,6 +16,7 @@ class NodeConfig(MeshConfig):
 
     agents: tuple[Pool, ...] = ()  # the pools on this machine
     blocked: tuple[str, ...] = ()  # swarm names and IDs; applies even if the node has no pools
+    trusted: tuple[str, ...] = ()  # the names and IDs of lenders, or "*"
     notifies: bool = False  # the owner has a notify command
     archive_bytes: int = 4096 * 1024 * 1024  # size limit of the task archive
     archive_days: int = 90

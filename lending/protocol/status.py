@@ -60,6 +60,7 @@ class WorkStatus(Service):
                 "about": escaped(offer.about) or None,
                 "works_on": offer.works_on,
                 "hosted": offer.hosted,
+                "trusted": self._offers.trusts(self._context.swarm_of(peer)),
                 "images": list(map(escaped, offer.images)),
                 "project": offer.project or None,
                 "commit": offer.commit or None,

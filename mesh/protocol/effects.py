@@ -86,7 +86,9 @@ class RecordKind(IntEnum):
     FLEET_LAST_RESTORED = 127
     IMPORTED_LOG = 128
     FLEET_UPGRADED = 141
-    FLEET_MACHINE = 142  # never in the journal (`Service.save_snapshot`)
+    # These are never in the journal (`Service.is_journaled`).
+    FLEET_MACHINE = 142
+    TRUSTED_LENDERS = 143
     PROPOSED_BACKUPS = 160
     ASKED_FAILOVER = 161
 

@@ -55,6 +55,7 @@ class TraceKind(StrEnum):
     REVIEW = "review"
     DELETION = "deletion"
     UNSENDABLE = "unsendable"
+    TRUSTED = "trusted"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

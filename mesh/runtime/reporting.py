@@ -69,6 +69,7 @@ LEVELS: dict[TraceKind, int] = {
     TraceKind.DELETION: logging.INFO,
     TraceKind.MOVE: logging.INFO,
     TraceKind.UNSENDABLE: logging.ERROR,
+    TraceKind.TRUSTED: logging.WARNING,
 }
 
 

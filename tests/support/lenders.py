@@ -134,6 +134,9 @@ class Tap:
         self._seen += [(peer, *one) for one in unbundled(effect.message)]
         return effect.message
 
+    def kinds(self, name: str) -> set[MessageType]:
+        return {MessageType(code) for peer, code, _ in self._seen if peer == self._sim[name].peer}
+
     def to(self, name: str, kind: MessageType, body: type[Any]) -> list[Any]:
         wanted = self._sim[name].peer, kind
         return [cbor.decode_as(payload, body) for peer, code, payload in self._seen if (peer, code) == wanted]

@@ -33,6 +33,7 @@ from types import TracebackType
 from typing import IO, Any
 
 from bootstrap.home.config import render_config
+from bootstrap.home.config_edit import editing
 from bootstrap.home.socket_path import find_socket
 from chaos.live.relays import free_port
 from chaos.live.settings import lent_to_all
@@ -115,8 +116,15 @@ class Home:
         """Run a command and return its text output."""
         return zenmesh(*arguments, "--home", str(self.directory)).out
 
-    def init(self, project: str = "demo", profile: str = "lan") -> Home:
+    def init(self, project: str = "demo", profile: str = "lan", *, trusts_all: bool = True) -> Home:
         self.cli("init", "--swarm", self.name, "--project", project, "--profile", profile)
+        return self.trust_all() if trusts_all else self
+
+    def trust_all(self) -> Home:
+        """Let every member run this swarm's tasks, from the node's next start."""
+        with editing(self.directory / "config.toml") as file:
+            file.set_field("trusted", ["*"])
+            file.save()
         return self
 
     def configure(self, **settings: object) -> Home:

@@ -136,6 +136,7 @@ class SimFederation:
         self.world = World(seed)
         self.config = config or NodeConfig()
         self.pools: Mapping[str, tuple[Pool, ...]] = {}  # agents, by the name of the machine
+        self.trusted: dict[str, tuple[str, ...]] = {}  # by the name of the machine; the others trust every member
         self.limits = Limits()
         self.anchors: list[object] = []  # further objects that `form` changes and must restore from an image
         self.swarms = {name: Swarm(name, name.encode() + bytes([seed % 256])) for name in names}
@@ -292,7 +293,9 @@ class SimFederation:
             boot_nonce=rng.bytes(16),
         )
         return assemble_node(
-            config=replace(self.config, agents=self.pools.get(host.name, ())),
+            config=replace(
+                self.config, agents=self.pools.get(host.name, ()), trusted=self.trusted.get(host.name, ("*",))
+            ),
             me=me,
             genesis=swarm.genesis,
             recovered=recovered,

@@ -365,6 +365,7 @@ class AsyncClient(_Wrapper[Client]):
     schema = _call(Client.schema)
     lend = _call(Client.lend)
     stop_lending = _call(Client.stop_lending)
+    trust = _call(Client.trust)
     projects = _call(Client.projects)
     project = _call(Client.project)
     all_agents = _call(Client.all_agents)

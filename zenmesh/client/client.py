@@ -683,6 +683,17 @@ class Client:
 
         lending.change_pool(self._home, self._helper, type, None)
 
+    def trust(self, *swarms: str, remove: bool = False) -> list[str]:
+        """Add trusted lenders, or `remove` them, like `zenmesh trust`. Return the resulting list.
+
+        A task without `to` runs only in this swarm, in its fleet, or at a trusted lender. `"*"` means every member.
+        """
+        from zenmesh.client import lending
+
+        if swarms:
+            return lending.change_trust(self._home, swarms, remove=remove)
+        return self.status().get("trusted", ["*"])
+
     def projects(self) -> list[results.OfferedProject]:
         """List the projects that this swarm can send requests to, including those whose owners are offline."""
         return self.agents()["projects"]

@@ -1,4 +1,4 @@
-"""Translates the arguments of `Client.lend` into a request for the helper process."""
+"""Translates the arguments of `Client.lend` and `Client.trust` into requests for the helper process."""
 
 from __future__ import annotations
 
@@ -32,6 +32,14 @@ def change_pool(
         return helper.call("stop_lending", home=home, type_=type)
     search = [os.path.abspath(directory) for directory in sys.path]
     return helper.call("lend", home=home, type_=type, given=settings, cwd=os.getcwd(), search=search, force=force)
+
+
+def change_trust(home: Path | None, swarms: Sequence[str], *, remove: bool) -> list[str]:
+    """Add or remove trusted lenders, and return the new list."""
+    if home is None:
+        raise UsageError("trust is saved in the node's config.toml, so the client must be connected to a local node")
+    with closing(Helper()) as helper:
+        return list(helper.call("trust", home=home, swarms=list(swarms), remove=remove)["trusted"])
 
 
 def environment_warnings(helper: Helper | None, pool: Mapping[str, Any]) -> Iterator[str]:

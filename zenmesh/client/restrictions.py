@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh.client.session import Session
 from zenmesh.client.submission import as_list, blocked_swarms
+from zenmesh.codes import Code, Coded
+from zenmesh.common.policy import trusted_members
 from zenmesh.common.settings import Derived, TaskOptions
 from zenmesh.errors import Rejected
 
@@ -122,6 +124,19 @@ def within(rules: Mapping[str, Any], options: Mapping[str, Any], *, strict: bool
                 allowed, named = ", ".join(as_list(rule)), ", ".join(as_list(own))
                 raise Rejected(f"`to` in your settings file allows only {allowed}, not {named}")
     return bound
+
+
+def check_model_choice(session: Session, swarms: Sequence[str]) -> None:
+    """Raise Rejected if a model has named a lender that the user has neither trusted nor put in the `to` setting."""
+    own = as_list(restrictions(ignored=session.restrictions is None).get("to"))
+    if not (others := [swarm for swarm in swarms if swarm not in own]):
+        return
+    status = session.retry("status")
+    trusted = trusted_members(status)
+    for row in status.get("members", ()):
+        if row not in trusted and {row["swarm"], row["swarm_id"]} & {*others, *map(str.lower, others)}:
+            why = f"{row['swarm']} is not a trusted lender: the user can run `zenmesh trust {row['swarm']}`"
+            raise Rejected(Coded(Code.UNTRUSTED_LENDER, why))
 
 
 def restricted_request(session: Session, fields: Mapping[str, Any]) -> dict[str, Any]:

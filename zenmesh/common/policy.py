@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from zenmesh.codes import Code, Coded
 
 _NAMED = 3  # maximum number of pools listed in one message
 
@@ -19,6 +22,26 @@ def forbidden_text(type_: str, allowed: Sequence[str]) -> str:
         f"agent type {type_} is not allowed: {allowed_text(allowed)}. Members can change this with a `set_policy`"
         " proposal"
     )
+
+
+def untrusted_text(type_: str, lenders: Sequence[str], *, is_shared: bool = False) -> str:
+    """Explain that only `lenders` offer an agent type, and how to allow one of them to run the task."""
+    names = ", ".join(lenders[:_NAMED]) + (" and others" if len(lenders) > _NAMED else "")
+    lender = lenders[0] if len(lenders) == 1 else "SWARM"
+    offered = f"agents of type {type_} are offered only by {names}"
+    if is_shared:
+        text = f"{offered}, outside your fleet: specify --to {lender} to send a shared task there"
+    else:
+        remedies = f"specify --to {lender} for this task, or run `zenmesh trust {lender}` for all tasks"
+        text = f"{offered}, which you have not trusted to read your tasks: {remedies}"
+    return Coded(Code.UNTRUSTED_LENDER, text)
+
+
+def trusted_members(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the members in a node's `status` that may run a task which names no lender."""
+    trusted = status.get("trusted", ["*"])  # a node of 0.11 uses every member
+    listed = {status["swarm_id"], *status.get("fleet_machines", ()), *trusted}
+    return [row for row in status.get("members", ()) if listed & {"*", row["swarm"], row["swarm_id"]}]
 
 
 def withdrawn_text(lender: str, type_: str) -> str:

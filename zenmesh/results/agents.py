@@ -27,6 +27,8 @@ class _Abilities(TypedDict, total=False):
     """Whether the agents work on the lender's own project. The lender reviews each change."""
     hosted: bool
     """Whether other swarms' tasks run as the lender's own, which keeps their steps and approvals with the lender."""
+    trusted: NotRequired[bool]
+    """Whether the lender is trusted or in this node's fleet. Otherwise, only tasks that name it are sent there."""
     images: list[str]
     """The registries, repositories and digests that are allowed for a project's container image."""
     project: str | None
@@ -183,6 +185,13 @@ class Unblocked(TypedDict):
 
     lifted: bool
     """Whether this node had inherited a block on that swarm."""
+
+
+class TrustRemoved(TypedDict):
+    """The result of `trust/remove`."""
+
+    removed: bool
+    """Whether this node had inherited that entry."""
 
 
 class RecentRun(TypedDict):

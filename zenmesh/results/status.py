@@ -390,6 +390,8 @@ class Status(Swarm):
     """The number of changes that are waiting for this node's owner to review them."""
     blocked: NotRequired[list[str]]
     """The members that are blocked, or that have since joined through a blocked member."""
+    trusted: NotRequired[list[str]]
+    """The trusted lenders, which may run the tasks that name no lender. `*` means every member."""
     backups: NotRequired[dict[str, BackupCopy]]
     """The replication status of this queen's backups, by peer ID."""
     version: NotRequired[str]

@@ -29,6 +29,7 @@ from frontends.cli.options import (
     NodeOption,
     WaitOption,
 )
+from frontends.cli.work.trust import trust_text
 from wire.errors import Rejected
 from wire.text import counted
 from zenmesh import Client
@@ -69,10 +70,13 @@ def members(
     node = node_of(home, credentials)
 
     def show(result: Result) -> None:
-        if not verbose and _has_laptops(node.call("status")):
+        status = node.call("status")
+        if not verbose and _has_laptops(status):
             _show_team(result)
         else:
             _show_members(result)
+        if status.get("trusted"):
+            say(trust_text(status["trusted"]))
 
     print_result(node.call("members"), as_json, show)
 

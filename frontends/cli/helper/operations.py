@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from chaos.live.cluster import LiveCluster
     from chaos.live.controller import Controller
     from frontends.cli.lending.lend_change import Lent
+    from frontends.cli.work.trust import Trusted
 
 _PATHS = ("key_file", "knows", "works_on")
 _START_ARGUMENTS = (
@@ -109,6 +110,13 @@ class Operations:
         from frontends.cli.lending.lend_change import remove_pool
 
         return remove_pool(home_of(home), type_)
+
+    def trust(self, home: str, swarms: list[str], remove: bool) -> Trusted:
+        """Change the trusted lenders, as `zenmesh trust` does."""
+        from frontends.cli.asking import home_of
+        from frontends.cli.work.trust import change_trust
+
+        return change_trust(home_of(home), swarms, remove=remove)
 
 
 def _absolute(path: str) -> str:

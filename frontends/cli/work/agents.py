@@ -100,7 +100,8 @@ def request(
 ) -> None:
     """Lease agents now, or book them for later.
 
-    Your tasks of this type then run on them. Use `zenmesh release` to return them.
+    Your tasks of this type then run on them, if you trust the lender or name it. Use `zenmesh release` to return
+    them.
     """
     duration_s = round(between("--for", duration, "1s", "30d"))
     within_s = 0 if within is None else round(between("--within", within, "0s", "30d"))
@@ -183,6 +184,8 @@ def _show_agents(result: Result) -> None:
         ]
         table(["lent by", "type", "free", "cost per hour", "tags", "hosts", "tools"], rows)
         say("a lender can read what you send, and can see your tasks' commands, changed files and hosts")
+        if others := " ".join(sorted({row["swarm"] for row in result["offers"] if not row.get("trusted", True)})):
+            say(f"not trusted, so used only with --to: {others}. To change this, run `zenmesh trust SWARM`")
     pools = {(row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"])}
     if hosted := [f"{type_} at {swarm}" for (swarm, type_), row in pools.items() if row.get("hosted")]:
         say(f"hosted, so the owner keeps the steps and approvals: {', '.join(hosted)}")

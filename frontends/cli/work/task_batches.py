@@ -24,6 +24,7 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.memories import parsed
 from frontends.cli.work.task_progress import Bar
+from frontends.cli.work.trust import ask_for_lender
 from frontends.coding.cli.user_settings import NoSettingsOption
 from wire.errors import FailureKind
 from wire.text import NOT_UTF8, saved_text
@@ -64,6 +65,8 @@ def map_(
     node = node_of(home, credentials, restricted=not no_settings, shared=is_shared)
     lines, scope = _read_inputs(file, text), ["--shared"] * is_shared
     inputs = {number: line for number, line in lines.items() if line is not _BLANK}
+    if not as_json:
+        options["to"] = ask_for_lender(node, [type_], options, is_shared=is_shared) or options["to"]
     places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
     rows, failed, printed = [], 0, 0
     keeps_lines = text and not as_json  # blank lines print null, so that each result is on the line of its input

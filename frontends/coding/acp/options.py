@@ -69,12 +69,12 @@ class Options:
             self._only_answers = not project["takes_changes"]
         offers: list[Offer] = []
         try:
-            offers += coding_offers(client)
+            offers += coding_offers(client, with_untrusted=True)
         except Rejected as error:
             self._refusal = str(error)
         if self.type is not None and all(offer.type != self.type for offer in offers):
             with suppress(Rejected):
-                offers += coding_offers(client, self.type)
+                offers += coding_offers(client, self.type, with_untrusted=True)
         self.offers = offers
         self._allowed = None if offers else client.agents().get("allowed_types")
 

@@ -18,7 +18,9 @@ import typer
 from frontends.cli.asking import node_of, warn
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
+from frontends.cli.work.trust import ask_for_lender
 from frontends.coding.cli.user_settings import NoSettingsOption, offer_personal
+from wire.errors import ConfigError, NotRunning
 from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
 from zenmesh.client.projects import at_project
 from zenmesh.client.restrictions import user_settings, with_defaults
@@ -116,6 +118,9 @@ def chat(
     if project is not None:
         type_, options = at_project(connect().project(project), as_list(type_), options)
     types, completed = with_defaults(settings, [type_] if type_ else [], options, None)
+    if not (last or resume or dry_run or print_ or as_json):
+        with suppress(NotRunning, ConfigError):  # a first chat offers to start the node below
+            options["to"] = ask_for_lender(connect(), types, completed) or options["to"]
     only_words = options.get("read_only") or (
         bool(types) and _takes_only_words(home, credentials, types[0], as_list(completed.get("to")))
     )

@@ -17,6 +17,7 @@ from zenmesh.coding.conversation.opening import ConversationOptions
 from zenmesh.coding.handover.messages import Role
 from zenmesh.coding.handover.outbound import Outbound, first_prompt, prepare
 from zenmesh.coding.presets import MOVABLE, PRESETS, listed
+from zenmesh.common.policy import untrusted_text
 
 
 def prepared(source: str, options: ConversationOptions) -> Outbound:
@@ -61,7 +62,9 @@ def _offers(node: Client, outbound: Outbound, chat_options: ConversationOptions)
     All returned agents have the same type and preset. The preset of the coding agent that the user ran locally is
     preferred.
     """
-    offered = coding_offers(node, chat_options.type, as_list(chat_options.options.get("to")))
+    offered = coding_offers(node, chat_options.type, to := as_list(chat_options.options.get("to")))
+    if not (to or offered[0].is_trusted):  # the turn will name these lenders, so the node would not check them
+        raise Rejected(untrusted_text(offered[0].type, sorted({offer.swarm for offer in offered})))
     for preset in (outbound.program.preset, *MOVABLE):
         offers = [offer for offer in offered if offer.preset == preset and not offer.works_on]
         if len(types := sorted({offer.type for offer in offers})) > 1:

@@ -136,7 +136,7 @@ async function newTask() {
     const types = distinct(pools.map((pool) => pool.type));
     const swarms = distinct(pools.map((pool) => pool.swarm));
     const choices = {
-        swarm: [[["", "Any swarm"], ...swarms]],
+        swarm: [[["", "Any trusted swarm"], ...swarms]],
         priority: [["low", "normal", "high", "critical"], "normal"],
     };
     const form = [

@@ -64,6 +64,7 @@ function describe(member, report, status, pools) {
         name: member.swarm,
         project: member.project,
         own,
+        trust: own ? null : trustIn(member, status),
         state,
         connected: member.connected || state === "active",
         link: peer?.state === "established" && peer,
@@ -74,6 +75,13 @@ function describe(member, report, status, pools) {
         report: report?.status,
         metrics: report?.metrics,
     };
+}
+
+/** Returns why a member may run the tasks that name no lender, or null if it may not. */
+function trustIn({ swarm, swarm_id }, { trusted = [], blocked = [], fleet_machines = [] }) {
+    if (blocked.includes(swarm)) return null;
+    if (fleet_machines.includes(swarm_id)) return "fleet";
+    return ["*", swarm, swarm_id].some((entry) => trusted.includes(entry)) ? "trusted" : null;
 }
 
 function leaseFlows([own, ...others], borrowed, lent) {
@@ -162,6 +170,7 @@ function swarmTable(swarms) {
         ["Swarm", (swarm) => [h("strong", {}, swarm.name), " ", muted(swarm.project)], "grow"],
         ["Health", (swarm) => badge(swarm.state)],
         ["Agents", (swarm) => shorten(swarm.types.join(", "), 40) || null, "wide"],
+        ["Lender", (swarm) => swarm.trust, "wide"],
         ["Load", load],
         ["Connection", link, "wide"],
         ["Tasks done", done, "wide right"],

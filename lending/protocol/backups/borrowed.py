@@ -13,7 +13,7 @@ from functools import cached_property
 from lending.protocol.backups.messages import Record
 from lending.protocol.borrower.records.store import TaskStore
 from mesh.protocol.core.service import Service
-from mesh.protocol.effects import Persist, RecordKind
+from mesh.protocol.effects import Persist, RecordKind, SaveFile
 from mesh.protocol.outbox import Outbox
 from wire.errors import RemoteError
 from wire.time import Instant
@@ -37,16 +37,27 @@ class BorrowedWork:
         return [(int(kind), body) for kind, body in (*effects, *records)]
 
     def written(self, out: Outbox) -> list[Record]:
-        """Return the journal records that the borrower's services have written during the current step."""
-        return [(int(one.kind), one.body) for one in out.effects if type(one) is Persist and one.kind in self.kinds]
+        """Return the records that the borrower's services have written during the current step."""
+        written: list[Record] = []
+        for effect in out.effects:
+            if type(effect) is Persist and effect.kind in self.kinds:
+                written.append((int(effect.kind), effect.body))
+            elif type(effect) is SaveFile:
+                saved = (service for service in self.services if service.name == effect.name)
+                written += [(int(kind), body) for service in saved for kind, body in service.records()]
+        return written
 
     def inherit(self, records: Iterable[Record], now: Instant, out: Outbox) -> None:
         """Adopt another node's records. The caller must then call `begin` on the services, as at startup."""
         self.store.commit(now, out)
         for kind, body in records:
             with suppress(RemoteError):
-                if kind in self.kinds and self.kinds[kind].restore(RecordKind(kind), body):
+                if (service := self.kinds.get(kind)) is None or not service.restore(RecordKind(kind), body):
+                    continue
+                if service.is_journaled:
                     out.persist(RecordKind(kind), body)
+                else:
+                    service.save_snapshot(out)
 
 
 def _reads(service: Service, kind: RecordKind) -> bool:

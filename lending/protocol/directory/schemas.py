@@ -102,6 +102,7 @@ class Schemas(Service):
 
         offers = {peer: one for peer, one in self._offers if one.type == request.type}
         offers = {peer: one for peer, one in offers.items() if allows(context.swarm_of(peer))}
+        offers = {peer: one for peer, one in offers.items() if self._offers.trusts(context.swarm_of(peer))} or offers
         if not (known := {peer: one for peer, one in offers.items() if one.schema is not None}):
             members = (member for member in context.chain.members() if allows(member.swarm))
             is_expected = any(request.type in self._offers.remembered_types(member) for member in members)

@@ -59,6 +59,7 @@ from wire.time import Instant, seconds
 from wire.types import KIB, MessageType
 from zenmesh.codes import Code, Coded
 from zenmesh.common.keys import is_default_key
+from zenmesh.common.policy import untrusted_text
 
 BUSY_FOR = seconds(0.5)  # after a refusal, new requests go to other owners for this long
 ANSWERS_BYTES = 512 * KIB  # per request
@@ -274,6 +275,8 @@ class HostedCalls(Service):
         if is_barred:
             why = f"this key was sent to a hosted agent of {name}, which this task may not use: use a new key"
             return Coded(Code.KEY_REUSED, why)
+        if not (task.attempts or self._offers.is_chosen(task, owner)):
+            return untrusted_text(task.type, [name], is_shared=self._store.is_shared)
         if task.terms.session and not head.owner and self._tasks.sessions.is_name_taken(task, owner):
             why = f"{name} already has a session of this name, which serves another caller of this swarm"
             return Coded(Code.NO_LENDER, f"{why}: include the caller in the session's name")

@@ -28,7 +28,7 @@ from lending.protocol.messages.task_messages import (
     TaskOrder,
 )
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.fleet_borrower import FLEET_PEER
+from mesh.protocol.core.fleet_borrower import FLEET_PEER, FLEET_SWARM
 from mesh.protocol.core.names import swarm_named
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from wire import cbor, cose
@@ -45,7 +45,10 @@ _TOKEN_DOMAIN = b"zenmesh/run-token\0"
 
 
 class Permit(Struct, frozen=True, array_like=True, kw_only=True):
-    """The signed content of a permit. If `swarms` is None, any member may run the task."""
+    """The signed content of a permit.
+
+    If `swarms` is None, any member may run the task. If it contains `FLEET_SWARM`, the borrower's fleet may.
+    """
 
     run: Run
     lease: Bytes16
@@ -76,7 +79,7 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
         Set `idle` if the work is a conversation with no running turn. The permit then stays valid for longer.
         """
         if not self.admits(swarm):
-            return "the borrower did not specify this swarm with --to"
+            return "the borrower did not specify this swarm with --to, or trust it"
         if self.budget_milli is not None and cost_milli > self.budget_milli:
             return (
                 f"it costs {cost_milli / 1000:g} an hour, and the borrower's budget is {self.budget_milli / 1000:g}"
@@ -123,9 +126,12 @@ def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | N
     """
     endorsed = context.fleet_endorsements if borrower == FLEET_PEER else frozenset()
     try:
-        return read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify, endorsed)
+        permit = read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify, endorsed)
     except RemoteError:
         return None
+    if permit.swarms and FLEET_SWARM in permit.swarms and context.is_in_fleet(context.swarm_behind(borrower)):
+        return msgspec.structs.replace(permit, swarms=(*permit.swarms, *sorted(context.fleet_machines)))
+    return permit
 
 
 def read_permit(

@@ -98,7 +98,7 @@ class OwnEntryWanted(Struct, frozen=True):
 
 
 class TrustChanged(Struct, frozen=True):
-    """The machines of this node's fleet, or the lenders that its swarm trusts, have changed."""
+    """`Context.fleet_machines` has changed."""
 
 
 class Banned(Struct, frozen=True):

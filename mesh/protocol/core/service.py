@@ -66,6 +66,7 @@ class Service:
 
     name = ""  # the name of its snapshot on disk; empty if it stores nothing
     only_kind: RecordKind | None = None  # all its records are of this kind, and its snapshot does not repeat it
+    is_journaled = True  # otherwise it stores each change with `save_snapshot`
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {}

@@ -35,20 +35,23 @@ class Offer:
     models: tuple[str, ...]
     efforts: tuple[str, ...]
     works_on: bool = False  # True if it works on its lender's project and accepts no files
+    is_trusted: bool = True
 
 
-def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = ()) -> list[Offer]:
+def coding_offers(
+    client: Client, type_: str | None = None, to: Sequence[str] = (), *, with_untrusted: bool = False
+) -> list[Offer]:
     """List the offered coding agents. Raises Rejected if there are none.
 
     If `type_` is given, all offered agents of that type are listed instead. If `to` is given, only offers from those
-    swarms are included.
+    swarms are included. Otherwise, untrusted lenders are listed only if there is no other, or if `with_untrusted`.
     """
     while True:
         found = client.agents()
         rows: list[Any] = [*found["agents"], *found["offers"]]
         offers = [offer for offer in dict.fromkeys(map(_offer, rows)) if not to or offer.swarm in to]
         if matching := [offer for offer in offers if _fits(offer, type_)]:
-            return matching
+            return [offer for offer in matching if offer.is_trusted or to or with_untrusted] or matching
         allowed = found.get("allowed_types")
         if type_ and allowed is not None and type_ not in allowed:
             raise Rejected(forbidden_text(type_, allowed))
@@ -125,7 +128,7 @@ def _fits(offer: Offer, type_: str | None) -> bool:
 def _offer(row: dict[str, Any]) -> Offer:
     abilities, models, efforts = (tuple(row.get(name) or ()) for name in ("abilities", "models", "efforts"))
     preset, works_on = row.get("coding_agent") or "", row.get("works_on", False)
-    return Offer(row["type"], row["swarm"], preset, abilities, models, efforts, works_on)
+    return Offer(row["type"], row["swarm"], preset, abilities, models, efforts, works_on, row.get("trusted", True))
 
 
 def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], status: Mapping[str, Any], ask: str) -> str:

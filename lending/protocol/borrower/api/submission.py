@@ -459,9 +459,19 @@ class Submission(Service):
         if options.lease is not None:
             raise Refused(FailureKind.REJECTED, "subtask rejected: it cannot specify a lease")
         derive(Derived.SUBTASK, draft, parent)
+        self._check_chosen(draft, parent)
         draft.despite_block = parent.despite_block
         draft.trace_context = draft.trace_context or parent.trace_context  # the parent's agent may not be traced
         self._protect_open_agents(draft, parent)
+
+    def _check_chosen(self, subtask: Task, parent: Task) -> None:
+        """Raise Refused if another team's agent names an untrusted lender. Only the user's own code may do that."""
+        if parent.swarms or self._context.is_in_fleet(self._context.swarm_of(PeerId(parent.lender))):
+            return  # `derive` has checked the parent's swarms
+        for swarm in map(SwarmId, subtask.swarms):
+            if self._context.chain.member(swarm) is not None and not self._offers.trusts(swarm):
+                why = f"subtask rejected: the borrower does not trust {self._context.name_of(swarm)}"
+                raise Refused(FailureKind.REJECTED, Coded(Code.UNTRUSTED_LENDER, why))
 
     def _despite_block(self, draft: Task, options: TaskOptions) -> tuple[bytes, ...]:
         """Return the swarms that are blocked but may still run the task, because the user named them explicitly.

@@ -26,7 +26,7 @@ from lending.protocol.messages.task_messages import TEXT_ONLY, Choices, Offer
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_PEER
+from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_PEER, FLEET_SWARM
 from mesh.protocol.core.names import no_member, swarm_named
 from mesh.protocol.core.reachability import in_reach
 from mesh.protocol.outbox import Outbox
@@ -34,7 +34,7 @@ from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
 from zenmesh.coding.images.names import lack_of
-from zenmesh.common.policy import access_text, forbidden_text, withdrawn_text
+from zenmesh.common.policy import access_text, forbidden_text, untrusted_text, withdrawn_text
 
 FAILURES = 3  # in a row
 FIRST_PAUSE = seconds(10)
@@ -55,7 +55,7 @@ class Requirements(NamedTuple):
     swarm: str | None = None  # the name or ID of the only allowed swarm
     lease: bytes | None = None  # the ID of the only allowed lease
     avoid: str = ""  # a lender that comes last among those with a free agent
-    swarms: tuple[bytes, ...] = ()  # the IDs of the allowed swarms; empty allows any
+    swarms: tuple[bytes, ...] = ()  # the IDs of the allowed swarms; empty allows the trusted ones
     failed: tuple[str, ...] = ()  # lenders that failed the task; others are preferred
     priority: int = 1
     conversation: str = ""
@@ -92,9 +92,11 @@ class ReceivedOffers:
         direct: Direct,
         why_distrusted: Callable[[SwarmId | None], str] = lambda swarm: "",
         lent_to_others: Callable[[], list[tuple[PeerId, str]]] = list,
+        trusts: Callable[[SwarmId | None], bool] = lambda swarm: True,
     ) -> None:
         self._context = context
         self._direct = direct
+        self.trusts = trusts  # `trusts(None)` means that future members are trusted too
         self.why_distrusted = why_distrusted
         self._lent_to_others = lent_to_others
         self._offers: dict[PeerId, dict[str, Offer]] = {}
@@ -227,7 +229,7 @@ class ReceivedOffers:
     def allows(self, want: Requirements, peer: PeerId, cost_milli: int) -> bool:
         """Return True if this lender's agents meet every requirement. This is checked before any task is sent."""
         return (
-            self._is_named(want, peer)
+            self._may_choose(want, peer)
             and (want.budget_milli is None or cost_milli <= want.budget_milli)
             and want.coding_agent in ("", self.coding_agent(peer, want.type) or PROGRAM)
             and not self._unmet(want, peer)
@@ -257,7 +259,7 @@ class ReceivedOffers:
         return any(
             (offer.schema is None or offer.honors(schema))
             and self._context.swarm_of(peer)
-            and self._is_named(want, peer)
+            and self._may_choose(want, peer)
             for peer, offer in last.items()
             if offer is not None
         )
@@ -324,6 +326,15 @@ class ReceivedOffers:
         offer = self.of(peer, type_)
         return "" if offer is None else offer.coding_agent
 
+    def _may_choose(self, want: Requirements, peer: PeerId) -> bool:
+        """Return True if the user has chosen this lender, either for this task or by trusting it."""
+        is_explicit = bool(want.swarms or want.swarm or want.lease)
+        return self._is_named(want, peer) and (is_explicit or self.trusts(self._context.swarm_of(peer)))
+
+    def is_chosen(self, task: Task, swarm: SwarmId | None) -> bool:
+        """Return True if the task names this swarm, or names none and the swarm is trusted. Blocks are separate."""
+        return swarm in task.swarms if task.swarms else self.trusts(swarm)
+
     def _is_named(self, want: Requirements, peer: PeerId) -> bool:
         context = self._context
         return (
@@ -356,12 +367,17 @@ class ReceivedOffers:
         return Coded(Code.BLOCKED_LENDER, text)
 
     def permitted(self, task: Task) -> tuple[bytes, ...]:
-        """Return the swarms to which a running task may migrate. An empty tuple allows all swarms."""
+        """Return the swarms to which a running task may migrate. An empty tuple allows all swarms.
+
+        `FLEET_SWARM` stands for the fleet's machines, including those that join while the task is running.
+        """
         context = self._context
         wanted = [SwarmId(swarm) for swarm in task.swarms] or [context.me.swarm, *context.others()]
-        allowed = [swarm for swarm in wanted if not self.why_blocked(task, swarm)]
-        if allowed == wanted:
+        allowed = [swarm for swarm in wanted if self.is_chosen(task, swarm) and not self.why_blocked(task, swarm)]
+        if allowed == wanted and (task.swarms or self.trusts(None)):
             return task.swarms
+        if not task.swarms and context.fleet_machines and not any(map(self.why_distrusted, context.fleet_machines)):
+            allowed = [FLEET_SWARM, *sorted(allowed, key=context.is_in_fleet)]
         swarms = context.swarm_of(PeerId(task.lender)), *allowed
         return tuple(dict.fromkeys(filter(None, swarms)))[:MAX_SWARMS]
 
@@ -521,8 +537,21 @@ class ReceivedOffers:
                 return f"{why}, so its {want.type} agents are not used: {remedies}"
         return ""
 
+    def _why_untrusted(self, want: Requirements) -> str:
+        """Return an explanation if the type is offered only by lenders that the user has not chosen."""
+        lenders = {peer for peer, offer in self if offer.type == want.type}
+        lenders |= {one.peer for one in self._context.chain.members() if want.type in self.remembered_types(one)}
+        lenders = {peer for peer in lenders if self._is_named(want, peer)}
+        if not lenders or any(self._may_choose(want, peer) for peer in lenders):
+            return ""
+        names = sorted(set(map(self._context.name_of_peer, lenders)))
+        return untrusted_text(want.type, names, is_shared=self._context.me.peer == FLEET_PEER)
+
+    def _why_not_allowed(self, want: Requirements) -> str:
+        return self._why_forbidden(want) or self._why_untrusted(want) or self._why_blocked(want)
+
     def _why_none(self, want: Requirements) -> str:
-        if forbidden := self._why_forbidden(want) or self._why_blocked(want):
+        if forbidden := self._why_not_allowed(want):
             return forbidden
         if want.pinned_lender and not self._direct.reaches(PeerId(want.pinned_lender)):
             return f"this conversation is stored at {self._names([PeerId(want.pinned_lender)])}, which is unreachable"
@@ -587,7 +616,7 @@ class ReceivedOffers:
             return Failure(kind=FailureKind.USAGE, message=message)
         if matching or not self.are_complete(now) or self.matching(want._replace(budget_milli=None)):
             return None
-        if forbidden := self._why_forbidden(want) or self._why_blocked(want):
+        if forbidden := self._why_not_allowed(want):
             return Failure(kind=FailureKind.REJECTED, message=forbidden)
         if mismatch := self.why_no_schema(want):
             return Failure(kind=FailureKind.REJECTED, message=mismatch)
@@ -664,7 +693,7 @@ class ReceivedOffers:
         return [
             peer
             for peer in lenders
-            if self._is_away(peer) and self._context.swarm_of(peer) is not None and self._is_named(want, peer)
+            if self._is_away(peer) and self._context.swarm_of(peer) is not None and self._may_choose(want, peer)
         ]
 
     def _offline(self, peers: list[PeerId], now: Instant) -> str:

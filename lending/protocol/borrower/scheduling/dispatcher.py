@@ -172,4 +172,5 @@ class Dispatcher:
 
 
 def _as_error(refusal: str) -> str:
-    return refusal if code_in(refusal) == Code.SCHEMA_MISMATCH else Coded(Code.NO_LENDER, refusal)
+    is_specific = code_in(refusal) in (Code.SCHEMA_MISMATCH, Code.UNTRUSTED_LENDER)
+    return refusal if is_specific else Coded(Code.NO_LENDER, refusal)

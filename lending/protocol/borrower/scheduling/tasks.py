@@ -492,13 +492,13 @@ class Tasks(Service):
     def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
         """Record that the task's run has moved to the lender `to`.
 
-        The move is refused if that lender is blocked, exceeds the task's price limit, is not allowed by `--to`,
-        or lacks the task's schema.
+        The move is refused if that lender is blocked or untrusted, exceeds the task's price limit, is not allowed
+        by `--to`, or lacks the task's schema.
         """
         context = self._context
         swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self.offers.of(to, task.type)
         is_over_budget = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli
-        blocked = to != task.lender and self.offers.why_blocked(task, context.swarm_of(to))
+        blocked = to != task.lender and self._rule_against(task, to)
         if is_over_budget or blocked or self._lacks_schema(task, to) or not task.admits(context.swarm_of(to)):
             self._refuse_move(task, to, now, out)
             return
@@ -513,6 +513,12 @@ class Tasks(Service):
         out.notify(RunMoved(task))
         self.save(task, now, out)
 
+    def _rule_against(self, task: Task, to: PeerId) -> str:
+        swarm = self._context.swarm_of(to)
+        if self.offers.why_blocked(task, swarm):
+            return "a block"
+        return "" if task.swarms or self.offers.trusts(swarm) else "your list of trusted lenders"
+
     def _lacks_schema(self, task: Task, to: PeerId) -> bool:
         offer, schema = self.offers.of(to, task.type), bytes.fromhex(task.terms.schema)
         if not schema or to == task.lender or offer is None or offer.schema is None:
@@ -521,7 +527,7 @@ class Tasks(Service):
 
     def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
         self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-        rule = "a block" if self.offers.why_blocked(task, self._context.swarm_of(to)) else "--to or --budget"
+        rule = self._rule_against(task, to) or "--to or --budget"
         rule = "--schema" if self._lacks_schema(task, to) else rule
         why = f"{task.at} moved the task to {self._context.name_of_peer(to)}, which violates {rule}"
         task.warn(Code.MOVE_REFUSED, why)

@@ -78,7 +78,7 @@ class AskProject(ProjectCall):
     """
 
     only: ProjectNames | None = None
-    """The projects that may be asked, as in `project/askable`. If null, all."""
+    """The projects that may be asked, as in `project/askable`. If null, those of trusted lenders."""
 
 
 @operation("project/wait")
@@ -174,6 +174,9 @@ class Asking(Service):
         Raises Refused if the question is not allowed.
         """
         requester, project = resolved.requester, resolved.project
+        if requester is None and only is None and not self._offers.trusts(project.swarm):
+            why = f"{project.owner} is not a trusted lender: the user can run `zenmesh trust {project.owner}`"
+            raise Refused(FailureKind.REJECTED, Coded(Code.UNTRUSTED_LENDER, why))
         if self._projects.is_named(project, only if requester is None else requester.askable):
             return True
         text = (

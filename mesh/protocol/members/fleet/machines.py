@@ -38,6 +38,7 @@ class FleetMachines(Service):
 
     name = "fleet-machines"
     only_kind = RecordKind.FLEET_MACHINE
+    is_journaled = False
 
     def __init__(self, context: Context, holder: Holder) -> None:
         self._context = context
