@@ -19,7 +19,7 @@ from lending.protocol.effects.agent_io import Pool
 FILE = "pools.kept"
 
 _KIND = "kept borrowers"
-_REMEDY = "remove it to let each pool keep the swarms that have borrowed from this node"
+_REMEDY = "restore it, or set `lend_to` in every pool and remove it"
 
 
 class Kept(NamedTuple):

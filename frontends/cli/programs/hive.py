@@ -97,7 +97,9 @@ def attach(
             swarm=swarm,
             workers=len(workers),
             shared=shared,
-            lent=[one.type for one in config.agents if one.type in roles and one.lend_to],
+            lent=[
+                one.type for one in config.agents if one.type in roles and (one.lend_to or one.has_default_borrowers)
+            ],
             votes=vote,
         )
         print_result(attached, as_json, _show)
@@ -134,7 +136,7 @@ def _lend(home: Home, roles: Sequence[str], given: Mapping[str, object]) -> None
         pool, lent = change_pool(home, role, given)
         for warning in lent["warnings"]:
             warn(warning)
-        if not pool.lend_to:
+        if not (pool.lend_to or pool.has_default_borrowers):
             warn(f"only your own swarm can use {role}; add others with --to SWARM")
 
 
