@@ -118,7 +118,7 @@ def _fields(scenario: Scenario, host: str, folder: Path) -> dict[str, Any]:
     if host in scenario.agents:
         pools.append(built_in_pool(scenario.agents_each))
     vote = Random(f"{scenario.seed} {host}").choice(_VOTES[scenario.policy])
-    fields = {"profile": scenario.profile.value, "voting": {"default": vote}, "agents": pools}
+    fields = {"profile": scenario.profile.value, "voting": {"default": vote}, "agents": pools, "trusted": ["*"]}
     return merged(fields, scenario.config or {})
 
 

@@ -32,6 +32,7 @@ for swarm in alpha beta gamma; do
   until_shown "\"$swarm\"" agents --json --home "$place/alpha"
   join=(--join "$(zenmesh invite --home "$place/alpha")")
 done
+zenmesh trust beta gamma --home "$place/alpha" >/dev/null
 lend beta planner
 until_shown planner agents --home "$place/alpha"
 

@@ -129,6 +129,8 @@ def _form(story: Story, swarms: list[Swarm], lend: Callable[[list[Swarm]], None]
     first, names = swarms[0], ", ".join(swarm.name for swarm in swarms)
     with story.step(f"{len(swarms)} swarms start their nodes on this machine, and form a federation: {names}"):
         _run_concurrently(lambda swarm: swarm.zenmesh("init", "--swarm", swarm.name, "--project", "demo"), swarms)
+        for swarm in swarms:
+            swarm.configure({"trusted": ["*"]})
         lend(swarms)
         first.zenmesh("federation", "create", "--name", "demo", *INVITES)
         first.start()

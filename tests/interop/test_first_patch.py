@@ -73,6 +73,7 @@ def test_five_commands_lend_and_three_borrow(users, model):
     model.on("make the failing test pass", Shell("sed -i s/max/sum/ cart.py"), Say("It adds them now."))
     bob.type('sh install.sh "file://$HOME/origin"', online=True)
     bob.type(f"echo {ticket} | zenmesh up --service --swarm bob --join -")
+    bob.type("zenmesh trust alice")
     submit = 'zenmesh task submit --type coder --repo shop --text "make the failing test pass" --wait --apply'
     assert bob.type(submit).out == "It adds them now.\n"
     assert "return sum(prices)" in (bob.files / "shop" / "cart.py").read_text()
