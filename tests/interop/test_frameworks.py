@@ -112,6 +112,7 @@ def test_agents_migrate_and_survive_a_kill_without_repeating_finished_calls(tmp_
         alice, carol, bob = federation.form("alice", "carol", "bob")
         typed(bob, "lend", "policy", *options, "--", sys.executable, examples / "policy.py")
         wait_idle(bob, "policy")
+        options += "--to", "bob", "--no-hosted"
         shared = ["--model-api", "openai", "--concurrency", str(count), *options, "--", str(python), str(program)]
         lend(alice, desk, "support", *shared)
 

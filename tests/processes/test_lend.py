@@ -51,7 +51,7 @@ def model():
 @pytest.mark.smoke
 def test_program_uses_a_model_without_the_key_and_survives_reconfiguration(swarms, model):
     alice, bob = swarms
-    lend(alice, model, "ask", "--read", key_file_of(alice).parent, "--", sys.executable, "-c", ASK)
+    lend(alice, model, "ask", "--to", "bob", "--read", key_file_of(alice).parent, "--", sys.executable, "-c", ASK)
     go_on = threading.Event()
     model.queue.append(lambda _: go_on.wait(60) and Say("the answer"))
     bob.wait_offered("ask")
@@ -74,6 +74,7 @@ def test_lender_can_inspect_and_stop_a_running_task(swarms, model):
             alice,
             model,
             "seen",
+            *("--to", "bob"),
             "--price",
             "mine=1000,1000",
             "--allow-host",
@@ -106,7 +107,8 @@ def test_lender_can_inspect_and_stop_a_running_task(swarms, model):
 
 def test_a_key_in_the_nodes_environment_reaches_only_the_gateway(swarms, model):
     alice, bob = swarms
-    typed(alice, "lend", "env", "--key-env", "LENDERS_KEY", "--model-url", model.url, "--", sys.executable, "-c", ASK)
+    access = "--to", "bob", "--key-env", "LENDERS_KEY", "--model-url", model.url
+    typed(alice, "lend", "env", *access, "--", sys.executable, "-c", ASK)
     model.queue.append(Say("the answer"))
     bob.wait_offered("env")
     result = submit(bob, "/proc/self/environ", "--type", "env", "--wait")["result"]
@@ -115,7 +117,7 @@ def test_a_key_in_the_nodes_environment_reaches_only_the_gateway(swarms, model):
 
 def test_a_task_waits_when_the_key_is_bad_although_its_agent_succeeds(swarms, model):
     alice, bob = swarms
-    lend(alice, model, "locked", "--", sys.executable, "-c", ASK)
+    lend(alice, model, "locked", "--to", "bob", "--", sys.executable, "-c", ASK)
     key_file_of(alice).write_text("revoked")
     bob.wait_offered("locked")
     submit(bob, "x", "--type", "locked")
@@ -131,7 +133,7 @@ def test_blocked_host_is_reported_to_both_and_the_suggested_command_allows_it(sw
             index.add_wheel("greet")
         by_name = second.pypi.replace("127.0.0.1", "localhost")
         options = ("--allow-host", first.host, "--index", f"pypi={by_name}", "--tool", "sh")
-        typed(alice, "lend", "fetch", *options, "--", sys.executable, "-c", fetch)
+        typed(alice, "lend", "fetch", "--to", "bob", *options, "--", sys.executable, "-c", fetch)
         urls = f"{first.pypi}greet/ {by_name}greet/ http://packages.test/"
         bob.wait_offered("fetch")
         task = submit(bob, urls, "--type", "fetch", "--wait")
@@ -163,6 +165,19 @@ def test_any_acp_agent_is_lent_by_its_command(swarms):
     bob.wait_offered("small")
     first = submit(bob, "one", "--type", "small", "--wait")
     assert submit(bob, "two", "--continue", first["id"], "--wait")["result"] == "one\ntwo"
+
+
+def test_a_running_node_refuses_an_outsider_until_hosting_is_declared(swarms, tmp_path, monkeypatch):
+    alice, bob = swarms
+    (tmp_path / "paying.py").write_text("def pay(task): ...\n")
+    monkeypatch.chdir(tmp_path)
+    assert "--no-hosted" in typed(alice, "lend", "pay", "paying:pay", "--open", "--to", "bob", check=False).err
+    typed(alice, "lend", "pay", "paying:pay", "--open")
+    config = alice.directory / "config.toml"
+    config.write_text(config.read_text().replace('type = "pay"', 'type = "pay"\nlend_to = ["bob"]'))
+    assert "to lend it to bob, say whether it is hosted" in typed(alice, "reload", check=False).err
+    typed(alice, "lend", "pay", "--hosted")
+    bob.wait_offered("pay")
 
 
 def test_reload_applies_manual_edits_and_rejects_invalid_ones(swarms):

@@ -342,6 +342,8 @@ class Status(Swarm):
     """Whether enough voters are reachable to make decisions; null before the node has joined."""
     consensus: NotRequired[Consensus | None]
     """The leader, view and pending transactions, if the node reports them."""
+    fleet_machines: NotRequired[list[Id]]
+    """The IDs of the swarms that have proved this node's fleet secret. Only present if it has one."""
     fleet: NotRequired[Fleet]
     """This node's role in its fleet. Only present on a member that has a fleet secret."""
     shared_tasks: NotRequired[SharedTasks]
