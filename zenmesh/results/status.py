@@ -3,7 +3,7 @@
 from typing import Literal, NotRequired, TypedDict
 
 from zenmesh.results.agents import PoolStatus
-from zenmesh.results.common import Hash, PeerId, ReportAnswer
+from zenmesh.results.common import Hash, Id, PeerId, ReportAnswer
 from zenmesh.results.conversations import Waiting
 from zenmesh.results.members import (
     BackupCopy,
