@@ -16,6 +16,7 @@ from typing import Any
 from zenmesh.agent.conversion.round_trip import check_state
 from zenmesh.agent.steps.messages import Counts
 from zenmesh.agent.steps.step_inspection import hash_arguments
+from zenmesh.forking import new_lock
 
 SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
 _COUNTS_FILE = "zenmesh-received.json"
@@ -40,7 +41,7 @@ class SavedState:
     def __init__(self, directories: Mapping[str, Path], owner: str) -> None:
         self._directories = directories
         self._owner = owner
-        self._lock = threading.Lock()
+        self._lock = new_lock()
 
     @property
     def _directory(self) -> Path:

@@ -45,10 +45,13 @@ class Helper:
         self._lock = threading.Lock()
         self._received = b""
         self._number = 0
-        self._stop = weakref.finalize(self, _stop, process, self._socket, os.getpid())
+        self._pid = os.getpid()
+        self._stop = weakref.finalize(self, _stop, process, self._socket, self._pid)
 
     def call(self, operation: str, **fields: object) -> dict[str, Any]:
         """Send a request and return its result. If the helper process reports an error, it is raised here."""
+        if os.getpid() != self._pid:  # the two processes would read each other's responses
+            raise UsageError("a forked child cannot manage its parent's nodes or agents: do that in the parent")
         with self._lock:
             self._number += 1
             try:

@@ -43,8 +43,8 @@ class PackingAhead:
 
     def stop(self) -> None:
         """Stop packing and wait for the thread. The next turn reuses whatever was packed."""
-        self._stopped.set()
-        if self._thread is not None:
+        if self._thread and self._thread.is_alive():
+            self._stopped.set()
             self._thread.join()
 
     def _run(self, options: TaskOptions, last_turn: Callable[[], TaskInfo | None], stopped: threading.Event) -> None:

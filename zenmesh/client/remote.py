@@ -14,6 +14,7 @@ from zenmesh.client.slots import Slots
 from zenmesh.common.version import USER_AGENT
 from zenmesh.common.waiting import Deadline, caller_deadline, current_call
 from zenmesh.errors import NotRunning, Rejected, UsageError, ZenmeshError
+from zenmesh.forking import reset_after_fork
 
 _RENEW_AFTER = 0.8  # fraction of a token's lifetime
 _CONNECT_S = 10.0
@@ -31,17 +32,21 @@ class RemoteTransport:
         """Load the credentials without connecting. Raises UsageError if the URL or the file is invalid."""
         self._url = _checked(url)
         self._credentials = credentials.expanduser()
-        context = _tls_context(self._credentials)
-        self._http = httpx.Client(base_url=self._url, verify=context, trust_env=False)
-        self._async_http = httpx.Client(
-            base_url=self._url,
-            transport=AsyncHttps(context, _CONNECT_S),
-            headers={"Accept-Encoding": "identity"},
-            trust_env=False,
-        )
+        self._context = _tls_context(self._credentials)
         self._renewal = Slots(1, lend_when_suspended=True)
         self._token = ""
         self._renew_at = 0.0
+        self._create_pools()
+        reset_after_fork(self, RemoteTransport._create_pools)  # two processes cannot share a TLS connection
+
+    def _create_pools(self) -> None:
+        self._http = httpx.Client(base_url=self._url, verify=self._context, trust_env=False)
+        self._async_http = httpx.Client(
+            base_url=self._url,
+            transport=AsyncHttps(self._context, _CONNECT_S),
+            headers={"Accept-Encoding": "identity"},
+            trust_env=False,
+        )
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
         """Send a request, and return the response's status code and body.

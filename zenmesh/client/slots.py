@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
-import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
 from zenmesh.common.waiting import Signal, current_call, wait_for
+from zenmesh.forking import new_lock, reset_after_fork
 
 
 class Slots:
@@ -22,9 +22,10 @@ class Slots:
     def __init__(self, count: int, *, lend_when_suspended: bool = False) -> None:
         self._count = count
         self._lends = lend_when_suspended
-        self._lock = threading.RLock()  # the garbage collector may close an iterator while this is held
+        self._lock = new_lock()  # the garbage collector may close an iterator while this is held
         self._holders: set[Signal] = set()
         self._queue: OrderedDict[Signal, None] = OrderedDict()
+        reset_after_fork(self, Slots._forget_callers)
 
     @property
     def used(self) -> int:
@@ -71,6 +72,10 @@ class Slots:
             self._queue.pop(ticket, None)
             ticket.set()
             self._grant()
+
+    def _forget_callers(self) -> None:
+        self._holders.clear()
+        self._queue.clear()
 
     def _grant(self) -> None:
         while self._queue and len(self._holders) < self._count:

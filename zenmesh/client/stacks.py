@@ -43,8 +43,10 @@ class ThreadStack:
     def resume(self, value: object) -> Any:
         if self._thread.ident is None:
             self._thread.start()
-        else:
+        elif self._thread.is_alive():
             self._inbox.put(value)
+        else:
+            raise RuntimeError("a forked child cannot continue its parent's call: make a new one")
         return self._outbox.get()
 
     def suspend(self, value: object) -> Any:

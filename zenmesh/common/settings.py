@@ -214,7 +214,7 @@ _ROWS = (
         _FILES, "submit map chat mcp hive plan", of_directory=True,
     ),
     Setting(
-        "dir", str, "--dir DIR", "Send a copy of this directory.",
+        "dir", str, "--dir DIR", "Send a copy of this directory, without .git.",
         _FILES, "submit map", {"api": "files", "command": "directory"}, of_directory=True,
     ),
     Setting(

@@ -150,7 +150,8 @@ def pause(seconds: float = 0) -> None:
     if not seconds:
         _check_caller()
     elif current_call() is None:
-        if abandoned.get(_NEVER).wait(seconds):
+        caller = abandoned.get(_NEVER)  # a forked child could inherit the lock of a shared event
+        if (threading.Event() if caller is _NEVER else caller).wait(seconds):
             raise Abandoned
     else:
         token = _grace.set(None)  # a cancelled call never sleeps, even during its cleanup

@@ -7,7 +7,6 @@ A replay starts before their checkpoints, so it needs their results in steps.
 from __future__ import annotations
 
 import copy
-import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
@@ -32,6 +31,7 @@ from zenmesh.contrib._shared_state import restore_changes
 from zenmesh.contrib._snapshots import Snapshot
 from zenmesh.contrib._steps import Paused, attempt_local, is_upgraded, run_numbered, warn
 from zenmesh.contrib._unrestored import snapshot_restorable, watch_unrestored
+from zenmesh.forking import new_lock
 
 _STATE = "zenmesh_task_state"  # the attribute of a function's exception that has its changes
 
@@ -110,7 +110,7 @@ class _Peers:
     """Functions that run concurrently, often in threads. The first to finish stores their shared changes."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = new_lock()
         self._running: dict[tuple[str, object], Snapshot] = {}  # without the changes that each has to store
         self._included: set[str] = set()  # the calls whose changes may be part of a restored record
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import sys
-import threading
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -25,6 +24,7 @@ from zenmesh.contrib._objects import (
     read_contents,
     set_member,
 )
+from zenmesh.forking import new_lock
 
 Change = dict[str, Any]  # JSON data
 _Located = tuple[object, tuple[Any, ...]]  # an object and its path
@@ -319,7 +319,7 @@ class _AppliedChanges:
 
     def __init__(self) -> None:
         self._entries: dict[int, tuple[object, deque[str]]] = {}
-        self._lock = threading.Lock()
+        self._lock = new_lock()
         self._prune_at = 0
 
     def has(self, change: Change, target: object) -> bool:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, chdir, contextmanager
 
-_lock = threading.Lock()
+from zenmesh.forking import new_lock
+
+_lock = new_lock()
 _undo = ExitStack()
 _workers = 0  # the number of workers that are running
 

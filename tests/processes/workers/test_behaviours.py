@@ -228,6 +228,10 @@ def test_sys_exit_in_a_forked_child_ends_only_the_child(node: OnNode) -> None:
     assert node.run("exit_in_forked_child") == Outcome(7)
 
 
+def test_a_forked_child_is_refused_whatever_would_wait_for_the_node(node: OnNode) -> None:
+    assert node.run("use_task_in_forked_child") == Outcome(5)
+
+
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM", "SIGINT"])
 def test_a_worker_that_a_signal_ends_resumes(node: OnNode, name: str) -> None:
     assert node.run("crash_once", name) == Outcome("saved before the crash", attempts=2)

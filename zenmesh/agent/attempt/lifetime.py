@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from zenmesh.agent.common.waiting import SETTLE_TURNS, Changes, Runner, Signal
-from zenmesh.agent.errors import Interrupted, exit_as_failure
+from zenmesh.agent.errors import Failed, Interrupted, exit_as_failure, unstored
 
 
 class TaskConnection(Protocol):
@@ -59,9 +59,16 @@ class Attempt:
 
     def check_running(self) -> None:
         """Like `check`, but also raise in a thread or coroutine that has outlived the function."""
+        self.check_process()
         self.check()
         if self.has_ended:
             raise Interrupted
+
+    def check_process(self) -> None:
+        """Raise `Failed` in a forked child, which would wait forever, since its parent reads the node's replies."""
+        if os.getpid() != self.pid:
+            rule = "a forked child cannot use its task's steps, calls or questions"
+            raise unstored(Failed(f"{rule}: start the child inside a step, and return its result", retry=False))
 
     async def wait(self, signal: Signal, runner: Runner, seconds: float | None = None) -> bool:
         """Wait for `signal`, and return False after `seconds`. Raises `Interrupted` if the attempt stops."""

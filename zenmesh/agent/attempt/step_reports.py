@@ -14,6 +14,7 @@ from time import monotonic
 
 from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent_contract import MAX_REPORTED_STEPS
+from zenmesh.forking import new_lock
 
 SLOW_S = 2.0  # a step's first try is reported at this age
 CHECK_EVERY_S = 0.5
@@ -42,7 +43,7 @@ class StepReporter:
     """Reports the steps of all the attempts in a process. Its thread exits while there are none."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = new_lock()
         self._tries: dict[Try, Attempt] = {}
         self._has_thread = False
         self._sent: dict[Attempt, _Report] = {}  # only the thread uses this

@@ -145,6 +145,7 @@ class StepRequests:
 
     def send(self, op: str, name: str, on_answer: OnAnswer, **fields: object) -> None:
         """Send a request. Any thread may call `on_answer`, which holds the task's lock."""
+        self._attempt.check_process()
         request = _Request(op, name, fields, on_answer)
         with self._attempt.changes:
             if op == "get_step" and name in self._answered:

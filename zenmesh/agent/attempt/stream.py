@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -12,6 +11,7 @@ from typing import NamedTuple
 from zenmesh.agent.common.variables import setting
 from zenmesh.agent.errors import Failed, unstored
 from zenmesh.agent_contract import exceeded_limit
+from zenmesh.forking import new_lock
 
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 
@@ -53,7 +53,7 @@ class Stream:
 
     def __init__(self, send: Callable[..., None]) -> None:
         self._send = send
-        self._lock = threading.RLock()
+        self._lock = new_lock()
         self._writes: list[_Write] = []
         self._size = 0
 

@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar, cast
 
+from zenmesh.forking import new_lock
+
 SETTLE_TURNS = 50  # of an event loop that does not become idle
 
 T = TypeVar("T")
@@ -149,7 +151,7 @@ class Changes:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
+        self._lock = new_lock()
         self._condition: threading.Condition | None = None  # most never have a waiting thread
         self._wakers: dict[Callable[[], None], None] = {}
 

@@ -8,6 +8,8 @@ from contextlib import suppress
 from time import monotonic, sleep
 from typing import BinaryIO
 
+from zenmesh.forking import new_lock, reset_after_fork
+
 BATCH_S = 0.02
 
 
@@ -16,12 +18,13 @@ class LineWriter:
 
     def __init__(self, output: BinaryIO) -> None:
         self._output = output
-        self._lock = threading.RLock()
+        self._lock = new_lock()
         self._held: list[bytes] = []
         self._written_at = 0.0  # when the last batch was written
         self._has_held = threading.Event()
         self._pid = os.getpid()
         self._thread: threading.Thread | None = None
+        reset_after_fork(self, LineWriter._leave_parent)
 
     def write(self, line: bytes) -> None:
         """Write a line immediately, after those that are held."""
@@ -55,6 +58,12 @@ class LineWriter:
                 with self._lock:
                     self._written_at = monotonic()
                     self._flush()
+
+    def _leave_parent(self) -> None:
+        """Drop the lines that the parent will write, and the buffer, whose own lock may be held."""
+        self._held, self._inherited = [], self._output  # if it were collected, it would flush and close the pipe
+        with suppress(OSError, ValueError):  # it is closed
+            self._output = os.fdopen(self._output.fileno(), "wb", closefd=False)
 
     def _flush(self) -> None:
         if lines := self._held:

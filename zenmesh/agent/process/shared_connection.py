@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-import threading
 from collections.abc import Callable
-from contextlib import nullcontext
 from functools import partial
 
 from zenmesh.agent.attempt.directories import Directories
@@ -14,6 +12,7 @@ from zenmesh.agent.common.waiting import Changes
 from zenmesh.agent.process.activity import ACTIVITY
 from zenmesh.agent.process.connection import Connection, deliver, encode_message
 from zenmesh.agent.task import Task
+from zenmesh.forking import new_lock
 
 _MAX_LINE = 64 * 1024  # bytes of output in one message
 _BATCH_FROM = 8  # running tasks; with fewer, each token is written immediately
@@ -74,7 +73,7 @@ class TaskChannel:
         self.has_subprocesses = False  # also if the task was cancelled while one was starting
         self.open_pipes = 0  # the pipes from which the output of subprocesses is still being read
         self._id = task_id
-        self._lock = threading.RLock()
+        self._lock = new_lock()
         self._partial_line = b""
 
     @property
@@ -97,8 +96,7 @@ class TaskChannel:
 
     def create_directories(self, directories: Directories) -> None:
         """Create the task's directories, unless the task has ended: the node would no longer remove them."""
-        is_forked = os.getpid() != self.connection.pid  # a thread of the parent may have held the lock
-        with nullcontext() if is_forked else self._lock:
+        with self._lock:
             if not self.is_closed:
                 directories.create()
 

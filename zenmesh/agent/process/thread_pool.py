@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
-import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
@@ -14,6 +13,7 @@ from typing import Any
 
 from zenmesh.agent.common.waiting import running_trio
 from zenmesh.agent.current import CURRENT_TASK, on_behalf_of, shared_slots
+from zenmesh.forking import new_lock
 
 _SPARE_THREADS = 40  # besides one for each task
 _TRIO_THREADS = 40  # trio's default limit
@@ -44,7 +44,7 @@ class AbandoningThreadPool(ThreadPoolExecutor):
     def __init__(self, limit: int) -> None:
         super().__init__(sys.maxsize, "asyncio")
         self._limit = limit
-        self._lock = threading.RLock()
+        self._lock = new_lock()
         self._queued: deque[_Job] = deque()
         self._counted: set[_Job] = set()
 

@@ -171,6 +171,7 @@ class Replay:
 
     async def await_loaded(self, runner: Runner) -> None:
         """Wait until the history has been read, it cannot be read, or the attempt must stop."""
+        self._attempt.check_process()
         self.when_loaded(lambda: None)
         store, attempt = self.store, self._attempt
         await runner.wait(attempt.changes, lambda: store.is_loaded or store.error or attempt.is_interrupted)

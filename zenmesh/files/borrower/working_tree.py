@@ -46,7 +46,11 @@ def working_tree(directory: Path, *, lock: bool = False) -> Iterator[WorkingTree
         if lock:
             with suppress(OSError):  # some network file systems have no locks
                 fcntl.flock(top, fcntl.LOCK_EX)
-        yield tree
+        try:
+            yield tree
+        finally:
+            with suppress(OSError):  # closing would not unlock it while a forked child has the descriptor
+                fcntl.flock(top, fcntl.LOCK_UN)
 
 
 class WorkingTree:

@@ -147,6 +147,25 @@ def exit_in_forked_child(task):
     return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
 
+def use_task_in_forked_child(task):
+    uses = [
+        lambda: task.step("a", int),
+        lambda: task.once("b", int),
+        lambda: task.ask("c"),
+        lambda: task.receive("d"),
+        lambda: task.call_sync("e", ""),
+    ]
+    if not (child := os.fork()):
+        refused = 0
+        for use in uses:
+            try:
+                use()
+            except Failed as error:
+                refused += "forked child" in str(error)
+        os._exit(refused if task.out.is_dir() else 0)
+    return task.step("a", lambda: os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+
 async def in_coroutine(task, name, *arguments):
     await task.sleep_async(0)
     return globals()[name](task, *arguments)
