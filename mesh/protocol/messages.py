@@ -56,6 +56,9 @@ class Hello(Struct, frozen=True, array_like=True):
     features: Annotated[str, Meta(max_length=768)] = ""  # read only by 0.11
 
 
+OTHER_SECRET_CODE = "other-secret"  # of a REFUSAL that declines a FLEET_REQUEST
+
+
 class Refusal(Struct, frozen=True, array_like=True):
     """Explains why the sender is about to close the link. It is sent once, as [code, reason]."""
 

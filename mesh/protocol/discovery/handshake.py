@@ -47,8 +47,8 @@ from mesh.protocol.discovery.old_peers import OldPeers
 from mesh.protocol.discovery.state_sync import CHAIN_BYTES, StateSync
 from mesh.protocol.effects import Excuse, RecordKind, Trust
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
-from mesh.protocol.members.fleet.messages import OTHER_SECRET
 from mesh.protocol.messages import (
+    OTHER_SECRET_CODE,
     PROTOCOL_VERSION,
     BlockRecord,
     ChainBlocks,
@@ -270,7 +270,7 @@ class Handshake(Service):
 
         A second refusal on the same link raises ProtocolViolation, so that a peer cannot flood the log.
         """
-        if refusal.code == OTHER_SECRET.code and link.established:  # this declines a FLEET_REQUEST, not the link
+        if refusal.code == OTHER_SECRET_CODE and link.established:  # the link stays open
             return
         if link.refused:
             raise ProtocolViolation("received a second REFUSAL on the same link")

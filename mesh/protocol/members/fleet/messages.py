@@ -14,13 +14,13 @@ from msgspec import Meta, Struct
 from consensus.fields import Address, Bytes32, Natural, PeerText
 from consensus.tickets import MAX_TEXT
 from mesh.protocol.members.pairing.exchange import Name
-from mesh.protocol.messages import Addresses, Refusal
+from mesh.protocol.messages import OTHER_SECRET_CODE, Addresses, Refusal
 
 MAX_EXPECT = 100
 MAX_CONTACTS = 16
 ADDRESSES_OF_ONE = 4
 ADVERTISED = "zm.fleet"  # the mDNS attribute of a node that founds or admits by a secret; its value is always 1
-OTHER_SECRET = Refusal(code="other-secret", reason="it has a different secret or no secret")
+OTHER_SECRET = Refusal(code=OTHER_SECRET_CODE, reason="it has a different secret or no secret")
 
 Expect = Annotated[int, Meta(ge=0, le=MAX_EXPECT)]
 
