@@ -57,7 +57,7 @@ from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
 from chaos.canaries.sessions import CancelledStateKept, SessionOrderLost
 from chaos.canaries.shared_log import AcknowledgesAlone, SuccessorTrustsOwnLog
 from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
-from chaos.canaries.succession import LagNotRecorded, NoSuccessor, OldTermAfterFailover, WorkLeftBehind
+from chaos.canaries.succession import BackupNotAwaited, NoSuccessor, OldTermAfterFailover, WorkLeftBehind
 from chaos.canaries.tallying import BallotAfterDeadline, WeightFromMessage
 from chaos.canaries.trust import ClockFromTheFuture, SignatureNotChecked, VectorIgnoresHash
 from chaos.canaries.voting import (
@@ -434,9 +434,9 @@ CANARIES: dict[str, Canary] = {
             core=("s2", "s3", "s1b"),
         ),
         Canary(
-            name="lag-not-recorded",
-            what="a backup takes over without knowing that it has missed a grant",
-            rules=LagNotRecorded,
+            name="backup-not-awaited",
+            what="a queen acknowledges a change that an eligible backup lacks",
+            rules=BackupNotAwaited,
             takeovers=True,
         ),
         Canary(

@@ -5,8 +5,8 @@ from __future__ import annotations
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
+from lending.protocol.backups.copier import Copier
 from lending.protocol.backups.copy import Copy
-from lending.protocol.backups.lag import LagRecords
 from mesh.protocol.failover.backup import BackupQueen
 
 
@@ -25,11 +25,11 @@ class WorkLeftBehind(Rules):
         plant(process.node.services.find(Copy).work, lambda copy: copy._now.others)
 
 
-class LagNotRecorded(Rules):
-    """Injected bug: a queen acts without its backup, and does not tell the voters."""
+class BackupNotAwaited(Rules):
+    """Injected bug: a queen acknowledges changes and grants actions without waiting for its eligible backups."""
 
     def booted(self, process: Running) -> None:
-        plant(process.node.services.find(LagRecords).add, lambda _, *arguments: True)
+        plant(process.node.services.find(Copier)._awaited, lambda _, now: [])
 
 
 class NoSuccessor(Rules):

@@ -35,7 +35,7 @@ def _make(
     archive: TaskArchive | None, shared_archive: SharedTaskArchive | None, context: Context, core: Core
 ) -> Application:
     direct = ViaLeader(context)
-    services = work_services(context, core.memory, archive, core.may_be_replaced, core.writes_are_paused, direct)
+    services, copier = work_services(context, core, archive, direct)
     if shared_archive is not None:
         services = [*shared_services(context, core, direct, shared_archive, services), *services]
     own_agents = find_service(OwnAgents, services)
@@ -45,4 +45,4 @@ def _make(
         reporting = Reporting(context, find_service(Lending, services), status.work, own_agents.shown_to)
         return [reporting, FederationStatus(context, reporting, directory)]
 
-    return Application(services=services, agent_types=directory.types, reporters=reporters)
+    return Application(services=services, gates=[copier], agent_types=directory.types, reporters=reporters)

@@ -7,12 +7,10 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from lending.protocol.backups.borrowed import BorrowedWork
-from lending.protocol.backups.copier import Copier, MayBeReplaced
+from lending.protocol.backups.copier import Copier
 from lending.protocol.backups.copy import Copy
-from lending.protocol.backups.extras import Extras
-from lending.protocol.backups.handover import TaskTransfer
 from lending.protocol.backups.holding import ToLenders
-from lending.protocol.backups.lag import LagRecords
+from lending.protocol.backups.previous_release import InheritedGaps, LagRecords
 from lending.protocol.backups.receiver import Receiver
 from lending.protocol.backups.takeovers import Takeovers
 from lending.protocol.borrower.api.operations import TaskOperations
@@ -38,7 +36,6 @@ from lending.protocol.borrower.scheduling.reports import Reports
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.service import Sessions
 from lending.protocol.borrower.steps.durable_steps import Steps
-from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.borrower.steps.subtask_steps import SubtaskSteps
 from lending.protocol.borrower.streams.groups import StreamGroups
 from lending.protocol.borrower.streams.reading import StreamPages
@@ -93,10 +90,12 @@ from lending.protocol.status import WorkStatus
 from lending.protocol.transfers.files import Files
 from lending.protocol.transfers.service import Transfers
 from lending.protocol.upgrade import RecordUpgrade, add_warning_codes, complete_blocks, count_hosts
+from mesh.protocol.commands import MemoryPut, MemoryRemove
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.node.application import Core
 from wire.time import Instant
 
 Found = TypeVar("Found", bound=Service)
@@ -111,23 +110,13 @@ class BorrowerServices(NamedTuple):
     tasks: Tasks
     known_pools: KnownPools
     removals: Removals
-    missed: MissedGrants
 
 
 def work_services(
-    context: Context,
-    memory: Mapping[type, OnCommand],
-    archive: TaskArchive | None,
-    may_be_replaced: MayBeReplaced = lambda since, now: False,
-    paused: Callable[[Instant], bool] = lambda now: False,
-    direct: Direct | None = None,
-) -> list[Service]:
-    """Build all services for tasks and lending.
-
-    `memory` holds the handlers for the shared memory and publishing operations that tasks may call. Their writes are
-    postponed while `paused` returns True.
-    """
-    direct, files = direct or Direct(context), Transfers(context)
+    context: Context, core: Core, archive: TaskArchive | None, direct: Direct
+) -> tuple[list[Service], Copier]:
+    """Build all services for tasks and lending, and the one that holds back their output for the backups."""
+    memory, paused, files = core.memory, core.writes_are_paused, Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)
     quota = DiskQuota(context, parts)
@@ -167,18 +156,18 @@ def work_services(
     )
     # Each node tracks the others' pools itself, so they are not replicated.
     copied = [one for one in (parts.entitlement.blocks, *borrower.services) if one is not borrower.known_pools]
-    work = BorrowedWork([upgrade, *copied], borrower.store)  # inherited records are converted too
-    copy = Copy(work.store, files)
+    gaps = InheritedGaps(context, borrower.store, borrower.tasks)
+    to_lenders.is_premature = gaps.is_premature
+    work = BorrowedWork([upgrade, *copied, gaps], borrower.store)  # inherited records are converted too
+    copy = Copy(context, work.store, files)
     takeovers = Takeovers(context, direct, (*lender, *reviews), work, borrower.tasks, copy)
-    extras = Extras(context, work.store, borrower.tasks)
-    handover = TaskTransfer(context, work.store, files)
-    receiver = Receiver(context, copy, work.store, files, borrower.removals, extras, handover)
+    receiver = Receiver(context, copy, work.store, files, borrower.removals.remove_copies)
     deletions = Deletions(context, direct, parts, runs, quota, receiver.has_erased, borrower.removals.remove_too)
-    lags = LagRecords(context, borrower.missed)
-    copier = Copier(context, work, files, to_lenders, may_be_replaced, handover, lags, borrower.missed)
-    backups = copy, receiver, handover, lags, copier
-    moving = retries, moves, arrivals, draining
-    return [takeovers, upgrade, files, ledger, *lender, *reviews, *borrower.services, *moving, deletions, *backups]
+    operations = [MemoryPut, MemoryRemove, *memory, *(kind for one in borrower.services for kind in one.commands())]
+    copier = Copier(context, core, work, files, to_lenders, operations)
+    first, moving = (takeovers, copy, upgrade, files, ledger), (retries, moves, arrivals, draining)
+    backups = gaps, receiver, LagRecords(context)
+    return [*first, *lender, *reviews, *borrower.services, *moving, deletions, *backups], copier
 
 
 def find_service(kind: type[Found], services: Iterable[Service]) -> Found:
@@ -219,10 +208,9 @@ def build_borrower(
     submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
     consents = Consents(context, store, tasks)
     operations = TaskOperations(context, store, tasks, answers, sent.cancel)
-    missed = MissedGrants(context, store, tasks)
-    reports = Reports(context, direct, files, ledger, store, tasks, missed)
+    reports = Reports(context, direct, files, ledger, store, tasks)
     stream_groups = StreamGroups(context, store, tasks.waiters, StreamPages(store, tasks, answers))
-    steps = Steps(context, direct, store, missed)
+    steps = Steps(context, direct, store)
     questions = DurableQuestions(context, store, tasks, answers, steps)
     mailboxes = Mailboxes(store, tasks, answers, steps, questions)
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)
@@ -275,7 +263,6 @@ def build_borrower(
         borrowing,
         *of_agents,
         *of_tasks,
-        *(() if is_fleet else (missed,)),
         reports.streams,
         stream_groups,
         StandbyRequests(context, direct, offers, borrowing, answers),
@@ -299,4 +286,4 @@ def build_borrower(
         removals,
         notifications,
     ]
-    return BorrowerServices(services, borrowing, store, tasks, known, removals, missed)
+    return BorrowerServices(services, borrowing, store, tasks, known, removals)

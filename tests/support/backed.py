@@ -1,5 +1,6 @@
 """Steps for tests of a small world in which the borrower alpha has a backup."""
 
+from consensus.governance.state import ELIGIBLE_BACKUPS
 from lending.protocol.coding.lender.conversations import Conversations
 from lending.protocol.commands.task_commands import (
     TaskList,
@@ -24,10 +25,25 @@ def backed(**pools):
 
 @images.cached
 def _with_backup(pools):
-    sim, agents = sim_of(pools)
+    sim, agents = sim_of(pools, version=ELIGIBLE_BACKUPS)
     sim.name_backups("alpha", sim.add_backup("alpha"))
+    await_eligible(sim)
     sim.world.run(3 * SECOND)
     return sim, agents
+
+
+def is_eligible(sim, name=SPARE):
+    """Return True if the longest chain lists this backup as eligible."""
+    swarm, newest = sim.node("beta").context.swarm_of(sim[name].peer), max(sim.nodes(), key=_height)
+    return swarm is not None and sim[name].peer in newest.context.chain.member(swarm).eligible.peers
+
+
+def _height(node):
+    return node.context.chain.height
+
+
+def await_eligible(sim, name=SPARE):
+    sim.world.run_until(lambda: is_eligible(sim, name))
 
 
 def take_over(sim, old="alpha", new=SPARE):

@@ -25,8 +25,8 @@ def pool(type_: str = "indexer", count: int = 1, **terms: object) -> Pool:
 
 
 @images.cached
-def sim_of(pools: dict[str, tuple[Pool, ...]], *names: str) -> tuple[SimFederation, SimulatedAgents]:
-    sim = SimFederation(*(names or ("alpha", "beta", "gamma")))
+def sim_of(pools: dict[str, tuple[Pool, ...]], *names: str, **options) -> tuple[SimFederation, SimulatedAgents]:
+    sim = SimFederation(*(names or ("alpha", "beta", "gamma")), **options)
     agents = SimulatedAgents(sim, pools)
     sim.form()
     sim.world.run(SECOND)

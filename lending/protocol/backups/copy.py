@@ -10,25 +10,41 @@ written, so a crash in the middle of a snapshot leaves the previous generation i
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import Enum
 
 from msgspec import Struct
 
-from lending.protocol.backups.messages import Record
+from lending.protocol.backups.messages import Parcel, Record
+from lending.protocol.borrower.mailbox.records import list_places
 from lending.protocol.borrower.records.live import SavedOutput
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect
 from lending.protocol.borrower.records.upgrade import decode_task
 from lending.protocol.transfers.files import Files
+from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from wire import cbor
+from wire.errors import StoreError
 from wire.time import Instant
+from zenmesh.agent_contract import message_step, receipt_step
+from zenmesh.codes import Code
 
 COMPLETE = 0  # a pseudo record kind that marks the end of a snapshot
 DROPPED = RecordKind.ARCHIVED  # a pseudo record kind: the task with this ID has ended or was removed
+EXTENT = RecordKind.COPIED  # a pseudo record kind whose body is an `Extent`
+
+
+class Extent(bytes, Enum):
+    """How much of the swarm's work a copy covers."""
+
+    FULL = b"full"  # it was complete at some time. The chain says whether it still is
+    PARTIAL = b"partial"  # the first copy is unfinished
+    OWN = b"own"  # it is this node's own work, from before it was replaced as queen
 
 
 class Copied(Struct, frozen=True, array_like=True):
@@ -52,6 +68,7 @@ class _Generation:
     number: int
     tasks: dict[str, _OpenTask] = field(default_factory=dict)
     others: list[Record] = field(default_factory=list)
+    extent: bytes = b""  # empty in a copy that 0.11 has stored, and after a takeover
 
     def put(self, kind: int, body: bytes) -> None:
         if kind == RecordKind.TASK:
@@ -62,21 +79,25 @@ class _Generation:
             self.tasks.get(cbor.decode_as(body, SavedOutput, len(body)).task, _OpenTask()).output.append(body)
         elif kind == DROPPED:
             self.tasks.pop(body.decode(), None)
+        elif kind == EXTENT:
+            self.extent = body
         else:
             self.others.append((kind, body))
 
     def records(self) -> list[Record]:
         tasks = [(int(RecordKind.TASK), task.body) for task in self.tasks.values()]
         output = [(int(RecordKind.OUTPUT), body) for task in self.tasks.values() for body in task.output]
-        return [*tasks, *output, *self.others]
+        return [*tasks, *output, *self.others, *([(int(EXTENT), self.extent)] if self.extent else [])]
 
 
 class Copy(Service):
-    """Stores the records that the queen replicates to this backup."""
+    """Stores the records that the queen replicates to this backup. Must be registered before `Tasks`."""
 
     name = "copy"
 
-    def __init__(self, store: TaskStore, files: Files) -> None:
+    def __init__(self, context: Context, store: TaskStore, files: Files) -> None:
+        self._context = context
+        context.lacks_copy = True
         self._store = store
         self._now = _Generation(0)
         self._next = self._now  # the newest generation, complete or not
@@ -86,6 +107,8 @@ class Copy(Service):
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.COPIED:
             self._put(cbor.decode_as(body, Copied, len(body)))
+        elif kind is RecordKind.RESTORED and not self.is_empty:  # it also applies to the tasks to be inherited
+            self._now.put(kind, body)
         return kind is RecordKind.COPIED
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
@@ -94,7 +117,7 @@ class Copy(Service):
 
     @property
     def is_empty(self) -> bool:
-        return not (self._now.tasks or self._now.others)
+        return not (self._now.tasks or self._now.others or self._now.extent)
 
     def work(self) -> list[Record]:
         """Return the records that describe unfinished work."""
@@ -106,13 +129,34 @@ class Copy(Service):
     def roots(self) -> set[bytes]:
         return {root for task in self._now.tasks.values() for root in task.roots}
 
-    def add(self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox) -> None:
-        """Store records from the queen. Records that belong to the tasks in `without` are skipped."""
-        self._write(self._now.number, self._open_work(records, without, now, out), out)
-
-    def replace(self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox) -> None:
+    def replace(
+        self, records: Iterable[Record], without: Collection[str], extent: Extent, now: Instant, out: Outbox
+    ) -> None:
         """Store a snapshot in place of all earlier records."""
-        self.keep(self._open_work(records, without, now, out), out)
+        self.keep([*self._open_work(records, without, now, out), (EXTENT, extent.value)], out)
+
+    def store(self, parcel: Parcel, without: Collection[str], now: Instant, out: Outbox) -> None:
+        """Store a parcel from the queen. Records that belong to the tasks in `without` are skipped."""
+        if self._now.extent == Extent.OWN:
+            self._forget_own_messages(now, out)
+        self._write(self._now.number, self._open_work(parcel.records, without, now, out), out)
+        extent = Extent.PARTIAL if parcel.is_partial and self._context.lacks_copy else Extent.FULL
+        if parcel.snapshot is not None:
+            self.replace(parcel.snapshot, without, extent, now, out)
+        elif self._now.extent != extent:
+            self._write(self._now.number, [(EXTENT, extent.value)], out)
+
+    def _forget_own_messages(self, now: Instant, out: Outbox) -> None:
+        """Erase the messages of the tasks that a takeover has interrupted here. The new queen sends those that count.
+
+        The sender of an unacknowledged message may have sent it again, so another takeover must not deliver it.
+        """
+        for id_ in self._now.tasks:
+            with suppress(StoreError):
+                if (task := self._store.get(id_)) is not None and task.code == Code.QUEEN_REPLACED:
+                    for place in list_places(self._store, task):
+                        for key in map(task.step_key, (message_step(*place), receipt_step(*place))):
+                            self._store.keep_effect(Effect(task_key=task.key, key=key, run="", number=0), now, out)
 
     def keep(self, records: Iterable[Record], out: Outbox) -> None:
         """Replace the stored copy with exactly these records, written as a new generation of COPIED records."""
@@ -165,4 +209,5 @@ class Copy(Service):
                     self._now = generation
                 else:
                     generation.put(copied.kind, copied.body)
+                self._context.lacks_copy = not self._now.number or self._now.extent in (Extent.PARTIAL, Extent.OWN)
                 return

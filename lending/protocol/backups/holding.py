@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from enum import Enum, auto
 
 import msgspec
 
@@ -24,22 +23,11 @@ MAX_HELD = 10_000  # further messages are dropped, as on a full channel
 Message = tuple[PeerId, MessageType, msgspec.Struct]
 
 
-class Verdict(Enum):
-    """What to do with a held message whose turn has come."""
-
-    SEND = auto()
-    WAIT = auto()
-    DROP = auto()
-
-
-Judge = Callable[[int, msgspec.Struct, Instant, Outbox], Verdict]  # takes the message's position and body
-
-
 class ToLenders(Wrapped):
     """The borrower's outgoing transport to its lenders, which can hold messages until records are replicated.
 
-    The `position` arguments are sequence numbers of the queen's journal records. After this node has been replaced as
-    queen, the transport sends only deletion requests, and only to the new queen.
+    The `position` arguments are counts of the queen's changes. After this node has been replaced as queen, the
+    transport sends only deletion requests, and only to the new queen.
     """
 
     def __init__(self, context: Context, inner: Direct) -> None:
@@ -47,7 +35,7 @@ class ToLenders(Wrapped):
         self.holds = False  # True if this node is a queen with backups
         self.is_premature: Callable[[msgspec.Struct], bool] = lambda body: False  # its sender will repeat it
         self._new: list[Message] = []  # the messages of the current step
-        self._messages: deque[tuple[int, Message]] = deque()
+        self._messages: deque[tuple[int, Instant, Message]] = deque()  # with the position and time
 
     @property
     def has_new(self) -> bool:
@@ -56,6 +44,10 @@ class ToLenders(Wrapped):
     @property
     def is_empty(self) -> bool:
         return not (self._new or self._messages)
+
+    @property
+    def waiting_since(self) -> Instant | None:
+        return self._messages[0][1] if self._messages else None
 
     def reaches(self, peer: PeerId) -> bool:
         return super().reaches(peer) and self._context.successors().get(self._context.me.peer) in (None, peer)
@@ -75,18 +67,14 @@ class ToLenders(Wrapped):
             self._new.append((peer, kind, body))
         return True
 
-    def hold_messages(self, position: int) -> None:
-        """Hold this step's messages until the record at `position` is replicated."""
-        self._messages += ((position, message) for message in self._new)
+    def hold_messages(self, position: int, now: Instant) -> None:
+        """Hold this step's messages until the change at `position` is replicated."""
+        self._messages += ((position, now, message) for message in self._new)
         self._new.clear()
 
-    def release(self, position: int, judge: Judge, now: Instant, out: Outbox) -> bool:
-        """Send the messages that were held for the records up to `position`. Return False if one must wait."""
+    def release(self, position: int, now: Instant, out: Outbox) -> None:
+        """Send the messages that were held for the changes up to `position`."""
         while self._messages and self._messages[0][0] <= position:
-            held_for, (peer, kind, body) = self._messages[0]
-            if (verdict := judge(held_for, body, now, out)) is Verdict.WAIT:
-                return False
-            self._messages.popleft()
-            if verdict is Verdict.SEND and self._may_send(peer, kind):
+            peer, kind, body = self._messages.popleft()[2]
+            if self._may_send(peer, kind):
                 super().send(peer, kind, body, now, out)
-        return True

@@ -1,31 +1,26 @@
 """The backup's side of replication: stores the queen's parcels and applies its deletions.
 
 A parcel is stored and confirmed only after its directories have arrived, so the copy is always a past state of the
-queen, with all its files. After a failover, the new queen uses the same mechanism to receive the tasks that ended at
-earlier queens (see `extras.py`).
+queen, with all its files.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol
 
 from msgspec.structs import replace
 
 from lending.protocol.backups.copy import Copy
-from lending.protocol.backups.extras import Extras
-from lending.protocol.backups.handover import TaskTransfer
-from lending.protocol.backups.lag import reaches_other_voters
-from lending.protocol.backups.messages import IF_UNKNOWN, MAX_PARCEL, Parcel, WorkCopied, WorkCopy
+from lending.protocol.backups.messages import MAX_PARCEL, Parcel, WorkCopied, WorkCopy, own_log_heads
 from lending.protocol.backups.sessions import lacks_session
 from lending.protocol.backups.stream import directories
 from lending.protocol.borrower.records.store import TaskStore, checksum
 from lending.protocol.messages.task_messages import DeleteCopies
 from lending.protocol.transfers.files import Files
-from lending.protocol.transfers.service import PATIENCE
+from lending.protocol.transfers.service import NOT_OFFERED
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import Inbound, Service
@@ -40,26 +35,15 @@ from wire.types import Channel, MessageType
 
 FETCHES = 8  # concurrent directory fetches
 AGAIN = seconds(5)
-LOOK_AGAIN = seconds(1)  # while extras are being removed
 
 
-class Remover(Protocol):
-    """The methods of `Removals` that the receiver uses."""
-
-    def remove_copies(
-        self, ids: Sequence[str], roots: Sequence[bytes], then: Call, now: Instant, out: Outbox
-    ) -> None: ...
-
-    def unconfirmed(self, peer: PeerId) -> set[str]: ...
-
-    def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool: ...
+RemoveCopies = Callable[[Sequence[str], Sequence[bytes], Call, Instant, Outbox], None]  # see `Removals`
 
 
 @dataclass(slots=True, eq=False)
 class _Incoming:
     sender: PeerId
     stream: bytes
-    extras: bool
     number: int = 0  # the number of the next expected part
     answer: WorkCopied | None = None  # the answer to the previous part, in case that is resent
     data: bytearray = field(default_factory=bytearray)
@@ -67,9 +51,18 @@ class _Incoming:
     roots: list[bytes] = field(default_factory=list)
     unasked: list[bytes] = field(default_factory=list)
     fetching: int = 0
-    until: Instant = 0  # the deadline for retrying failed fetches
     here: set[bytes] = field(default_factory=set)  # the open tasks' directories that are already stored
-    missing: set[bytes] = field(default_factory=set)
+    missing: set[bytes] = field(default_factory=set)  # the directories that the queen itself does not have
+
+
+def reaches_other_voters(context: Context) -> bool:
+    """Return True if this node is connected to enough other voters to confirm a takeover in its swarm."""
+    chain, member = context.chain, context.chain.member(context.me.swarm)
+    others = (chain.member(one.swarm) for one in chain.validators().validators if one.swarm != context.me.swarm)
+    linked = [one for one in others if one is not None and context.links.of_swarm(one.swarm) is not None]
+    carriers = (contact.carrier for one in linked if (contact := context.dialer.contacts().get(one.peer)))
+    needs_queen = member is not None and all(carrier == member.peer for carrier in carriers)  # as its only relay
+    return not needs_queen and chain.validators().is_quorum(one.swarm for one in linked)
 
 
 class Receiver(Service):
@@ -81,17 +74,13 @@ class Receiver(Service):
         copy: Copy,
         store: TaskStore,
         files: Files,
-        removals: Remover,
-        extras: Extras,
-        handover: TaskTransfer,
+        remove_copies: RemoveCopies,
     ) -> None:
         self._context = context
         self._copy = copy
         self._store = store
         self._files = files
-        self._removals = removals
-        self._extras = extras
-        self._handover = handover
+        self._remove_copies = remove_copies
         self._incoming: dict[PeerId, _Incoming] = {}
         self._removed: set[str] = set()  # the parcel in flight may still contain these tasks
         self._is_quoted = False  # True if records may contain text from a removed task until the next snapshot
@@ -102,15 +91,9 @@ class Receiver(Service):
         return {MessageType.WORK_COPY: Inbound(WorkCopy, self._on_part)}
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        self.unlinked(link, now, out)
+        self._report_voters(now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Discard a partly received task transfer when its sender disconnects.
-
-        The sender may remove some of those tasks before it reconnects, so the received data could be out of date.
-        """
-        if link.peer in self._incoming and self._incoming[link.peer].extras:
-            del self._incoming[link.peer]
         self._report_voters(now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
@@ -128,27 +111,22 @@ class Receiver(Service):
     def _lacks_voters(self) -> bool:
         return self._context.backup() is not None and not reaches_other_voters(self._context)
 
-    def _may_send(self, peer: PeerId, extras: bool) -> bool:
-        if not extras:
-            return self._is_queen(peer)
-        return peer in self._context.successors() and any(one.peer == peer for one in self._context.own_backups())
-
     def _is_queen(self, peer: PeerId) -> bool:
         """Return True if this node is a backup, and `peer` is its queen."""
         member = self._context.chain.member(self._context.me.swarm)
         return self._context.backup() is not None and member is not None and member.peer == peer
 
     def _on_part(self, link: Link, part: WorkCopy, now: Instant, out: Outbox) -> None:
-        if not self._may_send(link.peer, part.extras):
-            return  # one side is missing a block, and the sender will resend the part
-        if self._handover.is_under_way:
-            return  # the copy would overwrite the tasks and messages that the new queen has yet to see
+        if part.extras and link.peer in self._context.successors():  # it accepts no copy until this is answered
+            _answer(link.peer, WorkCopied(part.stream, part.number), out)
+        if part.extras or not self._is_queen(link.peer):
+            return  # one side may be missing a block, and the sender will resend the part
         incoming = self._incoming.get(link.peer)
-        if incoming is None or (incoming.stream, incoming.extras) != (part.stream, part.extras):
+        if incoming is None or incoming.stream != part.stream:
             if part.number:
                 _answer(link.peer, WorkCopied(part.stream, part.number, unknown=True), out)
                 return
-            incoming = self._incoming[link.peer] = _Incoming(link.peer, part.stream, part.extras)
+            incoming = self._incoming[link.peer] = _Incoming(link.peer, part.stream)
         if incoming.answer is not None and incoming.answer.number == part.number:
             _answer(link.peer, incoming.answer, out)
         elif part.number == incoming.number and incoming.parcel is None:
@@ -169,18 +147,13 @@ class Receiver(Service):
         incoming.roots = directories(self._store, incoming.parcel, now)
         known = incoming.here | incoming.missing if incoming.roots else set()
         incoming.unasked = [root for root in incoming.roots if root not in known]
-        incoming.until = now + PATIENCE
         self._fetch(incoming, now, out)
 
     def _fetch(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
         while incoming.unasked and incoming.fetching < FETCHES:
             incoming.fetching += 1
             self._ask(incoming, incoming.unasked.pop(), now, out)
-        if incoming.fetching:
-            return
-        if incoming.extras:
-            self._store_extras(incoming, now, out)
-        else:
+        if not incoming.fetching:
             self._store_parcel(incoming, now, out)
 
     def _ask(self, incoming: _Incoming, root: bytes, now: Instant, out: Outbox) -> None:
@@ -189,17 +162,16 @@ class Receiver(Service):
     def _fetched(self, incoming: _Incoming, root: bytes, error: str, now: Instant, out: Outbox) -> None:
         """Handle the result of a directory fetch.
 
-        A failed fetch is retried until a deadline, after which the directory is skipped. The deadline is needed
-        because some failures are permanent. For example, the queen may not have the directory, or this node's disk
-        may be full.
+        A failed fetch is retried, so a backup with a full disk confirms nothing. Only a directory that the queen
+        itself does not have is skipped.
         """
         if self._incoming.get(incoming.sender) is not incoming:
             return
         is_cut_off = error and not self._context.links.is_established(incoming.sender)
-        if is_cut_off or not self._may_send(incoming.sender, incoming.extras):
+        if is_cut_off or not self._is_queen(incoming.sender):
             del self._incoming[incoming.sender]
             return
-        if error and now < incoming.until:
+        if error and not error.endswith(NOT_OFFERED):
             self._context.timers.set(
                 ("parcel", incoming.sender, root), now + AGAIN, partial(self._ask, incoming, root)
             )
@@ -216,61 +188,37 @@ class Receiver(Service):
         parcel, roots, removed = incoming.parcel, incoming.roots, self._removed
         assert parcel is not None, "expected a pending parcel after fetching its directories"
         incoming.parcel, incoming.roots, self._removed = None, [], set()
-        self._copy.add(parcel.records, removed, now, out)
-        if parcel.snapshot is not None:
-            self._copy.replace(parcel.snapshot, removed, now, out)
-            if self._is_quoted:
-                self._is_quoted = False
-                out.notify(CompactionDue())
+        self._copy.store(parcel, removed, now, out)
+        if parcel.snapshot is not None and self._is_quoted:
+            self._is_quoted = False
+            out.notify(CompactionDue())
         if roots or incoming.here:
             incoming.here = incoming.here.union(roots) & self._copy.roots()
         sessions = tuple(index for index, one in enumerate(parcel.sessions) if lacks_session(self._store, *one))
         self._confirm(incoming, tuple(id_ for id_, sum_ in parcel.listed if self._lacks(id_, sum_)), out, sessions)
 
-    def _store_extras(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
-        parcel, removed = incoming.parcel, self._removals.unconfirmed(incoming.sender)
-        assert parcel is not None, "expected a pending parcel after fetching its directories"
-        self._extras.take(parcel, removed, incoming.missing, now, out)
-        incoming.roots = []
-        wanted = tuple(id_ for id_, sum_ in parcel.listed if id_ not in removed and self._lacks(id_, sum_))
-        self._confirm_extras(incoming, wanted, now, out)
-
-    def _confirm_extras(self, incoming: _Incoming, wanted: tuple[str, ...], now: Instant, out: Outbox) -> None:
-        if self._incoming.get(incoming.sender) is not incoming:
-            return
-        if self._removals.remove_late_turns(incoming.sender, now, out):
-            again = partial(self._confirm_extras, incoming, wanted)
-            self._context.timers.set(("extras", incoming.sender), now + LOOK_AGAIN, again)
-        else:
-            incoming.parcel = None
-            self._confirm(incoming, wanted, out)
-
     def _lacks(self, id_: str, sum_: int) -> bool:
         with suppress(StoreError):
-            return (task := self._store.get(id_)) is None or sum_ not in (IF_UNKNOWN, checksum(task))
+            return (task := self._store.get(id_)) is None or sum_ != checksum(task)
         return True
 
     def _confirm(
         self, incoming: _Incoming, wanted: tuple[str, ...], out: Outbox, sessions: tuple[int, ...] = ()
     ) -> None:
         answer = WorkCopied(incoming.stream, incoming.number, wanted, len(incoming.missing), wanted_sessions=sessions)
-        incoming.answer = replace(answer, lacks_voters=self._lacks_voters())
+        incoming.answer = replace(answer, lacks_voters=self._lacks_voters(), log=own_log_heads(self._context))
         incoming.number += 1
         _answer(incoming.sender, incoming.answer, out)
 
     def has_erased(self, peer: PeerId, asked: DeleteCopies, then: Call, now: Instant, out: Outbox) -> bool:
         """Handle a request to delete this node's replicas of some tasks. Return True if no replicas are left.
 
-        If replicas remain, start erasing them, and call `then` when they are gone. While tasks are being transferred
-        after a failover, return False without erasing anything. The queen will resend its request.
+        If replicas remain, start erasing them, and call `then` when they are gone.
         """
         # The previous queen sent the request to this node.
         inherited = peer == self._context.me.peer and self._has_copy(asked)
         if asked.request == self._erased or not (inherited or self._is_queen(peer)):
             return True
-        # The queen needs its pending request to filter the extras, and will resend it.
-        if self._handover.is_under_way:
-            return False
 
         def done(later: Instant, late: Outbox) -> None:
             self._erased = asked.request
@@ -278,7 +226,7 @@ class Receiver(Service):
 
         self._is_quoted = True
         self._removed.update(asked.tasks)
-        self._removals.remove_copies(asked.tasks, self._copy.drop(asked.tasks, out), done, now, out)
+        self._remove_copies(asked.tasks, self._copy.drop(asked.tasks, out), done, now, out)
         return False
 
     def _has_copy(self, asked: DeleteCopies) -> bool:

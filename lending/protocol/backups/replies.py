@@ -1,93 +1,105 @@
-"""Delays a queen's replies until its backups have the change, and adds a warning if one of them does not."""
+"""Delays a queen's replies until its backups have everything that it has written so far.
+
+A reply is treated as the acknowledgement of a change unless its operation is known not to be one. It is sent once the
+backups have confirmed, and fails if they cannot. This includes `task/wait`, because users act on a task's outcome.
+"""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from enum import Enum, auto
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from lending.protocol.borrower.api.reruns import TaskRetry
-from lending.protocol.borrower.mailbox.operations import TaskSend
-from lending.protocol.borrower.sessions.service import RemoveSession
-from lending.protocol.coding.borrower.conversations.rewinding import RewindConversation
-from lending.protocol.commands.plan_commands import CancelPlan, RunPlan
-from lending.protocol.commands.task_commands import (
-    BookAgents,
-    CancelBatch,
-    TaskAnswer,
-    TaskSay,
-    TaskStop,
-    TaskSubmit,
-    TaskSubmitMany,
-)
-from lending.protocol.plans.best_of import TaskCheck
-from mesh.protocol.commands import Success
+from lending.protocol.effects.call_io import ForTask
+from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, Success
 from mesh.protocol.effects import Reply
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
-from zenmesh.codes import Code, Coded
-from zenmesh.common.coded_rows import warning_fields, warnings_in
 
-# These are identified by type, because a repeated request writes nothing, and one that waits is answered later.
-# The response to a removal already lists the backups that have not confirmed it.
-CHANGES = (
-    *(TaskSubmit, TaskSubmitMany, TaskRetry, TaskCheck, TaskStop, CancelBatch, TaskSend, TaskAnswer, TaskSay),
-    *(RemoveSession, RewindConversation, RunPlan, CancelPlan, BookAgents),
+# These wait for a healthy backup, but never fail, so that an operator can inspect a queen that is cut off.
+READS = (
+    *("task/show", "task/list", "task/find", "task/input", "task/output", "task/logs", "task/events", "task/steps"),
+    *("task/stream", "task/stream-many", "task/tree", "task/messages", "task/review", "task/standby"),
+    *("question/list", "session/show", "session/list", "conversation/show", "conversation/list"),
+    *("plan/show", "plan/list", "request/sent", "project/askable", "agents", "agents/schema", "leases"),
+    *("shared/get", "shared/list"),
 )
-BEHIND = Coded(
-    Code.BACKUP_BEHIND,
-    "a backup has not received this change, so a takeover could lose it: see `zenmesh backup list`",
-)
+
+
+class Kind(Enum):
+    """How a request's reply depends on the backups."""
+
+    CHANGE = auto()
+    READ = auto()
+    UNRELATED = auto()
 
 
 class _Held(NamedTuple):
     position: int
-    until: Instant
+    since: Instant
     reply: Reply
-    is_change: bool
 
 
 class HeldReplies:
-    """The `position` arguments are sequence numbers of the queen's journal records."""
+    """The `position` arguments count the queen's changes. `operations` are those that can touch replicated state."""
 
-    def __init__(self) -> None:
-        self._changes: set[int] = set()  # the unanswered requests that change the work
-        self._held: deque[_Held] = deque()
+    def __init__(self, operations: Collection[type], lease: Callable[[Instant], Instant | None]) -> None:
+        self._lease = lease
+        reads = {SERVICE_OPERATIONS[path] for path in READS}
+        self._kinds = {one: Kind.READ if one in reads else Kind.CHANGE for one in operations}
+        self._kinds[ForTask] = Kind.UNRELATED  # the message that carries the reply to the agent is held instead
+        self._unanswered: dict[int, Kind] = {}  # by request ID, except for changes
+        self._changes: deque[_Held] = deque()
+        self._reads: deque[_Held] = deque()
 
     def __bool__(self) -> bool:
-        return bool(self._held)
+        return bool(self._changes or self._reads)
 
-    def note_request(self, out: Outbox) -> bool:
-        """Note the request that this step handles, if any. Return True if the step replies to a change."""
-        if out.request is not None and isinstance(out.request[1], CHANGES):
-            self._changes.add(out.request[0])
-        return bool(self._changes) and any(
-            type(one) is Reply and one.request_id in self._changes for one in out.effects
-        )
+    @property
+    def waiting_since(self) -> Instant | None:
+        """When the oldest acknowledgement was held back."""
+        return self._changes[0].since if self._changes else None
 
-    def hold(self, position: int, until: Instant, out: Outbox, *, only_changes: bool) -> None:
-        """Hold this step's replies until the record at `position` is replicated, or until the time `until`."""
+    def note_request(self, has_written: bool, out: Outbox) -> None:
+        """Note the request that this step handles, if any. `has_written` is True if it wrote a replicated record."""
+        if out.request is not None:
+            kind = self._kinds.get(type(out.request[1]), Kind.CHANGE if has_written else Kind.UNRELATED)
+            if kind is not Kind.CHANGE:
+                self._unanswered[out.request[0]] = kind
+
+    def acknowledges(self, out: Outbox) -> bool:
+        """Return True if this step replies to a change."""
+        return any(type(one) is Reply and one.request_id not in self._unanswered for one in out.effects)
+
+    def hold(self, position: int, now: Instant, out: Outbox) -> None:
+        """Take the replies out of this step, and hold them until the change at `position` is replicated."""
         effects, out.effects = out.effects, []
         for effect in effects:
-            # A reply with `until` acknowledges a shared memory write.
-            if type(effect) is not Reply or effect.until is not None:
-                out.add(effect)
-            elif (is_change := effect.request_id in self._changes) or not only_changes:
-                self._changes.discard(effect.request_id)
-                self._held.append(_Held(position, until, effect, is_change))
-            else:
-                out.add(effect)
+            if type(effect) is Reply:
+                kind = self._unanswered.pop(effect.request_id, Kind.CHANGE)
+                if kind is not Kind.UNRELATED and isinstance(effect.outcome, Success):
+                    (self._reads if kind is Kind.READ else self._changes).append(_Held(position, now, effect))
+                    continue
+            out.add(effect)
 
-    def release(self, position: int, is_missing: Callable[[int], bool], now: Instant, out: Outbox) -> None:
-        """Send the replies up to `position`, and those that are due. `is_missing` tests whether a backup lags."""
-        while self._held and (self._held[0].position <= position or self._held[0].until <= now):
-            held = self._held.popleft()
-            out.add(_with_warning(held.reply) if held.is_change and is_missing(held.position) else held.reply)
+    def release(self, position: int, reads_since: Instant, now: Instant, out: Outbox) -> None:
+        """Send the replies up to `position`, and the replies to reads that have waited since `reads_since`."""
+        while self._changes and self._changes[0].position <= position:
+            reply = self._changes.popleft().reply
+            out.add(reply if reply.until is None else replace(reply, until=self._lease(now)))
+        while self._reads and (self._reads[0].position <= position or self._reads[0].since <= reads_since):
+            out.add(self._reads.popleft().reply)
 
+    def fail(self, failure: Failure, out: Outbox) -> None:
+        """Fail the held acknowledgements, and answer the held reads."""
+        while self._changes:
+            out.reply(self._changes.popleft().reply.request_id, failure)
+        while self._reads:
+            out.add(self._reads.popleft().reply)
 
-def _with_warning(reply: Reply) -> Reply:
-    if not isinstance(reply.outcome, Success) or (result := reply.outcome.result).get("shared"):
-        return reply  # the voters store a shared task
-    return replace(reply, outcome=Success(result={**result, **warning_fields([*warnings_in(result), BEHIND])}))
+    def forget_requests(self) -> None:
+        """Call this when the replies are no longer passed to `hold`."""
+        self._unanswered.clear()

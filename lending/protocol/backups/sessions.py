@@ -15,6 +15,7 @@ from msgspec import msgpack
 
 from lending.protocol.backups.messages import MAX_SESSIONS, Record
 from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.borrower.records.task import Effect
 from lending.protocol.borrower.sessions.expected import expected_records, hash_key, read_expected
 from lending.protocol.borrower.sessions.records import SLOTS, Head, SessionRecords
 from lending.protocol.effects.archive_io import SESSION_HEAD, SESSION_PREFIX
@@ -69,6 +70,8 @@ def session_records(store: TaskStore, key: str) -> Iterator[bytes]:
         for name in (*SLOTS, SESSION_HEAD):
             if (effect := store.effect(key, name)) is not None:
                 yield cbor.encode_struct(effect)
+            elif name == SESSION_HEAD:  # a former queen may have a head that it never acknowledged
+                yield cbor.encode_struct(Effect(task_key=key, key=name, run="", number=0, done=True))
 
 
 def _checksum(head: Head) -> int:

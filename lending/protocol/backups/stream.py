@@ -40,14 +40,11 @@ STEPS_PER_PARCEL = 4 * MIB  # bytes of archived steps
 class Parts:
     """Sends one parcel at a time, split into parts, and lets the peer fetch the parcel's directories."""
 
-    def __init__(
-        self, context: Context, peer: PeerId, store: TaskStore, files: Files, *, extras: bool = False
-    ) -> None:
+    def __init__(self, context: Context, peer: PeerId, store: TaskStore, files: Files) -> None:
         self._context = context
         self._peer = peer
         self._store = store
         self._files = files
-        self._extras = extras
         self.id = context.rng.bytes(16)
         self._number = 0  # the number of the part in flight, or of the next part
         self._unsent = memoryview(b"")  # the rest of the current parcel, starting with the part in flight
@@ -57,6 +54,14 @@ class Parts:
     def is_idle(self) -> bool:
         return not self._unsent
 
+    @property
+    def served(self) -> int:
+        """How many bytes of the current parcel's directories the peer has fetched."""
+        return sum(self._files.served(root, self._peer) for root in self._offered)
+
+    def expects(self, answer: WorkCopied) -> bool:
+        return answer.number == self._number and bool(self._unsent)
+
     def send(self, parcel: Parcel, now: Instant, out: Outbox) -> None:
         self._offered = directories(self._store, parcel, now)
         for root in self._offered:
@@ -65,12 +70,10 @@ class Parts:
         self._send(AGAIN if self._number else FIRST_AGAIN, now, out)
 
     def confirmed(self, answer: WorkCopied, now: Instant, out: Outbox) -> bool:
-        """Handle an acknowledgement by sending the next part, if any.
+        """Handle an expected acknowledgement by sending the next part, if any.
 
         Return True if the peer has the whole parcel.
         """
-        if answer.number != self._number or not self._unsent:
-            return False
         self._number, self._unsent = self._number + 1, self._unsent[PART:]
         if self._unsent:
             self._send(AGAIN, now, out)
@@ -89,7 +92,7 @@ class Parts:
         def again(then: Instant, late: Outbox) -> None:
             self._send(min(2 * pause, LONGEST_PAUSE), then, late)
 
-        part = WorkCopy(self.id, self._number, bytes(self._unsent[:PART]), len(self._unsent) <= PART, self._extras)
+        part = WorkCopy(self.id, self._number, bytes(self._unsent[:PART]), len(self._unsent) <= PART)
         out.send(self._peer, Channel.MESH, MessageType.WORK_COPY, part)
         self._context.timers.set(("copy", self.id), now + pause, again)
 
@@ -104,14 +107,10 @@ class Stream:
         store: TaskStore,
         files: Files,
         snapshot: Callable[[], list[Record]],
-        gap: Callable[[bool], Record],
     ) -> None:
-        self._gap = gap  # takes whether the backup may lack ended tasks or steps
-        self._was_partial = False  # as stated by the latest gap
         self._store = store
         self._snapshot = snapshot
-        self._parts = Parts(context, peer, store, files)
-        self.id = self._parts.id
+        self.parts = Parts(context, peer, store, files)
         self._queue: list[Record] = []
         self._queued = 0  # bytes
         self._room = 0  # bytes of records until the next snapshot
@@ -122,18 +121,21 @@ class Stream:
         self._wanted: list[str] = []
         self._steps: deque[Iterator[bytes]] = deque()  # the archived steps that are still to be sent, per task
         self._is_new = True  # the backup may lack steps of the open tasks
-        self._has_ended_tasks = False  # the parcel in flight lists or carries ended tasks
+        self._was_partial = False  # as the latest parcel has stated
 
     @property
     def is_copying(self) -> bool:
-        """True until the backup has received every archived task."""
+        """True until the backup has been told that it has every archived task, step and session."""
+        return self._is_partial or self._was_partial
+
+    @property
+    def _is_partial(self) -> bool:
         is_listing = self._page is not None or self._sessions_after is not None or self._has_announced
-        return is_listing or bool(self._wanted or self._steps) or self._has_ended_tasks or self._was_partial
+        return is_listing or bool(self._wanted or self._steps)
 
     @property
     def has_news(self) -> bool:
-        """True if there is a new parcel to send and no parcel is in flight."""
-        return self._parts.is_idle and bool(self._queue or self._room <= 0 or self.is_copying)
+        return bool(self._queue or self._room <= 0 or self.is_copying)
 
     def add(self, records: Sequence[Record]) -> None:
         size = sum(len(body) for _, body in records)
@@ -160,36 +162,29 @@ class Stream:
             busy = dict.fromkeys(task.session_key for task in self._store.all_active() if task.terms.session)
             self._steps += (session_records(self._store, key) for key in busy)
             self._steps += (self._store.archived_steps(task.key) for task in self._store.all_active())
-        is_partial = self._page is not None or bool(self._wanted or self._steps)
-        if snapshot is not None or is_partial != self._was_partial:
-            (self._queue if snapshot is None else snapshot).append(self._gap(is_partial))
-            self._was_partial = is_partial
-        self._has_ended_tasks = self.is_copying
+        self._was_partial = self._is_partial
         listed = () if self._wanted else self._next_page()
         ended = self._ended_tasks()
         records = *self._queue, *self._next_steps(), *ended
         if self._has_announced and self._sessions_after is None and not self._steps:
             self._has_announced, records = False, (*records, *end_copy(self._store))
         self._sessions = self._next_sessions()
-        parcel = Parcel(records, None if snapshot is None else tuple(snapshot), listed, self._sessions)
+        whole = None if snapshot is None else tuple(snapshot)
+        parcel = Parcel(records, whole, listed, self._sessions, self._was_partial)
         self._queue, self._queued = [], 0
-        self._parts.send(parcel, now, out)
+        self.parts.send(parcel, now, out)
 
     def confirmed(self, answer: WorkCopied, now: Instant, out: Outbox) -> bool:
-        """Handle an acknowledgement by sending the next part, if any.
+        """Handle an expected acknowledgement by sending the next part, if any.
 
         Return True if the backup has the whole parcel.
         """
-        if not self._parts.confirmed(answer, now, out):
+        if not self.parts.confirmed(answer, now, out):
             return False
-        self._has_ended_tasks = False
         self._wanted += answer.wanted[: MAX_LISTED - len(self._wanted)]
         wanted = (key for index, (key, _) in enumerate(self._sessions) if index in answer.wanted_sessions)
         self._steps += (session_records(self._store, key) for key in wanted)
         return True
-
-    def close(self) -> None:
-        self._parts.close()
 
     def _next_page(self) -> tuple[tuple[str, int], ...]:
         page, self._page, tasks = self._page, None, list[Task]()

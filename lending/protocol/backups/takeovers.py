@@ -17,8 +17,7 @@ from functools import partial
 from msgspec import Struct
 
 from lending.protocol.backups.borrowed import BorrowedWork
-from lending.protocol.backups.copy import Copy
-from lending.protocol.backups.lag import gap_record
+from lending.protocol.backups.copy import Copy, Extent
 from lending.protocol.borrower.notices import AgentsMayBeFree
 from lending.protocol.borrower.records.task import REPLACED
 from lending.protocol.borrower.scheduling.tasks import Tasks
@@ -106,10 +105,10 @@ class Takeovers(Service):
     def _step_down(self, now: Instant, out: Outbox) -> None:
         store = self._work.store
         tasks = store.all_active()
-        if self._copy.is_empty:  # this node may have to take over again before its successor has sent a copy
+        if self._copy.is_empty:  # an operator may force this node to take over before its successor has sent a copy
             store.commit(now, out)
-            records = [*(self._work.snapshot() if tasks else ()), gap_record(self._context, self._context.me.peer)]
-            self._copy.replace(records, [task.id for task in store.unarchived()], now, out)
+            ended = [task.id for task in store.unarchived()]
+            self._copy.replace(self._work.snapshot() if tasks else (), ended, Extent.OWN, now, out)
         for task in sorted(tasks, key=lambda task: -task.number):  # subtasks first, or they would end as orphans
             self._tasks.terminate(task, TaskState.CANCELLED, REPLACED, now, out)
 

@@ -75,6 +75,7 @@ SWEEP_BYTES = 1024 * CHUNK  # a sweep comes sooner once this much has arrived, s
 DELETE_AGAIN = seconds(0.5)  # the retry delay after a deletion found chunks in use
 # This long after a deletion, the store's grace period for chunks without a directory has ended.
 DELETE_REST = seconds(3700)
+NOT_OFFERED = "no longer offers the directory"  # ends the error if the source says that it lacks a chunk
 
 
 @dataclass(slots=True)
@@ -455,7 +456,7 @@ class Transfers(Service):
         if not self._context.links.is_established(peer):
             return f"{self._context.name_of_peer(peer)} could not be reached for {seconds_} s"
         if fetch.refused:
-            return f"{self._context.name_of_peer(peer)} no longer offers the directory"
+            return f"{self._context.name_of_peer(peer)} {NOT_OFFERED}"
         return f"received no data from {self._context.name_of_peer(peer)} for {seconds_} s"
 
     def _finish(self, fetch: _Fetch, error: str, now: Instant, out: Outbox) -> None:

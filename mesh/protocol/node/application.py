@@ -28,8 +28,7 @@ class Core:
     memory: Mapping[type, OnCommand]  # the handlers of the shared memory operations, and of publishing
     call: Callable[[Operation, OnOutcome, Instant, Outbox], None]  # executes one of those operations
     writes_are_paused: Callable[[Instant], bool]
-    # Given a start time and the current time: whether a backup may have replaced this queen in between.
-    may_be_replaced: Callable[[Instant, Instant], bool]
+    lease_end: Callable[[Instant], Instant | None]  # see `QuorumContact.until`
     eligibility: Eligibility
     log: SharedLog
 
@@ -39,6 +38,7 @@ class Application:
     """The services that an application adds to a node. The defaults add nothing."""
 
     services: Sequence[Service] = ()  # they run after membership and failover, and before the log's writer
+    gates: Sequence[Service] = ()  # they run after the log's writer, and may hold back the replies of a step
     agent_types: TypesOf = lambda member: []  # shown for each member in `status`
     reporters: Callable[[Status], Sequence[Service]] = lambda status: ()  # builds the services that read the status
 

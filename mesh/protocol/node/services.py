@@ -105,7 +105,7 @@ def make_services(
         memory=memory,
         call=calls.call,
         writes_are_paused=signing.is_paused,
-        may_be_replaced=contact.may_be_replaced,
+        lease_end=contact.until,
         eligibility=eligibility,
         log=log,
     )
@@ -165,6 +165,7 @@ def make_services(
         Subscriptions(context, polls),
         Watches(context, polls, shared),
         writer,  # after all services that write
+        *added.gates,
         calls,
         LifecycleTracker(context, signing, sync),
         Readiness(context, signing, sync, clones, log),

@@ -77,19 +77,6 @@ class QuorumContact(Service):
         until = self.until(now)
         return until is not None and now > until
 
-    def may_be_replaced(self, since: Instant, now: Instant) -> bool:
-        """Return True if enough voters are unresponsive that they could have replaced this queen unnoticed.
-
-        A voter counts as unresponsive if it has not responded since the time `since`, or has not responded within the
-        fence timeout.
-        """
-        if self.until(now) is None:
-            return False
-        chain = self._context.chain
-        since = max(since, now - self._context.config.profile.fence_of(len(chain.members())))
-        voters = chain.validators()
-        return voters.is_quorum(one.swarm for one in voters.validators if self._contact(one, now) < since)
-
     def reason(self, now: Instant) -> str:
         """Return why writes are currently refused, or "" if the lease is valid."""
         if not self.closed(now):

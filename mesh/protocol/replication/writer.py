@@ -304,7 +304,8 @@ class Writer(Service):
 
         Gossip is used sparingly, because it reaches each node several times and can saturate a slow link. Both paths
         are used if a small federation is not fully connected. Both are also used while a write is waiting for
-        acknowledgements, because members do not acknowledge batches that arrive by gossip.
+        acknowledgements, because members do not acknowledge batches that arrive by gossip, and if this queen has
+        backups, which must receive a batch before the write is acknowledged.
         """
         context, config = self._context, self._context.config
         small = len(context.chain.members()) <= config.direct_members and not config.gossip_writes
@@ -313,7 +314,7 @@ class Writer(Service):
         gossip = is_due or config.gossip_writes
         if gossip:
             self._next_gossip = now + config.gossip_interval
-        if small or not gossip or replicated or self._waiting:
+        if small or not gossip or replicated or self._waiting or context.own_backups():
             for link in context.links.members():
                 out.send(link.peer, Channel.MESH, MessageType.BATCH, batch)
         if gossip:

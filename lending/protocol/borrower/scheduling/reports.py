@@ -25,7 +25,6 @@ from lending.protocol.borrower.scheduling.checkpoints import Checkpoints
 from lending.protocol.borrower.scheduling.outcomes import Outcomes
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.grants import Grants
-from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.borrower.steps.started_limits import payers
 from lending.protocol.borrower.streams.receiving import Streams
 from lending.protocol.coding.borrower.resolutions import Resolutions
@@ -74,7 +73,6 @@ class Reports(Service):
         ledger: Ledger,
         store: TaskStore,
         tasks: Tasks,
-        missed: MissedGrants,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -87,7 +85,7 @@ class Reports(Service):
         self._waits = Waits(store, tasks.queue, tasks.questions)
         self.outcomes = Outcomes(context, direct, store, tasks)
         self.streams = Streams(context, direct, store, tasks)
-        self._grants = Grants(context, direct, store, tasks, missed)
+        self._grants = Grants(context, direct, store, tasks)
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {UnresolvedFound: self._resolutions.on_found}

@@ -22,7 +22,6 @@ from lending.protocol.borrower.notices import HandlersRegistered
 from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Answerer, Effect, Task
-from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.borrower.steps.places import StepPlaces
 from lending.protocol.borrower.steps.replay_warnings import (
     add_encoded_warnings,
@@ -68,7 +67,7 @@ class StepLimit(ZenmeshError):
 class Steps(Service):
     """Stores and looks up steps for the run that currently holds a task."""
 
-    def __init__(self, context: Context, direct: Direct, store: TaskStore, missed: MissedGrants) -> None:
+    def __init__(self, context: Context, direct: Direct, store: TaskStore) -> None:
         self.on_subtask: OnSubtask = lambda *_: None  # see `subtask_steps.py`
         # Answers a request about the session's state, given `StepAnswer.count`. See `sessions/service.py`.
         self.on_session_state: Callable[[Task, StepRequest, int, Instant, Outbox], StepAnswer | None] = lambda *_: (
@@ -77,7 +76,6 @@ class Steps(Service):
         self._context = context
         self._direct = direct
         self._store = store
-        self._missed = missed
         self._parts = StepParts(store)
         self._places = StepPlaces(store)
         self._tallies: dict[tuple[str, str], Tally] = {}  # by task ID and run
@@ -277,8 +275,6 @@ class Steps(Service):
         knows the result.
         """
         effect = self._store.effect(task.key, request.name)
-        if effect is None and holds_task and request.result is not None:
-            effect = self._missed.missed_grant(task, request.name)
         if effect is None or effect.step is not None or request.result is None:
             return None if effect is None else effect.step
         holder = effect.holder

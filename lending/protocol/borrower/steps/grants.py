@@ -8,9 +8,6 @@ still be performing the action. A retry therefore becomes the holder only in one
 
 Until then the retry waits, and this node asks the holder's lender about the run. The holder is stored on disk. Timers
 are kept only in memory, so a restart or a takeover resets them and prolongs the wait.
-
-After a takeover by a lagging backup, the holder may be unknown (see `missed_grants.py`). Requests then get no answer
-until such a holder has had time to stop.
 """
 
 from __future__ import annotations
@@ -24,7 +21,6 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Holder, Task
 from lending.protocol.borrower.records.upgrade import implied_holder
 from lending.protocol.borrower.scheduling.tasks import Tasks
-from lending.protocol.borrower.steps.missed_grants import MissedGrants
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import Before
 from lending.protocol.effects.archive_io import STEP_PREFIX
@@ -43,11 +39,6 @@ STOP_MARGIN = seconds(15)  # for an agent to shut down, if this node has not see
 MAX_PAUSE = seconds(5)  # a longer gap between two requests does not count as waiting: this node may have slept
 MAX_WATCHED = 2_000  # grants; dropping one only restarts its wait
 _NO_LEASE = bytes(16)
-_MAY_BE_CANCELLED = Coded(
-    Code.UNKNOWN_OUTCOME,
-    "this task may have been cancelled at the previous queen, so it was stopped before a once-only action: retry it"
-    " if you still need it",
-)
 
 
 @dataclass(slots=True)
@@ -66,11 +57,8 @@ class _Watch:
 class Grants:
     """Answers agents' requests to perform once-only effects, and tracks which run holds each grant."""
 
-    def __init__(
-        self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks, missed: MissedGrants
-    ) -> None:
+    def __init__(self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks) -> None:
         self._context = context
-        self._missed = missed
         self._direct = direct
         self._store = store
         self._tasks = tasks
@@ -86,12 +74,6 @@ class Grants:
             return
         asking = Holder(request.run, request.number, peer, request.timeout_ms, request.sent_ms)
         effect = self._store.effect(task.key, request.key)
-        if not (effect and effect.done):
-            if self._may_have_unknown_holder(task, request, now):
-                return  # the lender repeats the request
-            if self._missed.may_be_cancelled(task):
-                self._tasks.terminate(task, TaskState.FAILED, _MAY_BE_CANCELLED, now, out)
-                return
         if effect is None:
             task.lost = 0  # the task is making progress, so it did not cause its lost attempts
             effect = Effect(task_key=task.key, key=request.key, run=request.run, number=request.number, holder=asking)
@@ -117,8 +99,6 @@ class Grants:
     def on_report(self, peer: PeerId, task: Task, report: EffectRequest, now: Instant, out: Outbox) -> None:
         """Record that an effect is done, or that its holder has released it."""
         effect = self._store.effect(task.key, report.key)
-        if effect is None and report.done and (task.run, task.lender) == (report.run, peer):
-            effect = self._missed.missed_grant(task, report.key)
         if effect is None or effect.done:
             return
         holder = effect.holder
@@ -145,16 +125,6 @@ class Grants:
         self._watches.pop((effect.task_key, effect.key), None)
         if holder.timeout_ms:
             self._watch(effect, now)
-
-    def _may_have_unknown_holder(self, task: Task, request: EffectRequest, now: Instant) -> bool:
-        """Return True if a run that only the previous queen knew may still be performing the action.
-
-        This node cancels such a run when its lender reports it. An unreachable lender stops it only at its timeout.
-        """
-        if not (task.is_uncertain and self._missed.affects(task)):
-            return self._missed.awaits_voters(task)
-        guard = self._context.config.profile.guard_of(len(self._context.chain.members()))
-        return now < self._missed.began + guard + max(STOP_MARGIN, _longest_hold(request.timeout_ms))
 
     def _may_take_over(self, effect: Effect, asking: Holder, now: Instant) -> bool:
         watch = self._watch(effect, now)

@@ -1,0 +1,240 @@
+"""A queen acknowledges only what every backup that could take over has."""
+
+import pytest
+
+from lending.protocol.backups.copier import Copier
+from lending.protocol.backups.messages import BackupLag, Lag
+from lending.protocol.backups.previous_release import Gap, LagRecords
+from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
+from lending.protocol.commands.task_commands import TaskStop, TaskSubmit, TaskWait
+from mesh.protocol.commands import FailureKind, GetStatus, MemoryGet, MemoryPut
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.events import MessageReceived
+from mesh.protocol.outbox import pack
+from mesh.protocol.replication.publishing import PublishMessage
+from tests.support.backed import (
+    SPARE,
+    await_eligible,
+    await_queen,
+    backed,
+    copy_of,
+    cut_off,
+    is_eligible,
+    listed,
+    lose_copies,
+    take_over,
+)
+from tests.support.borrower import ask, pool, refused, sim_of, submit
+from tests.support.lenders import ended, shown
+from wire import cbor
+from wire.frame import code_of
+from wire.time import SECOND
+from wire.types import Channel, MessageType
+
+pytestmark = pytest.mark.long
+
+GRANTED = ("pay", True, "")
+
+
+def lose(sim, *kinds):
+    sim.world.tamper = lambda host, peer, effect: None if code_of(effect.message) in kinds else effect.message
+
+
+def answers(agents):
+    return [answer for run in agents.runs for answer in run.granted]
+
+
+def with_delayed_payment(**pools):
+    """Return a world in which the backup has a task that pays in 10 s."""
+    sim, agents = backed(**pools)
+    agents.effects, agents.takes = ("pay",), 2 * SECOND
+    return sim, agents, submit(sim, key="order", delay_s=10)
+
+
+def message(task, value):
+    return TaskSend(task=task["id"], name="item", value=b'"%s"' % value.encode(), key=value)
+
+
+def messages(sim, task, name):
+    return [row["key"] for row in ask(sim, name, ListMessages(task=task["id"]))["messages"]]
+
+
+CHANGES = {
+    "a task": lambda task: TaskSubmit(type="indexer"),
+    "a repeated task": lambda task: TaskSubmit(type="indexer", key="order", delay_s=10),
+    "a cancellation": lambda task: TaskStop(task=task["id"]),
+    "a message": lambda task: message(task, "a"),
+    "a memory write": lambda task: MemoryPut(key="k", value=b"1"),
+    "a published message": lambda task: PublishMessage(topic="t", value=b"1"),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_change_is_acknowledged_only_once_a_silent_backup_is_no_longer_eligible(change):
+    sim, _, task = with_delayed_payment()
+    lose_copies(sim)
+    sim.restart("alpha")
+    await_queen(sim, "alpha")
+    assert is_eligible(sim)
+    ask(sim, "alpha", CHANGES[change](task))
+    assert not is_eligible(sim)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_queen_that_is_cut_off_acknowledges_nothing_but_can_be_inspected(change):
+    sim, _, task = with_delayed_payment()
+    cut_off(sim, "alpha")
+    assert refused(sim, "alpha", TaskSubmit(type="indexer")).kind is FailureKind.NO_QUORUM
+    assert refused(sim, "alpha", CHANGES[change](task)).retry_after_s
+    assert (shown(sim, task)["id"], ask(sim, "alpha", GetStatus())["role"]) == (task["id"], "queen")
+
+
+def test_a_queen_that_is_cut_off_reports_no_outcome_that_its_backup_could_contradict():
+    sim, agents, task = with_delayed_payment()
+    cut_off(sim, "alpha")
+    refused(sim, "alpha", TaskStop(task=task["id"]))
+    assert refused(sim, "alpha", TaskWait(task=task["id"], wait_s=1)).message.code == "backup_not_ready"
+    await_queen(sim)
+    assert (ended(sim, task, SPARE)["state"], answers(agents)) == ("DONE", [GRANTED])
+
+
+def test_a_write_waits_for_its_batch_although_the_backup_confirms_the_work():
+    sim, _ = backed()
+    lose(sim, MessageType.BATCH)
+    ask(sim, "alpha", MemoryPut(key="k", value=b"7"))
+    take_over(sim)
+    assert [row["value"] for row in ask(sim, SPARE, MemoryGet(key="k"))["entries"]] == [7]
+
+
+def test_a_backup_that_has_missed_a_grant_does_not_take_over():
+    sim, agents, task = with_delayed_payment()
+    sim.world.crash(sim[SPARE])
+    assert ended(sim, task)["state"] == "DONE"
+    sim.world.crash(sim["alpha"])
+    sim.world.start(sim[SPARE])
+    sim.world.run(40 * SECOND)
+    assert (sim.node(SPARE).context.queen, answers(agents)) == (False, [GRANTED])
+
+
+def test_a_backup_that_has_caught_up_takes_over_with_what_ended_meanwhile():
+    sim, agents, task = with_delayed_payment()
+    sim.world.crash(sim[SPARE])
+    ended(sim, task)
+    sim.world.run(15 * SECOND)
+    sim.world.start(sim[SPARE])
+    await_eligible(sim)
+    take_over(sim)
+    assert (submit(sim, SPARE, key="order", delay_s=10)["id"], answers(agents)) == (task["id"], [GRANTED])
+
+
+def test_a_backup_that_restarts_just_before_its_queen_fails_takes_over():
+    sim, agents, task = with_delayed_payment()
+    sim.restart(SPARE)
+    sim.world.run_until(lambda: copy_of(sim)["state"] == "copying")
+    take_over(sim)
+    assert (ended(sim, task, SPARE)["warnings"], answers(agents)) == ([], [GRANTED])
+
+
+def test_a_backup_without_the_ended_tasks_does_not_take_over():
+    sim, _ = sim_of({"beta": (pool(),)})
+    submit(sim, wait_s=30)
+    sim.world.run(15 * SECOND)
+    lose(sim, MessageType.WORK_COPIED)  # only the first parcel arrives
+    sim.name_backups("alpha", sim.add_backup("alpha"))
+    sim.world.run(5 * SECOND)
+    assert sim.node(SPARE).context.lacks_copy
+    sim.restart(SPARE)
+    assert (sim.node(SPARE).context.lacks_copy, is_eligible(sim)) == (True, False)
+
+
+def test_a_queen_that_cannot_be_replaced_waits_for_nobody():
+    sim, _ = sim_of({"alpha": (pool(),)}, "alpha", "beta")
+    sim.name_backups("alpha", sim.add_backup("alpha"))
+    for name in (SPARE, "beta"):
+        sim.world.crash(sim[name])
+    began = sim.world.now
+    assert (submit(sim, wait_s=30)["state"], sim.world.now - began < 2 * SECOND) == ("DONE", True)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_backup_refuses_a_key_of_its_queen(is_cancelled):
+    sim, _, task = with_delayed_payment()
+    if is_cancelled:
+        ask(sim, "alpha", TaskStop(task=task["id"]))
+    assert refused(sim, SPARE, TaskSubmit(type="indexer", key="order")).message.code == "not_queen"
+
+
+def test_a_former_queen_does_not_bring_back_the_messages_that_it_never_acknowledged():
+    sim, agents = backed()
+    agents.takes = 3600 * SECOND
+    task = submit(sim)
+    ask(sim, "alpha", message(task, "first"))
+    cut_off(sim, "alpha")
+    for value in ("given up", "sent again"):
+        refused(sim, "alpha", message(task, value))
+    await_queen(sim)
+    ask(sim, SPARE, message(task, "sent again"))
+    sim.world.heal()
+    await_eligible(sim, "alpha")
+    take_over(sim, SPARE, "alpha")
+    assert messages(sim, task, "alpha") == ["first", "sent again"]
+
+
+def test_a_task_that_only_the_former_queen_has_never_runs():
+    sim, agents = backed()
+    cut_off(sim, "alpha")
+    refused(sim, "alpha", TaskSubmit(type="indexer", key="order"))
+    await_queen(sim)
+    again = submit(sim, SPARE, key="order", wait_s=30)
+    sim.world.heal()
+    await_eligible(sim, "alpha")
+    assert listed(sim, SPARE) == [(again["id"], "DONE")]
+    take_over(sim, SPARE, "alpha")
+    assert (submit(sim, key="order", wait_s=30)["id"], len(agents.runs)) == (again["id"], 1)
+
+
+# a 0.11 queen
+
+
+@pytest.mark.parametrize("lag", ["none", "recorded", "forgotten by a voter"])
+def test_the_successor_of_a_previous_release_grants_nothing_if_it_may_have_lagged(lag):
+    sim, agents, task = with_delayed_payment()
+    spare, work = sim[SPARE].peer, sim.node("alpha").services.find(Copier)._work
+    snapshot = work.snapshot
+    work.snapshot = lambda: [*snapshot(), (int(RecordKind.GAP), cbor.encode_struct(Gap(1, spare)))]
+    sim.restart(SPARE)
+    sim.world.run_until(lambda: copy_of(sim)["state"] == "linked" and sim.settled())
+    for voter, keys in ("beta", b""), ("gamma", b"\1" if lag == "recorded" else b""):
+        told = pack(MessageType.BACKUP_LAG, BackupLag(1, (Lag(spare, keys=keys),)))
+        sim.world.deliver(sim[voter], MessageReceived(peer=sim["alpha"].peer, channel=Channel.MESH, message=told))
+    if lag == "forgotten by a voter":
+        sim.node("gamma").services.find(LagRecords)._stored.clear()
+    take_over(sim)
+    if lag == "none":
+        assert (ended(sim, task, SPARE)["state"], answers(agents)) == ("DONE", [GRANTED])
+    else:
+        assert (ended(sim, task, SPARE)["error_code"], answers(agents)) == ("restored", [])
+        assert "may have already run" in refused(sim, SPARE, TaskRetry(tasks=(task["id"],))).message
+
+
+# a new backup
+
+
+def test_a_backup_is_not_ready_until_it_reaches_the_other_voters(monkeypatch):
+    monkeypatch.setattr("lending.protocol.backups.copier.WARN_AFTER", SECOND)
+    sim, _ = sim_of({"beta": (pool(),)})
+    spare = sim.add_backup("alpha")
+    lose(sim, MessageType.DISCOVERY)
+    sim.certify_backups("alpha", spare)
+    sim.world.run(5 * SECOND)
+    assert (copy_of(sim)["state"], copy_of(sim)["changes"]) == ("connecting", 0)
+    assert "backup_not_ready" in ask(sim, "alpha", GetStatus())["warning_codes"]
+    lose(sim)
+    sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
+    take_over(sim)
+
+
+def test_a_backup_does_not_warn_that_its_healthy_swarm_is_not_voting():
+    sim, _ = backed()
+    assert ask(sim, SPARE, GetStatus())["warnings"] == []
