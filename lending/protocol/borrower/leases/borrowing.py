@@ -79,6 +79,7 @@ class Borrowing(Service):
         self._leases: dict[bytes, BorrowedLease] = {}
         self._spare: dict[bytes, BorrowedLease] = {}  # leases that are kept briefly for the next tasks, oldest first
         self._series_until: Instant = 0
+        self._limited_until: dict[str, Instant] = {}  # by type. New offers erase a refusal, but the limit remains
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -221,9 +222,17 @@ class Borrowing(Service):
     def ask(self, want: Requirements, now: Instant, out: Outbox) -> bool:
         """Request a lease from a lender that has a free agent. Return False if there is no such lender.
 
-        The outcome arrives later as a `Granted` or `Declined` notice.
+        The outcome arrives later as a `Granted` or `Declined` notice. Spare leases of other types are kept, unless
+        they may count towards a limit because of which a lender has recently refused this type.
         """
-        self.release_spare(now, out)
+        if any(self._offers.denies(peer, want.type) for peer, _ in self._offers.matching(want)):
+            self._limited_until[want.type] = now + REUSE
+        is_limited = want.caller or now < self._limited_until.get(want.type, now)
+        for spare in list(self._spare.values()):
+            if is_limited or spare.type == want.type:
+                self.release(spare, now, out)
+            if spare.type != want.type and self._offers.denies(spare.lender, want.type):
+                self._offers.adjust(spare.lender, want.type, 1)  # ask before the other type uses the room again
         if self._ask_booked(want, now, out) or self.requests.ask(want, now, out):
             return True
         # The preferred lender is busy.

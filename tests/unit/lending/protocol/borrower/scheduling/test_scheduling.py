@@ -16,12 +16,14 @@ from lending.protocol.commands.task_commands import (
     TaskSubmit,
     TaskWaitMany,
 )
+from lending.protocol.config import NodeConfig
 from lending.protocol.messages.task_messages import LeaseRequest
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.events import Command
 from mesh.protocol.trace import TraceKind
 from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, sim_of, submit, wait
 from tests.support.outcomes import ended_with, mentions
+from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.time import SECOND
@@ -203,6 +205,29 @@ def test_consecutive_tasks_share_a_lease_and_then_release_it() -> None:
     for _ in range(3):
         submit(sim, wait_s=30)
     assert len(ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]) == 1
+
+
+def test_a_waiting_task_of_another_type_does_not_end_a_series() -> None:
+    sim, agents = sim_of({"beta": (pool(), pool("busy"))})
+    usual, _ = agents.takes, running(sim, agents, type="busy")
+    agents.takes, requests = usual, overhear(sim, MessageType.LEASE_REQUEST)
+    for _ in range(10):
+        submit(sim, wait_s=30)
+        submit(sim, type="busy")
+    assert sum(cbor.decode_as(one, LeaseRequest).type == "indexer" for one in requests) == 2
+
+
+def test_a_series_gives_up_its_lease_if_that_blocks_another_type() -> None:
+    sim = SimFederation("alpha", "beta", config=NodeConfig(agents_per_borrower=1))
+    SimulatedAgents(sim, {"beta": (pool(), pool("other"))})
+    sim.form()
+    sim.world.run(SECOND)
+    for _ in range(3):
+        submit(sim, wait_s=30)
+    other = submit(sim, type="other")
+    for _ in range(30):
+        submit(sim, wait_s=30)
+    assert show(sim, other)["state"] == "DONE"
 
 
 def test_concurrent_series_keep_their_leases_until_they_end() -> None:
