@@ -6,19 +6,28 @@ The format is described in `zenmesh.common.frames`. The responses that are ready
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
 from typing import NamedTuple
 
 import trio
 
+from mesh.protocol.core.last_copy import LARGE
 from zenmesh.common import frames
 
 Response = tuple[int, bytes]  # the HTTP status and the body
 _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
 _WRITE_BYTES = 1024 * 1024  # the send timeout applies to this much, however many responses are ready
+
+
+def join_small(parts: Iterable[bytes]) -> Iterator[bytes]:
+    """Join consecutive small parts, to save writes. A large one is not copied, since many responses may share it."""
+    for is_large, group in groupby(parts, lambda part: len(part) >= LARGE):
+        run = list(group)
+        yield from run if is_large else [b"".join(run)]
 
 
 class Started(NamedTuple):
@@ -57,7 +66,7 @@ class _Connection:
         self._stream = stream
         self._nursery = nursery
         self._started: dict[int, Started | None] = {}  # None while `start` is running
-        self._unsent: list[bytes] = []
+        self._unsent: list[bytes] = []  # the header and the body of each response
         self._writer = trio.lowlevel.ParkingLot()  # where the writer waits for responses
         self._reader = trio.lowlevel.ParkingLot()  # where the reader waits for the writer
         self._requests = 0  # this connection's share of the multiplexer's count
@@ -118,7 +127,8 @@ class _Connection:
         self._send(number, response)
 
     def _send(self, number: int, response: Response) -> None:
-        self._unsent.append(frames.encode_frame(number, *response))
+        status, body = response
+        self._unsent += frames.encode_header(number, status, len(body)), body
         if self._writer:
             self._writer.unpark()
 
@@ -132,16 +142,19 @@ class _Connection:
             while True:
                 if not self._unsent:
                     await self._writer.park()
-                count, data = len(self._unsent), memoryview(b"".join(self._unsent))
-                self._unsent.clear()
-                for start in range(0, len(data), _WRITE_BYTES):
-                    with trio.fail_after(self._multiplexer.send_timeout_s):
-                        await self._stream.send_all(data[start : start + _WRITE_BYTES])
-                del data
-                self._count(-count)
+                self._count(-await self._send_unsent())
                 if self._reader:
                     self._reader.unpark()
         self._nursery.cancel_scope.cancel()
+
+    async def _send_unsent(self) -> int:
+        """Send the responses that are ready, and return their number."""
+        parts, self._unsent = self._unsent, []
+        for data in join_small(parts):
+            for start in range(0, len(data), _WRITE_BYTES):
+                with trio.fail_after(self._multiplexer.send_timeout_s):
+                    await self._stream.send_all(memoryview(data)[start : start + _WRITE_BYTES])
+        return len(parts) // 2
 
     async def _check_deadlines(self) -> None:
         while True:

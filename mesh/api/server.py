@@ -27,6 +27,7 @@ from mesh.api import metrics, multiplexing, process, routes, sockets
 from mesh.api.metrics import Metrics
 from mesh.api.multiplexing import Response, Started
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Operation, Outcome, Success
+from mesh.protocol.core.last_copy import LastCopy
 from mesh.protocol.parsing import Shared
 from mesh.protocol.releases import FEATURE_NAMES
 from mesh.protocol.replication.subscriptions import ReadMessages
@@ -49,6 +50,7 @@ _SCRAPERS = 64  # the maximum connections per metrics port
 _TASK_CONNECTIONS = 32  # the maximum connections per task socket
 _LOGGER = logging.getLogger("zenmesh.api")
 _OUT_OF_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
+_BODIES = LastCopy()
 _FEATURES = (*FEATURE_NAMES.split(), "made-from")  # read only by clients of 0.11
 
 
@@ -451,7 +453,7 @@ def _json(body: dict[str, object]) -> bytes:
         text = msgspec.json.encode(body, enc_hook=plain)
     except (ValueError, OverflowError):
         text = json.dumps(body).encode()
-    return text + b"\n"
+    return _BODIES.share(text + b"\n")
 
 
 @dataclass(slots=True, eq=False)
@@ -600,9 +602,10 @@ class _Listener:
             headers.append(("Connection", "close"))
         parts: list[h11.Event] = [h11.Response(status_code=answer.status, headers=headers)]
         parts += [] if answer.bodiless else [h11.Data(data=answer.body)]
-        raw = b"".join(connection.send(part) or b"" for part in (*parts, _END))
+        raw = [data for part in (*parts, _END) for data in connection.send_with_data_passthrough(part) or ()]
         with trio.move_on_after(self._limits.idle_s):
-            await stream.send_all(raw)
+            for data in multiplexing.join_small(raw):
+                await stream.send_all(data)
 
     async def _linger(self, stream: trio.SocketStream) -> None:
         """Briefly drain the client's input before closing.

@@ -21,7 +21,11 @@ _MAX_LINE = 256
 
 
 def encode_frame(number: int, word: str | int, body: bytes = b"") -> bytes:
-    return f"{number} {word} {len(body)}\n".encode() + body
+    return encode_header(number, word, len(body)) + body
+
+
+def encode_header(number: int, word: str | int, length: int) -> bytes:
+    return f"{number} {word} {length}\n".encode()
 
 
 def take_frames(buffer: bytearray, max_body: int) -> Iterator[tuple[int, str, bytes]]:

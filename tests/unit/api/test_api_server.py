@@ -12,11 +12,13 @@ import socket
 import stat
 import subprocess
 import sys
+import tracemalloc
 from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 import lending.protocol.application  # noqa: F401  registers the operations of lending
 from lending.protocol.commands.task_commands import TaskShow
@@ -520,6 +522,28 @@ async def multiplexing(path: Path, start_operation, **limits):
             assert await stream.receive_some() == UPGRADED
             yield stream
         nursery.cancel_scope.cancel()
+
+
+async def test_unsent_responses_share_a_large_result(path: Path) -> None:
+    replies, value = [], "x" * 200_000
+
+    def start(operation, reply):
+        replies.append(reply)
+        return lambda: None
+
+    async with multiplexing(path, start) as stream:
+        await stream.send_all(b"".join(frame(number, "/v1/task/wait", task="aa") for number in range(50)))
+        while len(replies) < 50:
+            await trio.lowlevel.checkpoint()
+        tracemalloc.start()
+        for reply in replies:
+            reply(Success(result={"result": value}))
+        await trio.testing.wait_all_tasks_blocked()
+        _, peak = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        responses = await receive_responses(stream, 50)
+    assert peak < 10 * len(value)
+    assert [body["result"] for _, body in responses.values()] == [{"result": value}] * 50
 
 
 async def test_each_multiplexed_request_has_its_own_outcome(path: Path) -> None:

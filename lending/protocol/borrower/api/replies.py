@@ -24,6 +24,7 @@ from lending.protocol.effects.agent_io import check_shown, check_warnings
 from lending.protocol.effects.archive_io import Search
 from lending.protocol.messages.fixed_texts import KEY_REFUSED, is_about_check
 from mesh.protocol.commands import Failure, FailureKind, Success
+from mesh.protocol.core.last_copy import LastCopy
 from mesh.protocol.core.service import OnCommand
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Reply
@@ -81,6 +82,7 @@ class Answers:
     def __init__(self, store: TaskStore, tasks: Tasks) -> None:
         self._store = store
         self._tasks = tasks
+        self._values = LastCopy()  # each read of the archive returns a new copy
         self.waits = Waits(store, tasks.queue, tasks.questions)
 
     def find(self, beginning: str) -> Task:
@@ -138,7 +140,7 @@ class Answers:
             "agent": task.agent or None,
             "progress": 1.0 if task.state is TaskState.DONE else live.permille / 1000,
             "note": live.note,
-            "result": _result(task) if results else None,
+            "result": self._result(task) if results else None,
             "result_hints": (results and task.result_hints) or None,
             "want_files": task.want_files,
             "files": _directory(task.result_files, kept),
@@ -213,6 +215,11 @@ class Answers:
             "waiting_since_ms": None if wait is None else wait.since_ms,
             "current_step": escaped(wait.step) if wait is not None and wait.step else None,
         }
+
+    def _result(self, task: Task) -> msgspec.Raw | None:
+        if task.state is not TaskState.DONE or task.value is None:
+            return None
+        return msgspec.Raw(self._values.share(task.value))
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:
         group = self._tasks.queue.group_of(task)
@@ -299,12 +306,6 @@ def _cleanup_state(task: Task) -> CleanupState | None:
     if task.state is TaskState.CANCELLED:
         return "done" if task.code == Code.CLEANED_UP else "abandoned"
     return "failed" if task.ended else "pending"
-
-
-def _result(task: Task) -> msgspec.Raw | None:
-    if task.state is not TaskState.DONE or task.value is None:
-        return None
-    return msgspec.Raw(task.value)
 
 
 def _is_error_public(task: Task) -> bool:

@@ -62,6 +62,7 @@ class _Call:
     expires: Instant  # after this, the leader may have forgotten the call
     leader: PeerId | None = None  # set while that node is executing the call
     received: bytearray = field(default_factory=bytearray)
+    digest: bytes | None = None  # of the large result that this call is fetching, also for other calls
     pause: int = FIRST_PAUSE
     problem: str = ""  # the last leader's reason for not serving the call
 
@@ -75,6 +76,9 @@ class Forwarding(Service):
         self._log = log
         self._calls: dict[bytes, _Call] = {}
         self._by_request: dict[int, _Call] = {}
+        self._joined: dict[
+            bytes, list[int]
+        ] = {}  # by the digest of a result being fetched: the other requests for it
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {Shared: self._accept}
@@ -125,7 +129,7 @@ class Forwarding(Service):
         if call.received:  # the rest of that result is lost, and a new result must not be mixed with it
             del self._calls[call.id]
             call.id = call.id[:STABLE_BYTES] + self._context.rng.bytes(16 - STABLE_BYTES)
-            call.received = bytearray()
+            self._stop_fetching(call)
             self._calls[call.id] = call
         left_s = max(0, math.ceil((call.due - now) / SECOND))
         if getattr(operation, "wait_s", left_s) != left_s:
@@ -194,11 +198,26 @@ class Forwarding(Service):
         elif reply.offset != len(call.received):
             return  # a duplicate
         elif reply.offset + len(reply.part) >= reply.size:
-            self._finish(call, Success(result=_decode(bytes(call.received) + reply.part)), out)
+            outcome = Success(result=_decode(bytes(call.received) + reply.part))
+            for request_id in (call.request_id, *self._stop_fetching(call)):
+                if (waiting := self._by_request.get(request_id)) is not None:
+                    self._finish(waiting, outcome, out)
+        elif reply.digest is not None and reply.digest in self._joined:
+            self._joined[reply.digest].append(call.request_id)
+            self._tell(call, now, out)
+            self._plan(call, now + RESEND, self._on_silence)  # in case the other call is withdrawn, or fails
         else:
+            if reply.digest is not None:
+                call.digest, self._joined[reply.digest] = reply.digest, []
             call.received += reply.part
             self._tell(call, now, out, offset=len(call.received))
             self._plan(call, now + RESEND, self._on_silence)
+
+    def _stop_fetching(self, call: _Call) -> list[int]:
+        """Discard a call's partial result, and return the other requests that were waiting for it."""
+        joined = [] if call.digest is None else self._joined.pop(call.digest)
+        call.received, call.digest = bytearray(), None
+        return joined
 
     def _withdraw(self, notice: RequestWithdrawn, now: Instant, out: Outbox) -> None:
         if (call := self._by_request.get(notice.request_id)) is not None:
@@ -210,6 +229,7 @@ class Forwarding(Service):
         out.reply(call.request_id, outcome)
 
     def _forget(self, call: _Call) -> None:
+        self._stop_fetching(call)
         del self._calls[call.id], self._by_request[call.request_id]
         self._context.timers.cancel(("shared call", call.request_id))
 

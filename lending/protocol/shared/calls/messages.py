@@ -12,6 +12,7 @@ from wire.types import KIB
 
 MAX_BODY = 2000 * KIB  # a request has up to 1 MiB, and grows when it is given keys
 PART = 256 * KIB
+FIRST_PART = 4 * KIB  # of a result that has a `digest`
 STABLE_BYTES = 12  # of a call's ID, which identify it in every repetition
 
 CallId = Annotated[bytes, Meta(min_length=16, max_length=16)]
@@ -41,3 +42,4 @@ class SharedReply(Struct, frozen=True, array_like=True):
     message: Annotated[str, Meta(max_length=2 * KIB)] = ""
     error_code: Annotated[str, Meta(max_length=64)] = ""
     retry_after_ms: Natural | None = None
+    digest: Bytes32 | None = None  # with the first part of a large result, so that equal results are fetched once

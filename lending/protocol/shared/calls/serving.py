@@ -12,12 +12,13 @@ from functools import partial
 import msgspec
 
 from lending.protocol.commands.task_commands import TaskRemove
-from lending.protocol.shared.calls.messages import PART, STABLE_BYTES, SharedCall, SharedReply
+from lending.protocol.shared.calls.messages import FIRST_PART, PART, STABLE_BYTES, SharedCall, SharedReply
 from lending.protocol.shared.host import FleetHost
 from lending.protocol.shared.restrictions import refusal
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Operation, Outcome
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.last_copy import LastCopy
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.parsing import BadRequest, Shared, parse
@@ -25,12 +26,13 @@ from mesh.protocol.peers.links import Link
 from mesh.protocol.shared_log.service import SharedLog
 from wire.ids import PeerId, sha256
 from wire.time import Instant, seconds
-from wire.types import MIB, MessageType
+from wire.types import KIB, MIB, MessageType
 from zenmesh.codes import Code, Coded, code_in, plain
 from zenmesh.common.shared_tasks import is_shareable
 
 MAX_CALLS = 100_000  # in progress, from all machines
 MAX_UNSENT = 256 * MIB  # of results whose callers are still fetching them
+MAX_WHOLE = 64 * KIB  # of a larger result, only the start is sent unrequested, since many calls may be waiting for it
 KEEP_RESULT = seconds(10)  # after the last request for one of its parts
 
 _Key = tuple[PeerId, bytes]
@@ -47,6 +49,7 @@ class CallServer(Service):
         self._executing: dict[_Key, int] = {}  # the host's number for each call
         self._removals: set[_Key] = set()  # these cannot be withdrawn, so a repetition waits for them
         self._results: dict[_Key, bytes] = {}
+        self._last_result = LastCopy()
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return self._direct.table({MessageType.SHARED_CALL: Heard(SharedCall, self._on_call)})
@@ -100,14 +103,16 @@ class CallServer(Service):
         if isinstance(outcome, Failure):
             self._fail(key, outcome, now, out)
         else:
-            self._results[key] = _encode(outcome.result)
+            self._results[key] = self._last_result.share(_encode(outcome.result))
             self._send_part(key, 0, now, out)
 
     def _send_part(self, key: _Key, offset: int, now: Instant, out: Outbox) -> None:
         (peer, id_), result = key, self._results[key]
-        reply = SharedReply(id_, len(result), offset, result[offset : offset + PART])
+        digest = sha256(result) if not offset and len(result) > MAX_WHOLE else None
+        end = offset + (FIRST_PART if digest else PART)
+        reply = SharedReply(id_, len(result), offset, result[offset:end], digest=digest)
         self._direct.send(peer, MessageType.SHARED_REPLY, reply, now, out)
-        if offset + PART < len(result):
+        if end < len(result):
             self._context.timers.set(("shared result", key), now + KEEP_RESULT, partial(self._forget, key))
         else:
             self._forget(key, now, out)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 from dataclasses import replace
 
 import msgspec
@@ -246,6 +247,41 @@ def test_a_large_result_arrives_exactly_although_a_part_is_lost():
     sim.world.run(2 * SECOND)
     drop_replies(sim, lambda number: number == 2)
     assert bytes(outcome_of(sim, caller, start(sim, caller, TaskShow(task=task["id"]))).result["result"]) == value
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_concurrent_reads_of_an_archived_result_do_not_each_keep_a_copy(is_shared):
+    sim, agents, (_, caller, _) = fleet()
+    value, wrap = b'"%b"' % (b"x" * 700_000), Shared if is_shared else lambda operation: operation
+    agents.work = lambda run: value
+    show = wrap(TaskShow(task=ask(sim, caller, wrap(SUBMIT))["id"]))
+    sim.world.run(3 * SECOND)
+    tracemalloc.start()
+    for request in (requests := [sim.world.number() for _ in range(20)]):
+        sim.world.deliver(sim[caller], Command(request_id=request, operation=show))
+    sim.world.run(3 * SECOND)
+    kept, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert {bytes(outcome_of(sim, caller, one).result["result"]) for one in requests} == {value}
+    assert kept < 8 * len(value)
+
+
+@pytest.mark.long
+def test_a_call_fetches_a_large_result_itself_if_the_call_that_it_joined_is_withdrawn():
+    sim, agents, (_, caller, _) = fleet()
+    value = b'"%b"' % (b"x" * 700_000)
+    agents.work = lambda run: value
+    show = TaskShow(task=ask(sim, caller, Shared(SUBMIT))["id"])
+    sim.world.run(2 * SECOND)
+    lost = []
+    sim.world.tamper = lambda host, peer, sent: lost.append(sent) if len(sent.message) > 100_000 else sent.message
+    first, second = start(sim, caller, show), start(sim, caller, show)
+    sim.world.run(SECOND)
+    assert len(lost) == 1, "only one call asks for the second part"
+    sim.world.tamper = lambda host, peer, sent: sent.message
+    sim.world.deliver(sim[caller], Notice(body=RequestWithdrawn(first)))
+    assert bytes(outcome_of(sim, caller, second).result["result"]) == value
 
 
 def test_the_leader_forgets_a_withdrawn_wait():
