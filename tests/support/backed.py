@@ -6,8 +6,10 @@ from lending.protocol.commands.task_commands import (
     TaskList,
 )
 from mesh.protocol.commands import GetStatus
+from mesh.protocol.effects import RecordKind
 from tests.support import images
 from tests.support.borrower import ask, pool, sim_of
+from wire import cbor
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
@@ -48,6 +50,17 @@ def await_eligible(sim, name=SPARE):
 
 def take_over(sim, old="alpha", new=SPARE):
     sim.world.crash(sim[old])
+    await_queen(sim, new)
+
+
+def force_takeover(sim, old="alpha", new=SPARE, term=2):
+    """Kill the queen, and do what `zenmesh recover --new-term` does on a backup that is not eligible."""
+    for name in (old, new):
+        sim.world.crash(sim[name])
+    sim[new].records = (*sim[new].records, (RecordKind.RESTORED, cbor.encode(True)))
+    sim.swarms[new].term = term
+    sim.swarms[new].certify(sim.federation)
+    sim.world.start(sim[new])
     await_queen(sim, new)
 
 

@@ -113,7 +113,6 @@ class Copier(Service):
                 self._replies.fail(_INTERRUPTED, out)
             self._held.release(self._position, now, out)  # a replaced queen discards them
             self._replies.release(self._position, now, now, out)
-            self._replies.forget_requests()
         for peer in [peer for peer in self._backups if peer not in named]:
             self._end_stream(self._backups.pop(peer))
         for peer, not_after_ms in named.items():
@@ -141,6 +140,7 @@ class Copier(Service):
 
     def end_step(self, now: Instant, out: Outbox) -> None:
         if not self._backups:
+            self._replies.let_pass(out)
             return
         streams = [(one, one.stream) for one in self._backups.values() if one.stream and self._is_valid(one, now)]
         has_written = bool(self._work.written(out))

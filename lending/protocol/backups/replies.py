@@ -100,6 +100,9 @@ class HeldReplies:
         while self._reads:
             out.add(self._reads.popleft().reply)
 
-    def forget_requests(self) -> None:
-        """Call this when the replies are no longer passed to `hold`."""
-        self._unanswered.clear()
+    def let_pass(self, out: Outbox) -> None:
+        """Hold nothing, but keep track of the requests: one of them may be answered after a backup was added."""
+        self.note_request(False, out)
+        for effect in out.effects if self._unanswered else ():
+            if type(effect) is Reply:
+                self._unanswered.pop(effect.request_id, None)

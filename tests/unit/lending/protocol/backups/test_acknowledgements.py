@@ -20,6 +20,7 @@ from tests.support.backed import (
     backed,
     copy_of,
     cut_off,
+    force_takeover,
     is_eligible,
     listed,
     lose_copies,
@@ -75,7 +76,7 @@ def test_a_change_is_acknowledged_only_once_a_silent_backup_is_no_longer_eligibl
     sim, _, task = with_delayed_payment()
     lose_copies(sim)
     sim.restart("alpha")
-    await_queen(sim, "alpha")
+    sim.world.run_until(lambda: not ask(sim, "alpha", GetStatus())["read_only"])
     assert is_eligible(sim)
     ask(sim, "alpha", CHANGES[change](task))
     assert not is_eligible(sim)
@@ -104,17 +105,19 @@ def test_a_write_waits_for_its_batch_although_the_backup_confirms_the_work():
     lose(sim, MessageType.BATCH)
     ask(sim, "alpha", MemoryPut(key="k", value=b"7"))
     take_over(sim)
-    assert [row["value"] for row in ask(sim, SPARE, MemoryGet(key="k"))["entries"]] == [7]
+    assert [row["value"] for row in ask(sim, SPARE, MemoryGet(key="k"))["values"]] == [7]
 
 
-def test_a_backup_that_has_missed_a_grant_does_not_take_over():
+def test_a_backup_that_has_missed_a_grant_takes_over_only_by_force_and_does_not_repeat_it():
     sim, agents, task = with_delayed_payment()
     sim.world.crash(sim[SPARE])
     assert ended(sim, task)["state"] == "DONE"
     sim.world.crash(sim["alpha"])
     sim.world.start(sim[SPARE])
     sim.world.run(40 * SECOND)
-    assert (sim.node(SPARE).context.queen, answers(agents)) == (False, [GRANTED])
+    assert not sim.node(SPARE).context.queen
+    force_takeover(sim)
+    assert (ended(sim, task, SPARE)["error_code"], answers(agents)) == ("restored", [GRANTED])
 
 
 def test_a_backup_that_has_caught_up_takes_over_with_what_ended_meanwhile():
@@ -215,7 +218,7 @@ def test_the_successor_of_a_previous_release_grants_nothing_if_it_may_have_lagge
         assert (ended(sim, task, SPARE)["state"], answers(agents)) == ("DONE", [GRANTED])
     else:
         assert (ended(sim, task, SPARE)["error_code"], answers(agents)) == ("restored", [])
-        assert "may have already run" in refused(sim, SPARE, TaskRetry(tasks=(task["id"],))).message
+        assert ask(sim, SPARE, TaskRetry(tasks=(task["id"],)))["started"] == 0
 
 
 # a new backup

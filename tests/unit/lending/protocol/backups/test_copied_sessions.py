@@ -11,7 +11,7 @@ from lending.protocol.borrower.sessions import expected
 from lending.protocol.borrower.sessions.service import ListSessions, RemoveSession, ShowSession
 from lending.protocol.commands.task_commands import TaskRemove
 from lending.protocol.messages.step_messages import state_digest
-from tests.support.backed import SPARE, backed, copy_of, take_over
+from tests.support.backed import SPARE, await_eligible, backed, copy_of, force_takeover, take_over
 from tests.support.borrower import ask, refused, submit
 from tests.support.shared_fleet import shared_fleet
 from tests.unit.lending.protocol.borrower.test_sessions import CHAT, Chat
@@ -47,7 +47,7 @@ def test_a_returning_backup_catches_up_on_sessions_that_have_no_tasks(is_removed
         ask(sim, "alpha", RemoveSession(**CHAT))
     ask(sim, "alpha", TaskRemove(all=True))
     sim.world.start(sim[SPARE])
-    sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
+    await_eligible(sim)
     take_over(sim)
     assert chat.state(SPARE) == (None if is_removed else 2)
     assert not expected.read_expected(sim.node(SPARE).services.find(TaskStore))
@@ -65,8 +65,9 @@ def test_a_session_that_a_backup_has_not_received_fails_instead_of_starting_empt
     monkeypatch.setattr(expected, "PAGE_BYTES", page_bytes)
     monkeypatch.setattr(stream, "list_sessions", lambda store, after: ((), after))  # it never gets that far
     sim.world.start(sim[SPARE])
-    sim.world.run_until(lambda: copy_of(sim)["state"] == "copying" and copy_of(sim)["changes"] == 0)
-    take_over(sim)
+    sim.world.run_until(lambda: copy_of(sim)["state"] == "copying")
+    sim.world.run(SECOND)
+    force_takeover(sim)
     monkeypatch.setattr(stream, "list_sessions", list_sessions)
 
     def begin_turn(session: str = "chat") -> None:

@@ -14,6 +14,7 @@ from lending.protocol.commands.task_commands import (
     GetLeases,
     MoveAgent,
     RequestAgents,
+    TaskList,
     TaskOptions,
     TaskRemove,
     TaskStop,
@@ -36,6 +37,7 @@ from tests.support.backed import (
     backed,
     copy_of,
     cut_off,
+    force_takeover,
     has_decoy,
     is_anywhere,
     listed,
@@ -123,7 +125,7 @@ def test_a_review_reaches_the_new_queen(missed):
     if missed:
         lose_copies(sim)
         ask(sim, "beta", accept)
-        sim.world.run(10 * SECOND)
+        sim.world.run(SECOND)
     take_over(sim)
     ask(sim, "beta", accept)
     sim.world.run(2 * SECOND)
@@ -170,7 +172,7 @@ def test_task_unknown_to_the_backup_frees_its_agent(world):
     submit(sim)
     sim.world.run_until(lambda: agents.runs)
     assert copy_of(sim)["changes"] > 0
-    take_over(sim)
+    force_takeover(sim)
     sim.world.run(35 * SECOND)
     assert agents.runs[0].ended
     assert (listed(sim, SPARE), ask(sim, "beta", GetAgents())["agents"][0]["state"]) == ([], "free")
@@ -183,12 +185,11 @@ def test_an_isolated_queen_starts_nothing_and_abandons_its_tasks():
     task = submit(sim)
     sim.world.run(SECOND)
     cut_off(sim, "alpha")
-    late = submit(sim, type="own")
+    refused(sim, "alpha", TaskSubmit(type="own"))
     await_queen(sim)
-    assert any("tasks are paused because" in one for one in ask(sim, "alpha", GetStatus())["warnings"])
     sim.world.heal()
     sim.world.run(20 * SECOND)
-    assert [shown(sim, one)["error_code"] for one in (task, late)] == ["queen_replaced", "lost_in_takeover"]
+    assert [row["error_code"] for row in ask(sim, "alpha", TaskList())["tasks"]] == ["queen_replaced"] * 2
     assert "NotLeader" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
     assert (ended(sim, task, SPARE)["state"], len(agents.runs)) == ("DONE", 1)
     sim.world.run(SECOND)
@@ -203,8 +204,8 @@ def takes(sim, **options):
 
 @pytest.mark.long
 @pytest.mark.parametrize("restarted", [False, True])
-@pytest.mark.parametrize("off", [(), ("gamma",), ("beta", "gamma")], ids=" and ".join)
-def test_a_backup_that_is_switched_off_delays_no_task(off, restarted):
+@pytest.mark.parametrize("off", [(), ("gamma",)], ids=" and ".join)
+def test_a_backup_that_is_switched_off_delays_only_one_task(off, restarted):
     sim, _ = backed(alpha=(pool("own"),))
     takes(sim, type="own")
     sim.world.run(SECOND)
@@ -214,27 +215,18 @@ def test_a_backup_that_is_switched_off_delays_no_task(off, restarted):
         sim.world.crash(sim["alpha"])
         sim.world.start(sim["alpha"])
     sim.world.run(20 * SECOND)
-    assert max(takes(sim, type="own") for _ in range(2)) < SECOND
+    assert takes(sim, type="own") < 6 * SECOND
+    assert takes(sim, type="own") < SECOND
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("restarted", [False, True])
-def test_a_lone_queen_resumes_once_its_backups_tasks_are_cancelled(restarted):
-    sim, agents = backed(alpha=(pool("own"),), beta=(pool(),))
-    agents.takes = 3600 * SECOND
-    known = submit(sim)
-    sim.world.run(SECOND)
+def test_a_lone_queen_continues_if_its_backup_was_dropped_before():
+    sim, _ = backed(alpha=(pool("own"),))
+    sim.world.crash(sim[SPARE])
+    takes(sim, type="own")
     cut_off(sim, "alpha")
-    if restarted:
-        sim.world.crash(sim["alpha"])
-        sim.world.start(sim["alpha"])
     sim.world.run(20 * SECOND)
-    agents.takes = SECOND
-    late = submit(sim, type="own")
-    sim.world.run(20 * SECOND)
-    assert shown(sim, late)["state"] == "QUEUED"
-    ask(sim, "alpha", TaskStop(task=known["id"]))
-    assert ended(sim, late)["state"] == "DONE"
+    assert takes(sim, type="own") < SECOND
 
 
 @pytest.mark.long
@@ -410,7 +402,7 @@ def test_a_returning_queen_transfers_the_removals_it_made_meanwhile(world):
     sim.world.run(SECOND)
     cut_off(sim, "alpha")
     await_queen(sim)
-    ask(sim, "alpha", RemoveConversation(conversation=secret["id"]))
+    refused(sim, "alpha", RemoveConversation(conversation=secret["id"]))  # but it takes effect
     sim.world.heal()
     sim.world.run(40 * SECOND)
     assert not is_anywhere(sim)

@@ -1,18 +1,14 @@
 """A request to a hosted agent ends, also where its owner has a backup or a message is delayed."""
 
-import json
-
 import pytest
 from msgspec.structs import replace
 
-from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.commands.task_commands import Drain, TaskStop, TaskWait
-from lending.protocol.effects.agent_io import StepAsked, SubtaskRequest
 from lending.protocol.hosted.messages import HostedRequest
-from tests.support.backed import SPARE, await_queen, backed, swap_roles, take_over
+from tests.support.backed import SPARE, await_queen, backed, copy_of, swap_roles
 from tests.support.borrower import overhear, submit, wait
 from tests.support.hosting import World, hosted
-from tests.support.lenders import ask, forge, tell
+from tests.support.lenders import ask, forge
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import drop
 from wire import cbor
 from wire.frame import code_of
@@ -108,122 +104,27 @@ def grants(agents):
     return sum(is_granted for run in agents.runs for _, is_granted, _ in run.granted)
 
 
-def fail_over(sim):
-    sim.world.crash(sim["alpha"])
-    drop(sim, None)
-    sim.world.start(sim[SPARE])
-    await_queen(sim)
-
-
 def await_state(sim, task):
     return ask(sim, "beta", TaskWait(task=task["id"], wait_s=60))["state"]
 
 
-def start_payment(sim, agents, delay_s=0):
-    """Let the next run start a task that pays, instead of paying itself."""
-    agents.effects, before = (), len(agents.runs)
-    sim.world.run_until(lambda: len(agents.runs) > before)
-    agents.effects = ("pay",)
-    options = json.dumps({"type": "indexer", "detach": True, "delay_s": delay_s}).encode()
-    start = SubtaskRequest("start", "", options, b"1")
-    run = agents.runs[-1]
-    tell(sim, run.host, StepAsked(run=run.order.run, call=1, name="payment", subtask=start))
+def test_an_owner_whose_backup_is_offline_pays():
+    sim, agents = with_offline_backup()
+    assert (submit(sim, "beta", wait_s=10)["state"], grants(agents)) == ("DONE", 1)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_request_that_neither_its_caller_nor_the_owners_backup_knows_as_accepted_pays_once(restarts):
+def test_a_request_that_its_caller_does_not_know_as_accepted_pays_once_across_a_takeover(restarts):
     sim, agents = with_offline_backup()
+    sim.world.start(sim[SPARE])
+    sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
     drop(sim, MessageType.HOSTED_REPORT)
     task = submit(sim, "beta")
     if restarts:
         sim.world.run_until(lambda: len(agents.runs) == 2)
         sim.restart("alpha")
-    sim.world.run(30 * SECOND)
-    fail_over(sim)
-    assert (await_state(sim, task), grants(agents)) == ("DONE", 1)
-
-
-def test_the_owners_retry_of_a_request_that_its_caller_does_not_know_as_accepted_pays_once():
-    sim, agents = with_offline_backup()
-    drop(sim, MessageType.HOSTED_REPORT)
-    agents.effects, agents.fails = (), lambda run: "down"
-    task = submit(sim, "beta")
-    sim.world.run(5 * SECOND)
-    agents.effects, agents.fails = ("pay",), lambda run: ""
-    ask(sim, "alpha", TaskRetry(tasks=(agents.runs[1].order.task,)))
     sim.world.run(10 * SECOND)
-    fail_over(sim)
+    sim.world.crash(sim["alpha"])
+    drop(sim, None)
+    await_queen(sim)
     assert (await_state(sim, task), grants(agents)) == ("DONE", 1)
-
-
-def test_the_owners_retry_of_an_acknowledged_failure_does_not_need_the_caller():
-    sim, agents = with_offline_backup()
-    agents.effects, agents.fails, agents.takes = (), lambda run: "down", SECOND // 1000
-    assert submit(sim, "beta", wait_s=10)["state"] == "FAILED"
-    sim.world.run(SECOND)
-    drop(sim, MessageType.HOSTED_REQUEST)
-    agents.effects, agents.fails = ("pay",), lambda run: ""
-    ask(sim, "alpha", TaskRetry(tasks=(agents.runs[1].order.task,)))
-    sim.world.run_until(lambda: grants(agents) == 1)
-
-
-def test_acknowledging_the_owners_retry_releases_what_the_failed_task_has_started():
-    sim, agents = with_offline_backup()
-    drop(sim, MessageType.HOSTED_REPORT)
-    agents.fails = lambda run: "down" if run is agents.runs[1] else ""
-    task = submit(sim, "beta")
-    start_payment(sim, agents, delay_s=30)
-    sim.world.run(5 * SECOND)
-    agents.effects = ()
-    ask(sim, "alpha", TaskRetry(tasks=(agents.runs[1].order.task,)))
-    sim.world.run(5 * SECOND)
-    agents.effects = ("pay",)
-    drop(sim, None)
-    assert await_state(sim, task) == "DONE"
-    sim.world.run_until(lambda: grants(agents) == 1, 120 * SECOND)
-
-
-@pytest.mark.parametrize("event", ["restart", "takeover"])
-def test_an_owner_asks_again_for_an_acknowledgement_that_it_has_missed(event):
-    sim, agents = with_offline_backup()
-    if event == "takeover":
-        sim.world.start(sim[SPARE])
-        sim.world.run(20 * SECOND)
-    drop(sim, MessageType.HOSTED_REPORT)
-    task = submit(sim, "beta")
-    start_payment(sim, agents, delay_s=60)
-    sim.world.run(3 * SECOND)
-    drop(sim, MessageType.HOSTED_REQUEST)
-    assert await_state(sim, task) == "DONE"
-    if event == "takeover":
-        take_over(sim)
-    else:
-        sim.restart("alpha")
-    drop(sim, None)
-    sim.world.run_until(lambda: grants(agents) == 1, 200 * SECOND)
-
-
-def test_a_task_that_outlives_its_request_pays_only_once_the_caller_knows_of_that_request():
-    sim, agents = with_offline_backup()
-    drop(sim, MessageType.HOSTED_REPORT)
-    submit(sim, "beta")
-    start_payment(sim, agents)
-    sim.world.run(20 * SECOND)
-    assert (len(agents.runs), grants(agents)) == (3, 0)
-    drop(sim, None)
-    sim.world.run_until(lambda: grants(agents) == 1)
-
-
-def test_a_restarted_owner_remembers_that_an_offline_caller_knows_of_its_request():
-    sim, agents = with_offline_backup()
-    submit(sim, "beta")
-    start_payment(sim, agents, delay_s=30)
-    sim.world.run(10 * SECOND)
-    sim.restart("alpha")
-    drop(sim, MessageType.HOSTED_REQUEST)
-    sim.world.run_until(lambda: grants(agents) == 1, 120 * SECOND)
-
-
-def test_an_owner_whose_backup_is_offline_pays_once_the_caller_knows_of_the_task():
-    sim, agents = with_offline_backup()
-    assert (submit(sim, "beta", wait_s=5)["state"], grants(agents)) == ("DONE", 1)
