@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from mesh.protocol.core.reachability import QuorumState, common_reach, failure_tolerance
+from mesh.protocol.failover.eligibility import eligible_backups
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
 from mesh.protocol.node.status import Status
@@ -18,6 +19,7 @@ def gauges_of(node: Node) -> dict[str, int | float]:
     now = clock.now()
     seen = common_reach(context, now)
     health = node.services.find(Status).health.counts(now)
+    own = context.chain.member(context.me.swarm)
     return {
         "node_links": len(context.links),
         "node_members": len(context.chain.members()),
@@ -26,6 +28,8 @@ def gauges_of(node: Node) -> dict[str, int | float]:
         "node_epoch": context.chain.epoch,
         "node_quorate": int(seen.state is QuorumState.QUORATE),
         "node_failure_tolerance": failure_tolerance(context, now),
+        "node_backups": len(own.backups) if own else 0,
+        "node_backups_eligible": len(eligible_backups(context, own, now)) if own else 0,
         "node_weight_in_reach": seen.weight,
         "node_view": node.services.find(ReplicaDriver).replica.view,
         "node_open_proposals": len(context.chain.standing.open),

@@ -90,15 +90,18 @@ def named(row: Row, federation: str, request: Request, rank: int | None, until_m
 
 
 def without(row: Row, peer: str) -> list[Backup]:
-    """Return a member's backup list, with one backup removed. `row` describes the member.
+    """Return a member's backup list without the backup that `find_backup` finds. `row` describes the member."""
+    removed = find_backup(row, peer)
+    return [one for one in backups_of(row) if one != removed]
 
-    `peer` is a prefix or suffix of that backup's peer ID. Raises UsageError unless exactly one backup matches.
-    """
-    backups = backups_of(row)
-    found = [one for one in backups if one.peer.startswith(peer) or one.peer.endswith(peer)]
+
+def find_backup(row: Row, peer: str) -> Backup:
+    """Return the backup whose peer ID starts or ends with `peer`. Raises UsageError unless there is exactly one."""
+    found = [one for one in backups_of(row) if one.peer.startswith(peer) or one.peer.endswith(peer)]
     if len(found) != 1:
-        raise UsageError(f"{len(found) or 'no'} backups match the peer ID {peer!r}: see `zenmesh backup list`")
-    return [one for one in backups if one is not found[0]]
+        what = f"backups match the peer ID {peer!r}" if peer else "backups are registered"
+        raise UsageError(f"{len(found) or 'no'} {what}: see `zenmesh backup list`")
+    return found[0]
 
 
 def certified(

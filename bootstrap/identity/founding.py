@@ -154,7 +154,7 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
 
     The term begins once the federation has recorded it on the chain. Until then, calling this function again has no
     effect. No acknowledged record is lost, because the federation closes the old term at the last record that its
-    members have stored.
+    members have stored. On a backup, this forces a takeover, and its copy of the work is treated as restored.
 
     Set `alone` to assert that there are no other voters. The root key then starts the term immediately. If the home
     is new and has no federation, it adopts the key in `root_file` as its root key.
@@ -195,6 +195,7 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
             claims, ends_ms = _claims(home, held, member, chain), year_from(wall_ms, known_ms)
             if home.restored:  # a backup in the archive may have been removed since, because its key was stolen
                 claims = replace(claims, backups=())
+            if home.restored or _is_forced(home, member):
                 note_restore(home)
             raw = certify_term(home, genesis.federation_id, root, max(used) + 1, claims, ends_ms)
             cert = parse_member_cert(raw, genesis.federation_id)
@@ -202,6 +203,11 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
         if alone:
             order_alone(home, genesis, cert, root, wall_ms)
         return NewTerm(swarm=cert.name, term=cert.term, waiting=cert is held, ordered=alone, confirmable=not lone)
+
+
+def _is_forced(home: Home, member: Member | None) -> bool:
+    """Return True if another node is the swarm's queen, so that this home's copy of the work may be out of date."""
+    return member is not None and member.peer != peer_id_of(read_key(home.keys, NODE).public)
 
 
 def _adopt_root_key(home: Home, file: Path) -> NewTerm:

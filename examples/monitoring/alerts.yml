@@ -126,6 +126,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach enough voters."
 
+      - alert: ZenmeshHasNoEligibleBackup
+        expr: zenmesh_node_backups > 0 and zenmesh_node_backups_eligible == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: No backup could take over for the swarm of {{ $labels.instance }}.
+          description: >-
+            Run `zenmesh backup list` on the queen. If the queen is permanently lost, `zenmesh recover --new-term`
+            on a backup forces a takeover, and loses the changes that the backup has not received.
+
       - alert: ZenmeshNodeIsDown
         expr: up{job="zenmesh"} == 0
         for: 2m

@@ -212,3 +212,25 @@ tests:
           - exp_labels: {job: zenmesh, instance: b, severity: critical}
             exp_annotations:
               summary: b does not respond, so its tasks and workers are not monitored.
+
+  - name: one swarm's backup is down, and another swarm has no backup
+    interval: 1m
+    input_series:
+      - series: zenmesh_node_backups{instance="a"}
+        values: 1x10
+      - series: zenmesh_node_backups_eligible{instance="a"}
+        values: 1 0x9
+      - series: zenmesh_node_backups{instance="b"}
+        values: 0x10
+      - series: zenmesh_node_backups_eligible{instance="b"}
+        values: 0x10
+    alert_rule_test:
+      - alertname: ZenmeshHasNoEligibleBackup
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: No backup could take over for the swarm of a.
+              description: >-
+                Run `zenmesh backup list` on the queen. If the queen is permanently lost, `zenmesh recover --new-term`
+                on a backup forces a takeover, and loses the changes that the backup has not received.

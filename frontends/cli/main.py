@@ -160,6 +160,7 @@ COMMANDS = _Commands(
         "renew": "cli.maintenance.certificates.renew",
         "backup add": "cli.maintenance.backups.add",
         "backup list": "cli.maintenance.backups.list_",
+        "backup switch": "cli.maintenance.backups.switch",
         "backup rm": "cli.maintenance.backups.remove",
         "takeover request": "cli.maintenance.takeovers.request",
         "takeover sign": "cli.maintenance.takeovers.sign",

@@ -356,6 +356,15 @@ class Renew(ServiceOperation):
     """The new certificate, signed by the root key, in hex. It may list backups."""
 
 
+@operation("backup/switch")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SwitchQueen(ServiceOperation):
+    """Make a backup this swarm's queen once it has every change. This node becomes a backup."""
+
+    peer_id: Annotated[str, Meta(max_length=64)]
+    """The backup's peer ID."""
+
+
 @operation("takeover/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DraftTakeover(ServiceOperation):

@@ -24,7 +24,7 @@ from msgspec import Struct
 from mesh.protocol.peers.relay_address import RelayAddress
 from mesh.protocol.peers.relay_credentials import MAX_REPLY, AdmissionReply, AdmissionRequest, Credentials, Prover
 from mesh.protocol.peers.relay_io import RelaysChanged, RelayState, UseRelays
-from mesh.protocol.releases import too_old, too_old_text
+from mesh.protocol.releases import is_current, too_old, too_old_text
 from mesh.runtime.dialling import dial_cause
 from mesh.runtime.hardening.yamux import prioritize_stream
 from wire import cbor
@@ -170,7 +170,8 @@ class RelayClient:
             while used in relay.states:
                 reply = await _show(stream, used, self._credentials, prover)
                 admitted = True
-                self._set(relay, RelayState(used, True, checks_members=reply.follows and reply.wanted is None))
+                checks, is_old = reply.follows and reply.wanted is None, not is_current(reply.software)
+                self._set(relay, RelayState(used, True, checks_members=checks, runs_previous_release=is_old))
                 await _rest(stream, relay.news)
                 relay.news = trio.Event()
                 if used.guest:

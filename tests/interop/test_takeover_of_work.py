@@ -1,11 +1,16 @@
 """A borrower's queen is killed in the middle of a plan, also beside backups and lenders of the previous release."""
 
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
 import pytest
 
-from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, submit, typed, wait_for_file
-from tests.support.processes import QUICK, Federation
+from tests.support.processes import QUICK, Federation, patiently
 from tests.support.scripted_model import ScriptedModel
+from zenmesh import ZenmeshError
 
 pytestmark = pytest.mark.processes
 
@@ -80,11 +85,34 @@ def test_an_old_backup_takes_over_from_a_new_queen(tmp_path, previous):
 
 
 @pytest.mark.history
-@pytest.mark.parametrize("old", ["bob", *in_soak("alice", "spare")])
-def test_a_returning_queen_hands_over_a_task(tmp_path, previous, old):
-    repo, launch = repository(tmp_path / "repo", {"log": ""}), {old: previous.launch}
-    with Federation(tmp_path) as federation:
-        alice, carol, bob = (federation.home(name, launch.get(name, QUICK)) for name in ("alice", "carol", "bob"))
+def test_a_swarm_with_a_backup_is_upgraded_under_load_and_loses_nothing(tmp_path, previous):
+    tasks, stop = {}, threading.Event()
+
+    def load():
+        """Write to whichever node is the queen, and repeat each request until it is acknowledged."""
+        for number in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
+            for home, _ in zip(itertools.cycle((bob, spare)), patiently(TURN_S, 0.1)):
+                with suppress(ZenmeshError, OSError):
+                    home.put(f"k{number}", number)
+                    fields = {"type": "shell", "input": f"echo {number}", "key": f"k{number}"}
+                    tasks[number] = home.call("task/submit", fields)["id"]
+                    home.call("task/wait", {"task": tasks[number], "wait_s": 1})
+                    break
+
+    def see_progress():
+        enough = len(tasks) + 2
+        assert any(len(tasks) >= enough for _ in patiently(TURN_S))
+
+    def upgrade(*homes):
+        for home in homes:
+            home.stop()
+        for home in reversed(homes):
+            home.launch = QUICK
+            home.run()
+        see_progress()
+
+    with Federation(tmp_path) as federation, ThreadPoolExecutor() as pool:
+        alice, carol, bob = (federation.home(name, previous.launch) for name in ("alice", "carol", "bob"))
         for home in (alice, carol, bob):
             typed(home, "init", "--swarm", home.name, "--project", "demo")
         typed(alice, "federation", "create", "--name", "acme")
@@ -93,19 +121,23 @@ def test_a_returning_queen_hands_over_a_task(tmp_path, previous, old):
             typed(home, "join", alice.invite())
             home.run().wait_ready(TURN_S)
         typed(carol, "lend", "shell", "--to", "bob", "--closed", "--", "sh")
-        spare = backup_of(federation, bob, "spare", launch.get("spare", QUICK))
+        spare = backup_of(federation, bob, "spare", previous.launch)
         bob.wait_offered("shell")
-        peer = bob.status()["peer_id"]
-        spare.kill()
-        extra = submit(bob, "echo extra | tee log", "--type", "shell", "--repo", repo, "--wait")
-        bob.kill()
-        spare.run().wait_until(
-            lambda status: status["role"] == "queen" and not status["read_only"], "a queen", TURN_S
-        )
-        bob.run()
-        spare.wait_until(lambda status: status["backups"][peer]["state"] == "linked", "the copy", TURN_S)
-        spare.wait_until(lambda status: status["work"]["tasks_done"] == 1, "the extra task", TURN_S)
-        bob.kill()
-
-        assert typed(spare, "task", "show", extra["id"], "--json").json["result"] == "extra"
-        assert "+extra" in typed(spare, "task", "diff", extra["id"]).out
+        client = pool.submit(load)
+        try:
+            see_progress()
+            upgrade(spare, bob)
+            upgrade(alice)
+            alice.wait_until(lambda status: "on this release: carol." in str(status["warnings"]), "a name", TURN_S)
+            assert alice.status()["consensus"]["protocol_version"] == 8
+            upgrade(carol)
+            bob.wait_until(lambda status: status["consensus"]["protocol_version"] == 9, "rules 9", TURN_S)
+            bob.wait_until(lambda _: bob.metrics()["node_backups_eligible"], "an eligible backup", TURN_S)
+            bob.kill()
+            see_progress()
+        finally:
+            stop.set()
+        client.result()
+        for number, id_ in tasks.items():
+            assert spare.get(f"k{number}") == {"bob": number}
+            assert spare.call("task/wait", {"task": id_, "wait_s": 60})["result"] == str(number)

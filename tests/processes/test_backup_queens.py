@@ -70,3 +70,29 @@ def test_backup_takes_over_and_the_old_queen_returns_as_a_backup(tmp_path: Path)
         spare.stop()
         spare.run()
         spare.wait_until(lambda status: status["role"] == "queen" and not status["read_only"], "queen as before")
+
+
+def test_a_planned_switch_and_a_forced_takeover(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        alpha, _, gamma = federation.govern("alpha", "beta", "gamma", default="approve")
+        spare, peer = backup_of(federation, gamma, "spare")
+        gamma.wait_until(lambda _: gamma.metrics()["node_backups_eligible"] == 1, "an eligible backup")
+        gamma.wait_until(lambda status: status["consensus"]["protocol_version"] == 9, "rules 9")
+        gamma.put("plan", "a")
+        task = gamma.call("task/submit", {"type": "absent", "input": "x"})["id"]
+        switched = gamma.cli("backup", "switch").json
+        conforms(switched, "backup-switch")
+        assert switched["queen"] == peer
+        spare.wait_until(lambda status: status["role"] == "queen" and not status["read_only"], "the new queen")
+        assert spare.get("plan") == {"gamma": "a"}
+        spare.wait_until(lambda _: spare.metrics()["node_backups_eligible"] == 1, "the old queen's copy")
+
+        gamma.stop()
+        spare.put("plan", "b")
+        assert "No backup is eligible" in spare.cli_text("backup", "list")
+        spare.kill()
+        alpha.wait_until(lambda status: "recover --new-term" in str(status["warnings"]), "the remedy")
+        gamma.cli("recover", "--new-term", "--root-key", str(gamma.directory.with_name("gamma.root")))
+        gamma.run().wait_until(lambda status: status["term"] == 3 and not status["read_only"], "the forced takeover")
+        ended = gamma.call("task/wait", {"task": task, "wait_s": 25})
+        assert (ended["state"], ended["reason_code"]) == ("FAILED", "restored")

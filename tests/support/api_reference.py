@@ -300,6 +300,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "federation demote": (results.Resigned, Opened, results.ProvenDecision),
     "leave": (results.Left,),
     "renew": (results.Renewed,),
+    "backup switch": (results.Switched,),
     "takeover request": (TakeoverRequest,),
     "takeover submit": (results.TakenOver,),
 }

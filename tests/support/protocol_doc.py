@@ -113,6 +113,7 @@ STRUCTS |= {
     for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat", "StepResult")
 } | {"SubtaskRequest": agent_io.SubtaskRequest}
 STRUCTS["SupersededTurn"] = SupersededTurn
+STRUCTS["EligibleBackups"] = snapshot.EligibleBackups
 STRUCTS["Written"] = streams.Written
 STRUCTS |= {"Awaited": agent_io.Awaited, "StepQuestion": agent_io.StepQuestion, "RunTrace": agent_io.RunTrace}
 STRUCTS["Words"] = agent_io.SteeringMessage

@@ -81,6 +81,8 @@ class Backup(TypedDict):
     """The backup's position in the failover order. The lowest rank is first."""
     expires_ms: int
     """When the backup's authorization expires."""
+    eligible: NotRequired[bool]
+    """Whether the voters would let the backup take over if the queen failed now."""
     copy: NotRequired[BackupCopy]
     """The replication status. Added by `zenmesh backup add` and `backup list` on the queen's node."""
 
@@ -397,6 +399,17 @@ class Renewed(TypedDict):
     """The chain height after the renewal."""
     backups: list[Backup]
     """The backup nodes that the certificate lists."""
+
+
+class Switched(TypedDict):
+    """The result of a planned switch to a backup."""
+
+    swarm: str
+    """This swarm's name."""
+    term: int
+    """The term that has begun."""
+    queen: str
+    """The new queen's peer ID."""
 
 
 class TakeoverPlan(TypedDict):

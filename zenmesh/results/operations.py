@@ -131,6 +131,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "leave": (members.Left,),
     "resign": (members.Resigned,),
     "renew": (members.Renewed,),
+    "backup/switch": (members.Switched,),
     "takeover/request": (members.TakeoverDraft,),
     "takeover/submit": (members.TakenOver,),
 }

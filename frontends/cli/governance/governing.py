@@ -136,16 +136,21 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
     """Vote to adopt the latest protocol rules.
 
     Voters do this by themselves, unless their `[voting]` settings prevent it or they run the previous release.
+    Version 9 stops the previous release, so it is proposed only if a swarm has a backup.
     """
-    from consensus.governance.state import RULES
+    from consensus.governance.state import AUTOPILOT, ELIGIBLE_BACKUPS
 
-    consensus = node_of(home, credentials).status().get("consensus")
+    node = node_of(home, credentials)
+    consensus = node.status().get("consensus")
+    members = node.call("members")["members"] if consensus else []
+    has_backups = any(one["backups"] and one["state"] not in ("LEFT", "EXPELLED") for one in members)
+    wanted = ELIGIBLE_BACKUPS if has_backups else AUTOPILOT
     # The voters that adopted these rules were a quorum.
-    if consensus and (rules := consensus["protocol_version"]) >= RULES:
+    if consensus and (rules := consensus["protocol_version"]) >= wanted:
         summary = f"The federation already uses the latest protocol rules (version {rules})."
         print_result({"protocol_version": rules}, as_json, lambda _: say(summary))
         return 0
-    return approve(home, credentials, "set_protocol_version", {"version": RULES}, as_json)
+    return approve(home, credentials, "set_protocol_version", {"version": wanted}, as_json)
 
 
 def decisions(

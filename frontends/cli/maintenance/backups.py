@@ -1,21 +1,19 @@
-"""`backup add`, `backup list` and `backup rm`: manage a queen's backups. Run these commands on the queen's node."""
+"""`backup add`, `list`, `switch` and `rm`: manage a queen's backups. Run these commands on the queen's node."""
 
 from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, node_of, print_result, warn
+from frontends.cli.asking import Result, ask, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
 from frontends.cli.maintenance.certificates import RootOption, own_row, reissue
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from wire.text import counted
-
-if TYPE_CHECKING:
-    from zenmesh import Client
+from zenmesh.codes import Code
 
 _NO_COPY = {
     "too_old": "no copy: the backup must upgrade zenmesh",  # only from a 0.11 node
@@ -57,16 +55,38 @@ def add(
 
     asked = read_request(request)
     until_ms = clock.wall_ms() + int(between("--expires", expires, "1m", "365d") * 1000)
-    row = reissue(home, root_key, lambda row, fed: named(row, fed, asked, rank, until_ms))
+    reissue(home, root_key, lambda row, fed: named(row, fed, asked, rank, until_ms))
     node, end = node_of(home, None), time.monotonic() + _FIRST_COPY_S
-    while _is_starting((copies := _copies(node)).get(asked.peer)) and time.monotonic() < end:
+    while _is_starting(status := node.call("status"), asked.peer, home) and time.monotonic() < end:
         time.sleep(_LOOK_S)
-    _report(row, copies, as_json)
-    if _has_no_copy(copies.get(asked.peer)) and not as_json:
+    _report(own_row(home)[0], status, as_json)
+    if _has_no_copy(status.get("backups", {}).get(asked.peer)) and not as_json:
         say(
             "\nThe backup has not received any work yet. Start it with `zenmesh up`, then check `zenmesh backup"
             " list`."
         )
+
+
+def switch(
+    peer: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[PEER_ID]", help="The backup's peer ID, or a prefix or suffix of it, if there are several."
+        ),
+    ] = None,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Make a backup the queen, without losing anything. This node becomes a backup."""
+    from bootstrap.identity.backups import find_backup
+
+    successor = find_backup(own_row(home)[0], peer or "")
+    print_result(ask(home, "backup/switch", {"peer_id": successor.peer}), as_json, _show_switch)
+
+
+def _show_switch(result: Result) -> None:
+    say(f"{result['queen']} is the queen of {result['swarm']} in term {result['term']}. This node is now its backup.")
+    say("The new queen accepts requests in a few seconds.")
 
 
 def remove(
@@ -84,31 +104,38 @@ def remove(
 
 
 def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """List the queen's backups and their replication lag."""
+    """List the queen's backups, whether they could take over, and their replication lag."""
     row, _ = own_row(home, credentials)
-    _report(row, _copies(node_of(home, credentials)), as_json)
+    _report(row, node_of(home, credentials).call("status"), as_json)
 
 
-def _copies(node: Client) -> Result:
-    """Return each backup's replication lag, keyed by peer ID. The result is empty unless the node is the queen."""
-    copies: Result = node.call("status").get("backups", {})
-    return copies
+def _is_starting(status: Result, peer: str, home: str | None) -> bool:
+    """Whether the backup is still expected to become eligible by itself, under the current rules if possible."""
+    from consensus.governance.state import ELIGIBLE_BACKUPS
 
-
-def _is_starting(copy: Result | None) -> bool:
-    return _has_no_copy(copy) or (copy is not None and copy["state"] == "connecting")
+    copy = status.get("backups", {}).get(peer)
+    if copy is None or _has_no_copy(copy) or copy["state"] == "connecting":
+        return copy is not None
+    if status["consensus"]["protocol_version"] < ELIGIBLE_BACKUPS:
+        return Code.OLD_RULES not in status["warning_codes"] and own_row(home)[0]["weight"] > 0
+    is_eligible = any(one["peer_id"] == peer and one["eligible"] for one in own_row(home)[0]["backups"])
+    return not is_eligible and "obstacle" not in copy
 
 
 def _has_no_copy(copy: Result | None) -> bool:
     return copy is not None and copy["changes"] is None and copy["state"] not in _NO_COPY
 
 
-def _report(row: Result, copies: Result, as_json: bool) -> None:
+def _report(row: Result, status: Result, as_json: bool) -> None:
+    copies = status.get("backups", {})  # empty unless the node is the queen
     rows = [{**one, "copy": copies[one["peer_id"]]} if one["peer_id"] in copies else one for one in row["backups"]]
     result = {"swarm": row["swarm"], "term": row["term"], "queen": row["peer_id"], "backups": rows}
     print_result(result, as_json, _show)
     for obstacle in dict.fromkeys(copy["obstacle"] for copy in copies.values() if "obstacle" in copy):
         warn(f"a backup could not take over now, because {obstacle}")
+    for code, text in zip(status.get("warning_codes", ()), status.get("warnings", ()), strict=True):
+        if code == Code.OLD_RULES or (code == Code.BACKUP_NOT_READY and not copies):
+            warn(text)
 
 
 def _show(result: Result) -> None:
@@ -122,10 +149,15 @@ def _show(result: Result) -> None:
         [one["rank"], one["peer_id"], time.strftime("%Y-%m-%d", time.gmtime(one["expires_ms"] / 1000))]
         for one in result["backups"]
     ]
+    if all("eligible" in one for one in result["backups"]):  # a 0.11 node does not report it
+        header.append("eligible")
+        rows = [[*row, "yes" if one["eligible"] else "no"] for row, one in zip(rows, result["backups"], strict=True)]
     if all("copy" in one for one in result["backups"]):
         header.append("replication")
         rows = [[*row, copy_text(one["copy"])] for row, one in zip(rows, result["backups"], strict=True)]
     table(header, rows)
+    if not any(one.get("eligible", True) for one in result["backups"]):
+        say("\nNo backup is eligible. If the queen fails now, the swarm will wait for it, or for a forced takeover.")
 
 
 def copy_text(copy: Result) -> str:

@@ -122,7 +122,10 @@ def recover(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Replace the queen key after a restore or key theft. The swarm starts a new term."""
+    """Replace the queen key after a restore or key theft. The swarm starts a new term.
+
+    On a backup, this forces a takeover, and loses the changes that the backup has not received.
+    """
     if not new_term:
         raise UsageError(
             "recover requires --new-term, which generates a new queen key and permanently revokes the old one"

@@ -115,6 +115,7 @@ class Context:
     queen: bool = False  # this node is its swarm's queen on the chain, by term and key
     signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
     abstains: bool = False  # this node does not vote
+    old_relays: tuple[str, ...] = ()  # this node's relays that are not connected, or run the previous release
     lacks_copy: bool = False  # this backup has no full copy of its queen's work, so it must not take over
     # Where a FAILOVER that this backup has signed, and that may still be ordered, closes its queen's log.
     closing_at: int | None = None

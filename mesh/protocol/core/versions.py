@@ -14,18 +14,51 @@ from __future__ import annotations
 
 from consensus.governance.actions import SetProtocolVersion, read_details
 from consensus.governance.proposals import ProposalBody, Subject
-from consensus.governance.state import AUTOPILOT, unknown_rules
+from consensus.governance.state import AUTOPILOT, ELIGIBLE_BACKUPS, unknown_rules
 from mesh.protocol.core.context import Context
+from mesh.protocol.releases import is_current
+from wire.ids import PeerId
 
 COMMON_RULES = AUTOPILOT  # the newest rules that every supported release knows, so adopting them stops no member
 
 
-def is_routine_upgrade(body: ProposalBody) -> bool:
-    """Whether a proposal adopts `COMMON_RULES`."""
-    is_upgrade = body.subject is Subject.FEDERATION_POLICY and body.action == "set_protocol_version"
-    return is_upgrade and read_details(body.subject, body.action, body.details) == SetProtocolVersion(
-        version=COMMON_RULES
-    )
+def wanted_rules(context: Context) -> int:
+    """Return the rules version that the federation needs.
+
+    `ELIGIBLE_BACKUPS` stops the previous release, and prevents a rollback. Only backups gain from it.
+    """
+    has_backups = any(member.backups for member in context.chain.members())
+    return ELIGIBLE_BACKUPS if has_backups and context.config.rules >= ELIGIBLE_BACKUPS else COMMON_RULES
+
+
+def routine_rules(context: Context) -> int:
+    """Return the newest rules version that voters adopt by themselves now."""
+    wanted = wanted_rules(context)
+    return COMMON_RULES if wanted > COMMON_RULES and not_upgraded(context) else wanted
+
+
+def not_upgraded(context: Context) -> list[str]:
+    """Return the names of the members, backups and relays that this node has not seen on this release."""
+    names = []
+    for member in context.chain.members():
+        backups = (one for one in member.backups if one.not_after_ms > context.chain.time_ms)
+        nodes = {member.peer: member.name, **{one.peer: f"the backup {one.peer} of {member.name}" for one in backups}}
+        for peer, name in nodes.items():
+            if peer != context.me.peer and not is_current(f"zenmesh/{context.dialer.last_version(PeerId(peer))}"):
+                names.append(name)
+    return [*names, *(f"the relay {name}" for name in context.old_relays)]
+
+
+def proposed_rules(body: ProposalBody) -> int | None:
+    """Return the rules version that a proposal adopts, or None if it proposes something else."""
+    if body.subject is not Subject.FEDERATION_POLICY or body.action != "set_protocol_version":
+        return None
+    details = read_details(body.subject, body.action, body.details)
+    return details.version if isinstance(details, SetProtocolVersion) else None
+
+
+def is_routine_upgrade(context: Context, body: ProposalBody) -> bool:
+    return proposed_rules(body) in (COMMON_RULES, routine_rules(context))
 
 
 def outdated(context: Context) -> str:
@@ -35,8 +68,7 @@ def outdated(context: Context) -> str:
 
 def unsupported_version_reason(context: Context, body: ProposalBody) -> str:
     """Return why this queen cannot approve a proposal for a newer rules version; empty if it can."""
-    details = read_details(body.subject, body.action, body.details)
-    version, known = details.version if isinstance(details, SetProtocolVersion) else 0, context.config.rules
+    version, known = proposed_rules(body) or 0, context.config.rules
     return (
         f"this node only supports rules up to version {known}, not {version}: upgrade it first"
         if version > known

@@ -149,6 +149,8 @@ class Relays(Service):
         # Inherited from the joiner.
         inherited = [] if self._states else [state.relay for state in event.states if state.relay.guest]
         self._states = event.states
+        old = (state for state in by_relay(event.states) if not state.connected or state.runs_previous_release)
+        context.old_relays = tuple(state.relay.name for state in old)
         working = self.connected()
         context.dialer.know_relays({relay.peer: relay.name for relay in working}, now, out)
         replaced = [state.relay for state in event.states if any(_replaces(one, state) for one in working)]

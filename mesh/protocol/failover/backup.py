@@ -15,6 +15,7 @@ would cut off the queen's log. `mesh.protocol.replication.signing` describes whe
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 
 from msgspec import Struct
@@ -27,8 +28,8 @@ from crdt.ops import Author
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.failover.detector import Detector
-from mesh.protocol.failover.eligibility import lists_eligible
+from mesh.protocol.failover.detector import Detector, Health
+from mesh.protocol.failover.eligibility import eligible_backups, why_no_takeover
 from mesh.protocol.failover.failure_evidence import FailureEvidence
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
@@ -37,8 +38,13 @@ from wire import cbor
 from wire.errors import Overloaded, RemoteError
 from wire.ids import ZERO_DIGEST
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 _LOG_WAIT = 3  # probe periods that a backup waits for the end of its queen's log, if an accuser has it
+_FORCE = (
+    "If the queen is permanently lost, stop a backup and run `zenmesh recover --new-term --root-key FILE` on its"
+    " machine. That loses every change that the backup has not received"
+)
 
 
 class AskedFailover(Struct, frozen=True, array_like=True):
@@ -51,7 +57,7 @@ class AskedFailover(Struct, frozen=True, array_like=True):
 
 
 class BackupQueen(Service):
-    """Watches this node's own queen, and submits a failover when it has failed."""
+    """Watches this node's own queen, submits a failover when it has failed, and reports when no backup can."""
 
     name = "failover"
     only_kind = RecordKind.ASKED_FAILOVER
@@ -81,6 +87,20 @@ class BackupQueen(Service):
         else:
             self._context.timers.set("backup", max(now, self._next_look), self._look)
 
+    def warnings(self, now: Instant) -> Iterator[str]:
+        """Warn if this swarm has no eligible backup, and if any swarm waits for its queen for that reason."""
+        context = self._context
+        for member in context.chain.members():
+            if not member.backups or self._successors(member, now):
+                continue
+            is_own, obstacle = member.swarm == context.me.swarm, why_no_takeover(context, member)
+            text = f"no backup of {member.name} is eligible to take over{f', because {obstacle}' if obstacle else ''}"
+            is_away = member.peer != context.me.peer and self._detector.health(member.swarm, now) is not Health.ACTIVE
+            if is_away and (is_own or not obstacle):
+                yield Coded(Code.BACKUP_NOT_READY, f"{text}, so it waits for its queen, which is offline. {_FORCE}")
+            elif is_own:
+                yield Coded(Code.BACKUP_NOT_READY, text if obstacle else f"{text}: see `zenmesh backup list`")
+
     def _look(self, now: Instant, out: Outbox) -> None:
         """Submit a failover if the queen has failed and it is this backup's turn. Runs periodically."""
         context = self._context
@@ -94,15 +114,20 @@ class BackupQueen(Service):
             self._alone_since = None
         elif self._alone_since is None:
             self._alone_since = now
-        successors = _successors(context, member, now)
-        may_take_over = backup in successors and context.chain.governed and not context.lacks_copy
-        if may_take_over and backup.peer == member.eligible.successor:
+        successors = self._successors(member, now)
+        if backup.peer == member.eligible.successor and not context.lacks_copy:
             self._ask(member, (), now, out)
-        elif may_take_over and (evidence := self._evidence(member, now)) is not None:
+        elif backup in successors and (evidence := self._evidence(member, now)) is not None:
             self._take_over(member, evidence, successors.index(backup), now, out)
         elif self._asked is not None:
             self._driver.withdraw(self._asked)
             self._asked = None
+
+    def _successors(self, member: Member, now: Instant) -> list[Backup]:
+        """Return the member's eligible backups, without this node if it knows that it has no full copy."""
+        context = self._context
+        eligible = eligible_backups(context, member, now)
+        return [one for one in eligible if one.peer != context.me.peer or not context.lacks_copy]
 
     def _take_over(self, member: Member, evidence: FailureEvidence, position: int, now: Instant, out: Outbox) -> None:
         """Submit the failover once it is this backup's turn.
@@ -160,11 +185,3 @@ class BackupQueen(Service):
         """Return the sequence number and hash of the last batch in this node's copy of the queen's current log."""
         head = self._context.replica.head(Author(member.swarm, member.term))
         return (head.seq, head.hash) if head else (0, ZERO_DIGEST)
-
-
-def _successors(context: Context, member: Member, now: Instant) -> list[Backup]:
-    """Return the backups that the voters would admit, in the order in which they take over."""
-    listed = *member.eligible.peers, member.eligible.successor
-    admitted = (one for one in member.backups if one.peer in listed or not lists_eligible(context))
-    unexpired = (one for one in admitted if one.not_after_ms > context.chain_ms(now))
-    return sorted(unexpired, key=lambda one: (one.rank, one.key))

@@ -21,6 +21,7 @@ from enum import Enum, auto
 from msgspec import Struct
 
 from consensus.blocks import EligibleStatement, eligible_tx
+from consensus.certificates import Backup
 from consensus.governance.state import ELIGIBLE_BACKUPS
 from consensus.membership import Member
 from consensus.succession import is_replaceable
@@ -76,6 +77,15 @@ def why_no_takeover(context: Context, member: Member) -> str:
 def lists_eligible(context: Context) -> bool:
     """Whether the federation's rules allow only eligible backups to take over."""
     return context.chain.standing.protocol_version >= ELIGIBLE_BACKUPS
+
+
+def eligible_backups(context: Context, member: Member, now: Instant) -> list[Backup]:
+    """Return the backups that the voters would admit if the member's queen failed, in the order of succession."""
+    if not member.backups or why_no_takeover(context, member):
+        return []
+    listed = (one for one in member.backups if one.peer in member.eligible.peers or not lists_eligible(context))
+    unexpired = (one for one in listed if one.not_after_ms > context.chain_ms(now))
+    return sorted(unexpired, key=lambda one: (one.rank, one.key))
 
 
 class Eligibility(Service):

@@ -631,6 +631,11 @@ class Voting(Service):
         state = "not a member" if member is None else member.state.name
         return f"{self._context.me.name} cannot vote: it is {state}, and only ACTIVE members can vote"
 
+    def reconsider(self, proposal: Proposal, now: Instant, out: Outbox) -> None:
+        """Apply the voting policy again to a proposal that was left to the operator."""
+        if proposal.id in self._left and self._own_choice(proposal.id) is None:
+            self._decide(proposal, now, out)
+
     def _consider(self, proposal: Proposal, now: Instant, out: Outbox) -> None:
         """Vote on a proposal by this queen's policy, or ask the operator if the policy does not decide it."""
         standing = self._context.chain.standing
@@ -686,7 +691,7 @@ class Voting(Service):
             return policy.choice(action)
         details = read_details(body.subject, body.action, body.details)
         if isinstance(details, SetProtocolVersion):
-            return Choice.APPROVE if is_routine_upgrade(body) else None
+            return Choice.APPROVE if is_routine_upgrade(self._context, body) else None
         if not isinstance(details, AllocateAgents):
             return Choice.APPROVE
         chain, borrower = self._context.chain, SwarmId(bytes.fromhex(details.borrower))

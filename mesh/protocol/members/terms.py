@@ -29,6 +29,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import is_large, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.failover.eligibility import eligible_backups
 from mesh.protocol.members.authority import Authority
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import AntiEntropy
@@ -78,7 +79,7 @@ class Terms(Service):
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Run the next step immediately, since this swarm's membership may have changed."""
-        self._renewed(out)
+        self._renewed(now, out)
         self._context.timers.set("terms", now if self._pending() else None, self._submit)
 
     def end_step(self, now: Instant, out: Outbox) -> None:
@@ -118,10 +119,24 @@ class Terms(Service):
         except ValueError:
             out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{what}: it must be hexadecimal"))
             return
-        if refusal := self._refusal(what, encode_tx(RenewTx(certificate)), now):
+        if refusal := self._refusal(what, encode_tx(RenewTx(certificate)), now) or self._overwrites(certificate):
             out.reply(request_id, refusal)
         else:
             self._wait(request_id, certificate, now)
+
+    def _overwrites(self, certificate: bytes) -> Failure | None:
+        """Refuse to make a former queen a backup again. After a forced takeover, only its home has its last work."""
+        context = self._context
+        member = context.chain.state.membership.everyone[context.me.swarm]
+        former = {term.peer for term in member.terms.values()} - {backup.peer for backup in member.backups}
+        for backup in parse_member_cert(certificate, context.federation, context.verify).body.backups:
+            if backup.peer in former:
+                message = (
+                    f"{backup.peer} was a queen of this swarm, and a copy would overwrite work that only it has: keep"
+                    " its home, and create a new one with `zenmesh init --backup-of`"
+                )
+                return Failure(kind=FailureKind.REJECTED, message=message)
+        return None
 
     def _refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
         if reason := self._signing.read_only_reason(now):
@@ -202,7 +217,7 @@ class Terms(Service):
             return promote_tx(chain.federation_id, me.swarm, chain.height, chain.head_hash, me.queen_key)
         return None
 
-    def _renewed(self, out: Outbox) -> None:
+    def _renewed(self, now: Instant, out: Outbox) -> None:
         """Reply to the pending `renew` commands that have taken effect.
 
         A command has taken effect once the chain has a certificate that is valid for at least as long as the
@@ -220,7 +235,7 @@ class Terms(Service):
                     "height": self._context.chain.height,
                     "state": member.state.name,
                     "expires_ms": member.not_after_ms,
-                    "backups": backups_of(member),
+                    "backups": backups_of(self._context, member, now),
                 }
                 self._answer(request_id, Success(result=result), out)
 
@@ -267,10 +282,17 @@ class Terms(Service):
         self._answer(request_id, Success(result=result), out)
 
 
-def backups_of(member: Member) -> list[results.Backup]:
+def backups_of(context: Context, member: Member, now: Instant) -> list[results.Backup]:
     """Return a member's backups, in the order in which they may take over."""
     ordered = sorted(member.backups, key=lambda backup: (backup.rank, backup.key))
+    eligible = eligible_backups(context, member, now)
     return [
-        {"peer_id": one.peer, "key": one.key.hex(), "rank": one.rank, "expires_ms": one.not_after_ms}
+        {
+            "peer_id": one.peer,
+            "key": one.key.hex(),
+            "rank": one.rank,
+            "expires_ms": one.not_after_ms,
+            "eligible": one in eligible,
+        }
         for one in ordered
     ]

@@ -50,7 +50,7 @@ def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> re
         "queen_key": member.queen_key.hex(),
         "inviter": None if member.inviter is None else name_of(chain, member.inviter),
         "expires_ms": member.not_after_ms,
-        "backups": backups_of(member),
+        "backups": backups_of(context, member, now),
         "in_reach": belongs and in_reach(context, member.swarm, now),
         "version": VERSION if member.peer == context.me.peer else context.dialer.last_version(member.peer),
     }

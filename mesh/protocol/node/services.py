@@ -23,6 +23,7 @@ from mesh.protocol.failover.detector import Detector
 from mesh.protocol.failover.eligibility import Eligibility
 from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.failover.probes import Probes
+from mesh.protocol.failover.switch import PlannedSwitch
 from mesh.protocol.failover.watchlist import Watchlist
 from mesh.protocol.founding.creator_rule import CreatorRule
 from mesh.protocol.founding.handover import Handover
@@ -154,6 +155,7 @@ def make_services(
         detector,
         BackupQueen(context, detector, driver),
         eligibility,
+        PlannedSwitch(context, eligibility, signing),
         Memory(context, signing, writer),
         CarriedEntries(context, writer),
         EarlierMembers(context),

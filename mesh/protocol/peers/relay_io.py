@@ -49,6 +49,7 @@ class RelayState(msgspec.Struct, frozen=True):
     connected: bool = False
     error: str = ""
     checks_members: bool = False  # the relay follows this federation, and is not behind this node
+    runs_previous_release: bool = False
 
     @property
     def code(self) -> str:

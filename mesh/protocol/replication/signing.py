@@ -174,8 +174,8 @@ class Signing(Service):
         if member.term > me.term:
             older = f"this swarm is in term {member.term}, but this home is from term {me.term}"
             remedy = (
-                "stop this node, or start a newer term on it by running `zenmesh recover --new-term` with the root"
-                " key"
+                "stop this node and keep its home, which may have work that the queen lacks. Or start a newer term on"
+                " it by running `zenmesh recover --new-term` with the root key"
             )
             return f"read-only: {older}, so another node is the queen; {remedy}"
         if member.term == me.term and member.queen_key != me.queen_key.public:
