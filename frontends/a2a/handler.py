@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import AsyncGenerator, Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing, contextmanager, suppress
 from typing import NoReturn, TypeVar
 
 from a2a import types
@@ -28,7 +28,7 @@ from frontends.a2a.gate import CALL, Call, HttpError
 from frontends.a2a.tasks import AgentTasks
 from frontends.a2a.views import TaskView, context_of, needs_input, read_status
 from frontends.a2a.warnings import collect_warnings, with_warnings
-from zenmesh import AsyncTask, Unavailable, ZenmeshError
+from zenmesh import AsyncTask, Unavailable, WaitTimeout, ZenmeshError
 from zenmesh.client.task import ENDED
 
 E = TypeVar("E", bound=Event)
@@ -100,10 +100,10 @@ class AgentHandler(RequestHandler):
     async def on_cancel_task(self, params: types.CancelTaskRequest, context: ServerCallContext) -> types.Task:
         with _serving(params, context) as user:
             task = await self._tasks.find(user, params.id)
-            with collect_warnings() as codes:
+            with collect_warnings() as codes, suppress(WaitTimeout):  # the task then stays open
                 if task.info["state"] in ENDED or not await task.cancel():
                     raise errors.TaskNotCancelableError("the task has already ended")
-            await task.refresh()  # a hosted agent's request gets its warning after the cancellation
+            await task.refresh()
             return with_warnings(await self._snapshot(task), codes)
 
     async def on_list_tasks(

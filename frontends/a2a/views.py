@@ -52,8 +52,8 @@ async def read_status(node: AsyncClient, info: TaskInfo) -> TaskStatus:
     message_id = f"{info['id']}-{info['state'].lower()}"
     if info["state"] == "DONE":
         status.state = TaskState.TASK_STATE_COMPLETED
-    elif info["state"] == "CANCELLED":
-        status.state = TaskState.TASK_STATE_CANCELED
+    elif info["state"] == "CANCELLED" or (not info["ended_ms"] and Code.CANCEL_UNCONFIRMED in info["warning_codes"]):
+        status.state = TaskState.TASK_STATE_CANCELED if info["ended_ms"] else TaskState.TASK_STATE_WORKING
         if code := next((one for one in info.get("warning_codes", ()) if one in _CANCEL_WARNINGS), None):
             text, message_id = _CANCEL_WARNINGS[code], f"{info['id']}-{code}"
     elif info["state"] == "FAILED":

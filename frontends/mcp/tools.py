@@ -322,7 +322,7 @@ class Tools:
             return f"{cleanup.capitalize()}.{advice}"
         if not is_cancelled and info.get("works_on") and (request := self._request(found.id)):
             return f"The request had already ended.\n{quoted(request)}"
-        if is_cancelled and info["state"] != "CANCELLED":
+        if is_cancelled and info.get("works_on") and info["state"] != "CANCELLED":
             return (
                 "The project's owner was asked to withdraw the request. If the owner has already decided on it, that"
                 " decision stands. Call wait_task for the outcome."

@@ -10,6 +10,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, overload
 
+from zenmesh.client.cancelling import CONFIRM_S, await_confirmation, too_late
 from zenmesh.client.finding import read_input, retry
 from zenmesh.client.questions import NO_VALUE, open_questions
 from zenmesh.client.session import Session, encode, without_none
@@ -26,7 +27,7 @@ from zenmesh.common.log_notes import note_in
 from zenmesh.common.option_names import reword
 from zenmesh.common.text import clean
 from zenmesh.common.waiting import Deadline, blocking, call_back, pause
-from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
+from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, WaitTimeout, ZenmeshError
 
 if TYPE_CHECKING:
     from zenmesh.coding.handover.masking import Secrets
@@ -162,7 +163,7 @@ class Task:
             lambda: self._result(deadline, Any),
             shared=bool(self.info.get("shared")),
             waiting=waiting,
-            cancel=self.cancel if cancel_on_close else None,
+            cancel=self._cancel_without_waiting if cancel_on_close else None,
             on_question=self._note_shown,
         )
 
@@ -503,11 +504,18 @@ class Task:
         """Return the tail of the agent's log. The log contains all of the agent's output except the result."""
         return str(self._session.retry("task/logs", {"task": self.id})["log"])
 
-    def cancel(self, *, abandon_cleanup: bool = False) -> bool:
+    def cancel(
+        self, *, abandon_cleanup: bool = False, abandon: bool = False, timeout: float | None = CONFIRM_S
+    ) -> bool:
         """Cancel the task and its subtasks. Return False if it had already finished or been cancelled.
 
-        Cancelling again does not affect the task's `on_cancel` handlers. To give up on them, pass `abandon_cleanup`,
-        which raises `Rejected` if no cleanup is in progress.
+        Cancelling a failed task runs its `on_cancel` handlers, and returns False if it has none. It raises `Rejected`
+        if the task has been retried. Cancelling again does not affect the handlers. To give up on them, pass
+        `abandon_cleanup`, which raises `Rejected` if no cleanup is in progress.
+
+        For a hosted agent, this waits for the owner's confirmation. After `timeout` seconds, it raises `WaitTimeout`,
+        and the task stays open until the owner reports the outcome. With `abandon`, the task ends immediately,
+        although the owner may still complete it.
 
         A change to a lender's project can be cancelled until the project's owner has accepted or rejected the change.
         """
@@ -519,12 +527,20 @@ class Task:
         is_forwarded = self.info.get("shared") or isinstance(self._session.transport, TaskSocketTransport)
         may_repeat = bool(is_forwarded) and self.refresh()["state"] not in ENDED
         try:
-            self._update(self._session.call("task/cancel", {"task": self.id}))
-        except Rejected:
-            if self.refresh()["state"] not in ENDED:
+            row = self._session.call("task/cancel", without_none(task=self.id, abandon=abandon or None))
+        except Rejected as error:
+            state = self.refresh()["state"]
+            if state not in ENDED or (state == "FAILED" and error.error_code != Code.TASK_ENDED):
                 raise
-            return may_repeat and self.info["state"] == "CANCELLED" and not self.info.get("cleans_up")
-        return not self.info.get("cleans_up")
+            return may_repeat and state == "CANCELLED" and not self.info.get("cleans_up")
+        info = self._update(row := row if abandon else await_confirmation(self._session, row, timeout))
+        if info.get("hosted") and info["state"] == "FAILED":
+            return Code.CLEANUP_STARTED in info["warning_codes"]
+        return not (info.get("cleans_up") or too_late(row))
+
+    def _cancel_without_waiting(self) -> None:
+        with suppress(WaitTimeout):
+            self.cancel(timeout=0)
 
     @blocking
     def download(self, directory: StrPath) -> list[str]:

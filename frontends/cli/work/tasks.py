@@ -36,13 +36,15 @@ from frontends.text.task_states import cleanup_text
 from frontends.text.turns import answered_text
 from wire.errors import FailureKind
 from wire.text import counted, dump_json
-from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
+from zenmesh import Client, NotRunning, Rejected, Task, TaskOptions, UsageError
 from zenmesh.client.batch import MAX_KEY
+from zenmesh.client.cancelling import await_confirmation, too_late
 from zenmesh.client.last_task import remember_submission
 from zenmesh.client.listing import turn_to_continue
 from zenmesh.client.restrictions import user_settings, with_defaults
 from zenmesh.client.session import session_of, without_none
 from zenmesh.client.submission import text_bytes
+from zenmesh.codes import Code
 from zenmesh.common.settings import Derived
 
 if TYPE_CHECKING:
@@ -428,13 +430,17 @@ def cancel(
         bool,
         typer.Option("--abandon-cleanup", help="Give up on the on_cancel handlers of a task that was cancelled."),
     ] = False,
+    abandon: Annotated[
+        bool,
+        typer.Option("--abandon", help="Do not wait for a hosted agent's owner, who may still complete the task."),
+    ] = False,
 ) -> None:
     """Cancel a task and its subtasks, wherever they are running.
 
-    This also withdraws a change request that is still open.
+    This also runs the on_cancel handlers of a failed task, or withdraws a change request that is still open.
     """
-    if batch and abandon_cleanup:
-        raise UsageError("--abandon-cleanup cannot be used with --batch")
+    if batch and (abandon or abandon_cleanup):
+        raise UsageError("--abandon and --abandon-cleanup cannot be used with --batch")
     node = node_of(home, credentials, shared=is_shared)
     if key is not None or task is None:
         task = node.task(task, key=key, shared=is_shared or None).id
@@ -444,7 +450,10 @@ def cancel(
             done, as_json, lambda one: say(f"cancelled {counted(one['cancelled'], 'task')} of batch {one['batch']}")
         )
         return
-    row = node.call("task/cancel", without_none(task=_id_of(node, task), abandon_cleanup=abandon_cleanup or None))
+    fields = without_none(task=_id_of(node, task), abandon_cleanup=abandon_cleanup or None, abandon=abandon or None)
+    row = node.call("task/cancel", fields)
+    if not abandon and (why := too_late(await_confirmation(session_of(node), row))):
+        raise Rejected(f"task {row['id'][:8]} was not cancelled: {why}")
     # A cleanup starts just after the cancellation.
     row = node.call("task/show", {"task": row["id"], "peek": True})
     if told := cleanup_text(row):
@@ -456,6 +465,10 @@ def cancel(
             f"asked {row['swarm']} to withdraw request {row['id'][:8]}. If the owner has already decided on it, that"
             " decision stands"
         )
+    elif row["state"] == "FAILED":
+        told = f"task {row['id'][:8]} had failed. If it has on_cancel handlers, they will run"
+    elif Code.CANCEL_UNCONFIRMED in row["warning_codes"]:
+        told = f"abandoned task {row['id'][:8]}, which {row['swarm']} may still complete"
     else:
         told = f"cancelled task {row['id'][:8]}"
     print_result(row, as_json, lambda row: say(told))

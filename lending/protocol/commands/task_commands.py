@@ -534,12 +534,17 @@ class TaskLogs(ServiceOperation):
 @operation("task/cancel")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskStop(ServiceOperation):
-    """Cancel a task. A cleanup task, which runs a cancelled task's `on_cancel` handlers, is returned unchanged."""
+    """Cancel a task, or run the `on_cancel` handlers of a failed one. A cleanup task is returned unchanged.
+
+    A request to a hosted agent stays open, with the warning `cancel_unconfirmed`, until its owner confirms.
+    """
 
     task: Id
     """The task ID, or a prefix of it."""
     abandon_cleanup: bool = False
     """Stop the cleanup of a task that has already been cancelled. Its remaining handlers do not run."""
+    abandon: bool = False
+    """End a request to a hosted agent without waiting for its owner, who may still complete it."""
 
 
 @operation("task/cancel-batch")

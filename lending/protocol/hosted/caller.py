@@ -1,8 +1,9 @@
 """The caller's side of hosted agents: sends a queued task to one owner, and follows it until that owner is done.
 
 The owner is stored before the first request is sent. From then on, only that owner's refusal lets the task go
-elsewhere, however long the owner is unreachable. A task that ends here first, such as a cancelled one, leaves a
-HOSTED_CANCEL record until the owner has confirmed the cancellation.
+elsewhere, however long the owner is unreachable. A task that its user cancels stays open, and ends with the outcome
+that the owner reports. One that ends here first, such as an abandoned or overdue one, leaves a HOSTED_CANCEL record
+until the owner has confirmed the cancellation.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lending.protocol.borrower.api.same_input import has_once_records
 from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements
@@ -57,7 +59,7 @@ from wire.errors import StoreError
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import Instant, seconds
 from wire.types import KIB, MessageType
-from zenmesh.codes import Code, Coded
+from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.keys import is_default_key
 from zenmesh.common.policy import untrusted_text
 
@@ -65,6 +67,7 @@ BUSY_FOR = seconds(0.5)  # after a refusal, new requests go to other owners for 
 ANSWERS_BYTES = 512 * KIB  # per request
 
 _NOT_OURS = (Code.QUEEN_REPLACED, Code.RESTORED)  # the request continues, and another task will follow it
+_UNCONFIRMED = "{} has not confirmed the cancellation, and may still complete the request"
 _HAS_ACTED = Coded(
     Code.NO_LENDER,
     "an ordinary agent has started a once-only action for this key, which a hosted agent would repeat: use a new key",
@@ -85,6 +88,7 @@ class PendingCancel(Struct, frozen=True, array_like=True):
     is_done: bool = False
     deadline_passed: bool = False
     work: bytes = b""  # see `_identify_work`
+    undoes_failure: bool = False  # as in `HostedRequest`
 
 
 class HostedCalls(Service):
@@ -150,7 +154,8 @@ class HostedCalls(Service):
             if task.terms.owner:
                 with suppress(StoreError):
                     self._bind(task, load_choice(self._store, task.key), now, out)
-                self._open(task.id, task.run, task.key, SwarmId(task.terms.owner), now)
+                call = self._open(task.id, task.run, task.key, SwarmId(task.terms.owner), now)
+                call.is_cancelled = task.terms.cancellation is not None
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         for channel in self._channels.values():
@@ -230,6 +235,8 @@ class HostedCalls(Service):
 
     def reason(self, task: Task) -> str | None:
         """Return why a task that was sent to an owner is waiting."""
+        if task.terms.cancellation is not None:
+            return Coded(Code.WAITS_FOR_OWNER, f"it waits for {task.at} to confirm the cancellation")
         if not self._channel(SwarmId(task.terms.owner)).is_reachable:
             return Coded(Code.WAITS_FOR_OWNER, f"{task.at} is unreachable, and no other swarm can take the request")
         if self._tasks.questions.answerable(task.id):
@@ -324,6 +331,7 @@ class HostedCalls(Service):
             stream=None if task is None else self._mirror.position(task),
             messages=() if known is None else call.messages.build(known),
             deadline_passed=cancel is not None and cancel.deadline_passed,
+            undoes_failure=call.is_cancelled and (cancel is None or cancel.undoes_failure),
             lost=call.lost,
             is_awaited=task is not None and bool(task.parent or task.terms.session),
         )
@@ -376,26 +384,60 @@ class HostedCalls(Service):
 
     # cancellation
 
+    def cancel(self, task: Task, error: str, now: Instant, out: Outbox) -> bool:
+        """Ask an open task's owner to cancel it. Return False if no owner has its request. Raises StoreError."""
+        if not (task.terms.owner or self._return_to_owner(task, now, out)):
+            return False
+        if task.terms.cancellation is None:
+            task.terms = replace(task.terms, cancellation=(code_in(error), str(error)))
+            task.warn(Code.CANCEL_UNCONFIRMED, _UNCONFIRMED.format(task.at))
+            self._mirror.close_questions(task, now, out)
+            self._tasks.save(task, now, out)
+            self._store.commit(now, out)
+            (call := self._calls[task.key]).is_cancelled = True
+            self._channel(call.owner).send(call, now)
+        return True
+
+    def _return_to_owner(self, task: Task, now: Instant, out: Outbox) -> bool:
+        """Give a queued retry to the owner that has its earlier steps, if there is one. Raises StoreError."""
+        is_retry = (task.attempts or task.reuses_key) and task.may_be_hosted and not task.is_delayed
+        choice = load_choice(self._store, task.key) if is_retry and not task.awaits_session else None
+        if choice is None or (peer := self._channel(choice.owner).peer) is None or self._awaits_cancel(task):
+            return False
+        self._attempts.hand_to_owner(task, choice.owner, peer, now, out)
+        self._bind(task, choice, now, out)
+        self._open(task.id, task.run, task.key, choice.owner, now)
+        return True
+
+    def cancel_failed(self, task: Task, now: Instant, out: Outbox) -> bool:
+        """Ask the owner to undo a failed request. Return False if it has none of its steps. Raises StoreError."""
+        choice = load_choice(self._store, task.key) if task.terms.owner else None
+        is_undone = any(one.code == Code.CLEANUP_STARTED for one in task.own_warnings)
+        if choice is None or is_undone or task.code == Code.KEY_REUSED or self._channel(choice.owner).peer is None:
+            return False
+        task.withdraw_warning(Code.CANCEL_TOO_LATE)
+        self._send_cancel(task, now, out, undoes_failure=True)
+        return True
+
     def _on_ended(self, task: Task, now: Instant, out: Outbox) -> None:
         call = self._calls.get(task.key)
-        if call is not None and call.task == task.id and not call.is_cancelled:
+        if call is not None and call.task == task.id and task.key not in self._cancels:
             self._close(call, out)
             self._cancel(task, now, out)
 
     def _cancel(self, task: Task, now: Instant, out: Outbox) -> None:
-        if task.code in _NOT_OURS or task.copied:
-            return
-        why = f"{task.at} has not confirmed the cancellation, and may still complete the request"
-        task.warn(Code.CANCEL_UNCONFIRMED, why)
+        if task.code not in _NOT_OURS and not task.copied:
+            self._send_cancel(task, now, out, undoes_failure=task.state is TaskState.CANCELLED)
+
+    def _send_cancel(self, task: Task, now: Instant, out: Outbox, *, undoes_failure: bool) -> None:
+        task.warn(Code.CANCEL_UNCONFIRMED, _UNCONFIRMED.format(task.at))
         with suppress(StoreError):
             OutgoingMessages(self._mailboxes).correct_warning(task, is_confirmed=False)
         self._store.save(task, now)
         self._store.commit(now, out)
-        is_overdue = task.code == Code.DEADLINE_PASSED
-        cancel = PendingCancel(
-            task.id, task.run, task.key, task.terms.owner, deadline_passed=is_overdue, work=_identify_work(task)
-        )
-        self._save(cancel, out)
+        is_overdue = task.code == Code.DEADLINE_PASSED and not undoes_failure
+        cancel = PendingCancel(task.id, task.run, task.key, task.terms.owner, work=_identify_work(task))
+        self._save(replace(cancel, deadline_passed=is_overdue, undoes_failure=undoes_failure), out)
         self._open(task.id, task.run, task.key, SwarmId(task.terms.owner), now).is_cancelled = True
 
     def _keep(self, cancel: PendingCancel) -> None:
@@ -416,16 +458,27 @@ class HostedCalls(Service):
         if (found := self._store.get(call.task)) is not None and (task := self._store.whole(found)) is not None:
             task.attempts[-1].answered = True
             if report.status is not Status.UNKNOWN:
-                task.withdraw_warning(Code.CANCEL_UNCONFIRMED)
+                self._explain_cancel(call, task, report)
                 call.messages.correct_warning(task, is_confirmed=True)
-            if report.status is Status.DONE:
-                why = f"{task.at} had already completed the request: retry the task to receive its result"
-                task.warn(Code.CANCEL_TOO_LATE, why)
             self._store.save(task, now)
             self._tasks.release(task, call.run, now, out)
             self._tasks.sessions.on_run_ended(task, call.run, now)
             self._store.commit(now, out)
         self._close(call, out)
+
+    def _explain_cancel(self, call: Call, task: Task, report: HostedReport) -> None:
+        """Replace the warning `cancel_unconfirmed` with what the owner's last report says."""
+        task.withdraw_warning(Code.CANCEL_UNCONFIRMED)
+        cancel, peer = self._cancels.get(call.key), self._channel(call.owner).peer
+        is_old = peer is not None and self._context.links.runs_previous_release(peer)
+        if report.status is Status.DONE:
+            advice = ": retry the task to receive its result" * task.ended
+            task.warn(Code.CANCEL_TOO_LATE, f"{task.at} had already completed the request{advice}")
+        elif report.error_code == Code.CLEANED_UP:
+            task.warn(Code.CLEANUP_STARTED, f"its on_cancel handlers run at {task.at}")
+        elif report.status is Status.FAILED and is_old and (cancel is None or cancel.undoes_failure):
+            why = f"{task.at} runs zenmesh 0.11, which cannot run the on_cancel handlers of a failed request"
+            task.warn(Code.CANCEL_TOO_LATE, f"{why}: cancel it again once {task.at} has upgraded")
 
     # reports
 
@@ -464,7 +517,13 @@ class HostedCalls(Service):
         After a takeover or a restore, nobody else could answer or cancel that turn. Raises StoreError.
         """
         blocker, task = report.blocker, self._store.active(call.task)
-        if blocker is None or task is None or blocker.key in self._calls or blocker.id == call.lost:
+        if (
+            blocker is None
+            or task is None
+            or call.is_cancelled
+            or blocker.key in self._calls
+            or blocker.id == call.lost
+        ):
             return False
         if self._store.with_key(blocker.key) is None:
             why = f"{task.at} still had an earlier turn with the key {blocker.key!r}, which this node has lost"
@@ -495,6 +554,10 @@ class HostedCalls(Service):
             self._fail(call, _unknown(task.at, "no longer has a record of the request"), now, out)
         elif report.status is Status.REJECTED:
             self._fail(call, error_of(report), now, out)
+        elif call.is_cancelled:  # the owner will never start it
+            task.withdraw_warning(Code.CANCEL_UNCONFIRMED)
+            self._close(call, out)
+            self._mirror.finish(task, replace(report, status=Status.CANCELLED), now, out)
         elif is_free:
             self._close(call, out)
             self._busy_until[call.owner, task.type] = now + BUSY_FOR
@@ -511,6 +574,7 @@ class HostedCalls(Service):
         self._close(call, out)
         if (task := self._store.active(call.task)) is not None:
             task.attempts[-1].answered = True
+            task.withdraw_warning(Code.CANCEL_UNCONFIRMED)
             self._tasks.release(task, call.run, now, out)
             self._tasks.terminate(task, TaskState.FAILED, error, now, out)
             if task.code == Code.UNKNOWN_OUTCOME:
@@ -541,6 +605,8 @@ class HostedCalls(Service):
         if (task := self._store.active(call.task)) is not None:
             self._note_answers(call, task, report, is_answer=is_answer)
             if report.status in ENDS:
+                if call.is_cancelled:
+                    self._explain_cancel(call, task, report)
                 self._close(call, out)
                 self._mirror.finish(task, report, now, out)
                 self._store.commit(now, out)

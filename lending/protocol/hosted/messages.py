@@ -108,6 +108,7 @@ class HostedRequest(Struct, frozen=True, array_like=True, kw_only=True):
     lost: Bytes16 | None = None  # the ID of a reported `blocker` that the caller does not know: cancel it
     is_awaited: bool = False  # another task of the caller may be waiting for it, so it needs the `blockage`
     cost_of: TaskId = ""  # this only asks for the `usage` and `may_spend` of the owner's task with this ID
+    undoes_failure: bool = False  # with `cancel`: if the task has already failed, run its `on_cancel` handlers
 
     @property
     def size(self) -> int:

@@ -77,11 +77,15 @@ class Mirror:
         is_waiting = report.status is Status.WAITING
         state = TaskState.RUNNING if report.status is Status.RUNNING else TaskState.QUEUED
         self._attempts.follow_owner(task, state, now, out, is_waiting=is_waiting)
-        asked = {_QUESTION + one.id: one.question for one in report.questions}
+        asked = {_QUESTION + one.id: one.question for one in report.questions if task.terms.cancellation is None}
         if is_waiting:
             asked[_OWNER_WAITS] = StepQuestion(f"waiting for {task.at}")
         self._ask_only(task, asked, now, out)
         self._tasks.changed(task, now, out)
+
+    def close_questions(self, task: Task, now: Instant, out: Outbox) -> None:
+        for question in self.open_questions(task):
+            self._steps.on_question(task, _QUESTION + question, None, now, out)
 
     def _ask_only(self, task: Task, asked: dict[str, StepQuestion], now: Instant, out: Outbox) -> None:
         known = [one.name for one in self._tasks.questions.of(task.id)]
@@ -142,11 +146,15 @@ class Mirror:
             task.warn(Code.LENDER_WARNING, f"{why} {report.task[:8]}")
         task.attempts[-1].answered, task.attempts[-1].failed = True, report.status is Status.FAILED
         self._tasks.release(task, task.run, now, out)
+        cancellation = task.terms.cancellation
+        may_retry = task.retries and not task.budget.used_up and cancellation is None
         if report.status is Status.DONE and (report.value is None or is_json(report.value)):
             task.value, task.output, task.exact = report.value, report.output, report.output is None
             task.result_hints = report.hints
             self._tasks.end(task, TaskState.DONE, "", now, out)
-        elif report.status is Status.FAILED and report.may_retry and task.retries and not task.budget.used_up:
+        elif report.status is Status.CANCELLED and cancellation is not None:
+            self._tasks.end(task, TaskState.CANCELLED, Coded(*cancellation), now, out)
+        elif report.status is Status.FAILED and report.may_retry and may_retry:
             task.retries, task.retries_used = task.retries - 1, task.retries_used + 1
             self._attempts.leave_owner(task, error_of(report), RETRY_AFTER << min(task.retries_used - 1, 6), now, out)
         else:

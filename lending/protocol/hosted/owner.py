@@ -297,6 +297,10 @@ class Hosting(Service):
                     (TaskState.FAILED, OVERDUE) if request.deadline_passed else (TaskState.CANCELLED, BY_CALLER)
                 )
                 self._tasks.terminate(task, state, why, now, out)
+            if request.undoes_failure and task.state is TaskState.FAILED:
+                with suppress(Refused):
+                    if self._tasks.cancel_failed(task, now, out):
+                        task = self._store.with_key(task.key) or task
         watch = self._watch(peer, request.id, task)
         watch.messages.take(task, request.messages, now, out)
         watch.late = tuple(one.question for one in request.answers if not self._take(task, one, now, out))

@@ -126,7 +126,7 @@ def total_usage(store: TaskStore, task: Task, may_spend: Callable[[Task], bool])
     if task.subtasks:  # the prefix is shared with the task's reruns and cleanups
         found = store.search(Search(key_prefix=subtask_prefix(task.key)), 4 * MAX_SUBTASKS)
         later += (one for one in found if task.id in (one.parent, one.started_by) and not one.cleans_up)
-    if task.state is TaskState.CANCELLED:
+    if task.state in (TaskState.CANCELLED, TaskState.FAILED):
         later += (one for one in store.search(Search(key=task.key), MAX_CLEANUPS) if one.cleans_up == task.id)
     totals = [total_usage(store, one, may_spend) for one in later]
     below = sum((usage for usage, _ in totals), NO_USAGE)

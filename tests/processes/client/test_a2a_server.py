@@ -382,8 +382,8 @@ def test_a_cancellation_that_the_owner_has_not_confirmed_says_so(desk: Desk) -> 
     task = client.send("twice")
     with desk.federation.pause("owner"):
         cancelled = client.cancel(task).json()
-    assert (state(cancelled), "may still complete" in status_text(cancelled)) == ("CANCELED", True)
-    desk.federation.wait_for(lambda: "message" not in client.get(task).json()["status"])
+    assert (state(cancelled), "may still complete" in status_text(cancelled)) == ("WORKING", True)
+    desk.federation.wait_for(lambda: state(client.get(task).json()) == "CANCELED")
 
 
 def test_a_cancelled_task_stays_cancelled_during_its_cleanup(desk: Desk) -> None:

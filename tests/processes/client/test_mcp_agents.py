@@ -18,6 +18,7 @@ import pytest
 import zenmesh
 from frontends.mcp.tools import Tools
 from tests.support.commands import command
+from zenmesh.common.waiting import Deadline
 from zenmesh.testing import Federation
 
 pytestmark = pytest.mark.processes
@@ -311,6 +312,7 @@ def test_a_hosted_agent_may_complete_a_cancelled_task(
     mesh: Federation, shop: zenmesh.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("frontends.mcp.tools.MAX_WAIT_S", 0)
+    monkeypatch.setattr("zenmesh.client.cancelling.Deadline", lambda timeout: Deadline(0))
     order, billing = {"number": 9, "gate": str(tmp_path / "gate")}, mesh["billing"]
 
     def wait_for_owner(state: str) -> None:
@@ -324,11 +326,14 @@ def test_a_hosted_agent_may_complete_a_cancelled_task(
             with mesh.partition("shop", "billing"):
                 (tmp_path / "gate").touch()
                 wait_for_owner("DONE")
-                assert "may still complete" in Tools(shop, tmp_path).cancel_task(other.id)
-                assert "may still complete" in (await client.call_tool("cancel_task", {"task": task})).content[0].text
-            mesh.wait_for(lambda: "cancel_too_late" in shop.task(task).info["warning_codes"])
-            outcome = failure(await client.call_tool("wait_task", {"task": task}))
-            assert ("had already completed" in outcome, "start from the beginning" in outcome) == (True, False)
+                with pytest.raises(zenmesh.WaitTimeout, match="may still complete"):
+                    other.cancel()
+                assert other.cancel(abandon=True)
+                assert "may still complete" in failure(await client.call_tool("cancel_task", {"task": task}))
+            mesh.wait_for(lambda: shop.task(task).info["state"] == "DONE")
+            outcome = await client.call_tool("wait_task", {"task": task})
+            assert (outcome.is_error, "had already completed" in outcome.content[0].text) == (False, True)
+            mesh.wait_for(lambda: other.refresh()["warning_codes"] == ["cancel_too_late"])
 
     anyio.run(session)
 

@@ -50,6 +50,8 @@ async def seats(task):
 
     seat = await task.step_async("reserve", reserve, once=True)
     task.on_cancel("release", note, task, f"released {seat} of {task.id}")
+    if task.key.startswith("failing"):
+        raise ConnectionError("the fraud service is down")
     await task.sleep_async(86400, name="hold")
     await task.step_async("buy", note, task, "bought", once=True)
 
@@ -129,6 +131,20 @@ def test_a_cancelled_task_is_cleaned_up_and_cannot_be_resumed(federation, tmp_pa
     with pytest.raises(zenmesh.TaskFailed, match="new key"):
         node.submit("seats", str(ledger), key=key, shared=shared).result(PATIENCE_S)
     assert sorted(ledger.read_text().splitlines()) == ["cancelled", f"released seat of {task.id}", "reserving"]
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_cancelling_a_failed_task_runs_its_handlers_unless_it_was_retried(federation, tmp_path: Path, shared) -> None:
+    ledger = tmp_path / "ledger"
+    first = federation["a"].submit("seats", str(ledger), key=f"failing/{shared}", shared=shared)
+    first.wait(PATIENCE_S)
+    retry = first.retry()
+    assert retry.wait(PATIENCE_S)["state"] == "FAILED"
+    with pytest.raises(zenmesh.Rejected, match="was retried"):
+        first.cancel()
+    assert (retry.cancel(), retry.cancel()) == (True, False)
+    federation.wait_for(lambda: retry.refresh()["cleanup_state"] == "done")
+    assert ledger.read_text().splitlines() == ["reserving", f"released seat of {retry.id}"]
 
 
 def test_a_rollback_is_permanent_even_if_the_task_is_retried(federation, tmp_path: Path) -> None:

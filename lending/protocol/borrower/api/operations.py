@@ -286,10 +286,18 @@ class TaskOperations(Service):
             task = self._cleanup_of(task)
             why = f"the cleanup of task {task.cleans_up[:8]} was abandoned"
             self._tasks.terminate(task, TaskState.CANCELLED, Coded(Code.CLEANUP_ABANDONED, why), now, out)
-        elif task.ended and not self._cancel_request(task, now, out):
-            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has already ended: {task.state}")
-        elif not task.cleans_up:  # a repeated cancellation by key finds the cleanup task
+        elif task.ended:
+            is_failed = task.state is TaskState.FAILED
+            if not (
+                self._cancel_request(task, now, out) or (is_failed and self._tasks.cancel_failed(task, now, out))
+            ):
+                why = f"task {task.id[:8]} has already ended: {task.state}"
+                raise Refused(FailureKind.REJECTED, Coded(Code.TASK_ENDED, why))
+            task = self._answers.whole(self._answers.find(task.id))
+        elif operation.abandon and not task.cleans_up:
             self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
+        elif not task.cleans_up:  # a repeated cancellation by key finds the cleanup task
+            self._tasks.cancel(task, "", now, out)
         self._answers.reply(request_id, self._answers.row(task, now), now, out)
 
     def _cleanup_of(self, task: Task) -> Task:
@@ -310,7 +318,7 @@ class TaskOperations(Service):
         error = Coded(Code.BATCH_CANCELLED, "its batch was cancelled")
         # Queued tasks first, so none takes a freed agent.
         for task in sorted(tasks, key=lambda task: task.state is TaskState.RUNNING):
-            self._tasks.terminate(task, TaskState.CANCELLED, error, now, out)
+            self._tasks.cancel(task, error, now, out)
         self._answers.reply(request_id, results.CancelledBatch(batch=name, cancelled=len(tasks)), now, out)
 
 

@@ -56,6 +56,8 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     is_unconfirmed: bool = False  # at the owner of a hosted agent: the caller may not know that this task exists
     files_digest: bytes = b""  # identifies the names and contents of its files, if its client has sent that
     first_files: bytes | None = None  # the first upload of the same files with its key, which names the steps
+    # At the caller of a hosted agent: the code and text of a cancellation that waits for the owner's confirmation.
+    cancellation: tuple[str, str] | None = None
 
 
 NO_TERMS = Terms()

@@ -2,6 +2,8 @@
 
     a task is cancelled, and its worker has stored HAS_HANDLERS (in either order) ──► a cleanup task
 
+A failed task keeps its steps for a retry, so it gets a cleanup only if it is cancelled afterwards. It stays FAILED.
+
 A cleanup task has the cancelled task's key and input, so it inherits its steps like any rerun. Its worker replays
 them, runs the handlers, and starts nothing else. It then ends as CANCELLED, so that the key never seems to have
 succeeded. If a handler keeps failing, it ends as FAILED, and can be retried. It has no parent, batch or deadline, and
@@ -18,14 +20,19 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.derivation import derive_rerun
+from lending.protocol.borrower.api.failures import rerun_of, why_no_input
+from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.notices import HandlersRegistered, RunStopped, TaskEnded
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import STOP_MS, Task
+from lending.protocol.borrower.records.task_settings import MAX_SUBTASKS
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.steps.starts import start_of_cleanup
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import StepResult
+from lending.protocol.effects.archive_io import Search
+from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.outbox import Outbox
@@ -45,6 +52,7 @@ class Cleanups(Service):
         self._store = store
         self._tasks = tasks
         self._steps = steps
+        tasks.cancel_failed = self._cancel_failed
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return dict.fromkeys((TaskEnded, HandlersRegistered), self._on_notice) | {RunStopped: self._on_stopped}
@@ -81,6 +89,40 @@ class Cleanups(Service):
                 self._start(whole, now, out)
         except StoreError:
             self._context.timers.set(("cleanup", task.id), now + RETRY_AFTER, partial(self._consider, task))
+
+    def _cancel_failed(self, task: Task, now: Instant, out: Outbox) -> bool:
+        """Start the cleanups of a failed task and its failed subtasks. Return False if there is nothing to undo.
+
+        Raises Refused and StoreError.
+        """
+        short, rerun = task.id[:8], rerun_of(self._store, task)
+        if task.cleans_up or (rerun is not None and rerun.cleans_up):
+            return False
+        if rerun is not None:
+            raise Refused(
+                FailureKind.REJECTED, f"task {short} was retried as task {rerun.id[:8]}: cancel that instead"
+            )
+        has_handlers = self._steps.get(task, HAS_HANDLERS) is not None
+        if (has_handlers or task.subtasks or task.terms.owner) and (why := self._obstacle(task, now)):
+            raise Refused(FailureKind.REJECTED, f"cannot undo the steps of task {short}: {why}")
+        failed = (
+            self._store.search(Search(parent=task.id, state=TaskState.FAILED), MAX_SUBTASKS) if task.subtasks else []
+        )
+        started = [self._cancel_failed(one, now, out) for one in failed if rerun_of(self._store, one) is None]
+        if (whole := self._store.whole(task)) is not None and has_handlers:
+            self._start(whole, now, out)
+        elif whole is not None and self._tasks.hosted is not None:
+            started.append(self._tasks.hosted.cancel_failed(whole, now, out))
+        return has_handlers or any(started)
+
+    def _obstacle(self, failed: Task, now: Instant) -> str:
+        if failed.copied and self._context.backup() is not None:
+            return "this node is a backup: cancel the task on the queen's node"
+        if failed.restored and not self._store.is_shared:
+            return "it was restored from an archive of the home, and may have run since"
+        if failed.dismissed:
+            return "it was dismissed, or has been run again by a task that was removed"
+        return why_no_input(self._store, failed, now)
 
     def _start(self, cancelled: Task, now: Instant, out: Outbox) -> None:
         wall_ms = self._context.wall_ms(now)

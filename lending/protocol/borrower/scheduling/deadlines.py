@@ -39,6 +39,8 @@ class Deadlines:
             self._context.timers.set(("deadline", task.id), now + max(1, left), partial(self._passed, task))
 
     def _passed(self, task: Task, now: Instant, out: Outbox) -> None:
+        if task.terms.cancellation is not None:  # only the owner of its hosted agent knows the outcome
+            return
         again = partial(self._passed, task)
         if (task.asked_ms or task.waited_ms) and (left_ms := task.left_ms(self._context.wall_ms(now))) > 0:
             self._context.timers.set(("deadline", task.id), now + max(SECOND, left_ms * MILLISECOND), again)

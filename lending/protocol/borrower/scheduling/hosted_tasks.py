@@ -30,6 +30,10 @@ class Owners(Protocol):
 
     def reason(self, task: Task) -> str | None: ...
 
+    def cancel(self, task: Task, error: str, now: Instant, out: Outbox) -> bool: ...
+
+    def cancel_failed(self, task: Task, now: Instant, out: Outbox) -> bool: ...
+
 
 def key_prefix(namespace: bytes) -> str:
     return f"{KEY_PREFIX}{namespace.hex()}/"

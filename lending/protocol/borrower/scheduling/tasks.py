@@ -128,10 +128,11 @@ class Tasks(Service):
         self.dispatcher = Dispatcher(
             context, store, offers, borrowing, self.queue, self._obstacles, self.waiters, self.continuations, self
         )
-        # These four are set by services that are built later, because they depend on this one.
+        # These are set by services that are built later, because they depend on this one.
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
         self.before_end: Callable[[Task], None] = lambda task: None  # may add warnings
         self.on_add: Callable[[Task], None] = lambda task: None  # runs before a new task is stored
+        self.cancel_failed: Callable[[Task, Instant, Outbox], bool] = lambda task, now, out: False  # see `Cleanups`
         self.hosted: Owners | None = None
         # QUEUED tasks whose last run may still be active at an unreachable lender.
         self._cut_off: dict[str, Task] = {}
@@ -634,6 +635,11 @@ class Tasks(Service):
         self.metrics.record_run(task)
 
     # the end of a task
+
+    def cancel(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
+        """Cancel a task for its user. A hosted request stays open until its owner confirms. Raises StoreError."""
+        if not task.ended and not (self.hosted is not None and self.hosted.cancel(task, error, now, out)):
+            self.terminate(task, TaskState.CANCELLED, error, now, out)
 
     def terminate(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:
         """End a task from the borrower's side, and cancel its run at the lender."""

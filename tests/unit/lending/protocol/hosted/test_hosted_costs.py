@@ -55,7 +55,7 @@ def test_a_retry_that_receives_the_result_does_not_pay_again():
     world, task, started = starting(takes_s=3)
     world.cut()
     world.run(4)
-    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    ask(world.sim, "alpha", TaskStop(task=task["id"], abandon=True))
     world.sim.world.heal()
     world.sim.world.run_until(lambda: is_following(world))
     ask(world.sim, "alpha", TaskRetry(tasks=(task["id"],)))

@@ -222,6 +222,7 @@ def test_a_removal_is_kept_for_its_owner_after_another_one_has_confirmed_it():
     chat.sim.world.run(SECOND // 2)
     chat.agents.of(chat.sim["gamma"])._end(chat.run, RunEnded(run=chat.run.order.run, error="it failed"))
     chat.sim.world.run(SECOND // 2)
-    ask(chat.sim, "alpha", TaskStop(task=task["id"]))  # before its retry, so that the session has no owner
+    # Before its retry, so that the session has no owner.
+    ask(chat.sim, "alpha", TaskStop(task=task["id"], abandon=True))
     chat.queue("third", swarms=("beta",))
     assert (chat.follow(), chat.get(SESSION_STATE)) == ("third", b"null")

@@ -116,7 +116,7 @@ def test_the_caller_learns_which_messages_a_cancelled_request_had_received(recei
     world.cut()
     for position in range(received):
         report(world, run, position)
-    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    ask(world.sim, "alpha", TaskStop(task=task["id"], abandon=True))
     assert "may or may not have received 2 messages" in str(world.show(task)["warnings"])
     world.sim.world.heal()
     world.run(15)

@@ -166,11 +166,11 @@ def test_an_owner_that_has_forgotten_a_request_or_has_left_reports_an_unknown_ou
 
 
 @pytest.mark.parametrize(("takes_s", "state", "warnings"), [(100, "CANCELLED", []), (2, "DONE", ["cancel_too_late"])])
-def test_a_cancellation_reaches_an_owner_that_was_cut_off(takes_s, state, warnings):
+def test_the_cancellation_of_an_abandoned_request_reaches_an_owner_that_was_cut_off(takes_s, state, warnings):
     world = World()
     task, _ = world.start(takes_s=takes_s, key="k")
     world.cut()
-    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    ask(world.sim, "alpha", TaskStop(task=task["id"], abandon=True))
     world.run(10)
     world.sim.restart("alpha")
     assert world.show(task)["warning_codes"] == ["cancel_unconfirmed"]
@@ -187,7 +187,7 @@ def test_a_new_task_with_the_key_does_not_withdraw_an_unconfirmed_cancellation(i
     world = World()
     task, _ = world.start(key="k", input=b"5000")
     drop(world, MessageType.HOSTED_REQUEST)
-    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    ask(world.sim, "alpha", TaskStop(task=task["id"], abandon=True))
     if is_removed:
         ask(world.sim, "alpha", TaskRemove(all=True))
     corrected = submit(world.sim, key="k", input=b"50")

@@ -48,7 +48,7 @@ def test_a_delayed_copy_of_a_request_does_not_end_the_reports_on_its_retry(is_ca
         world.sim.world.tamper = lambda host, peer, one: (
             None if code_of(one.message) == MessageType.HOSTED_REQUEST else one.message
         )
-    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    ask(world.sim, "alpha", TaskStop(task=task["id"], abandon=True))
     world.run(1)
     again = submit(world.sim, key="k")
     world.run(1)
@@ -64,7 +64,7 @@ def test_a_retry_that_replaces_a_lost_cancellation_does_not_count_the_cost_again
     task, run = world.start(key="k", takes_s=20)
     world.spend(run, 100)
     drop(world.sim, MessageType.HOSTED_REQUEST)
-    ask(world.sim, "alpha", TaskStop(task=task["id"]))
+    ask(world.sim, "alpha", TaskStop(task=task["id"], abandon=True))
     again = submit(world.sim, key="k")
     world.run(1)
     drop(world.sim, None)

@@ -1,0 +1,118 @@
+"""A cancelled request to a hosted agent ends with the outcome that it has at its owner."""
+
+import pytest
+
+from lending.protocol.commands.task_commands import CancelBatch, TaskItem, TaskStop, TaskSubmitMany, TaskWait
+from lending.protocol.effects.agent_io import RunEnded, StepAsked, StepResult
+from tests.support.backed import SPARE, backed, take_over
+from tests.support.borrower import submit, wait
+from tests.support.claimed_releases import claim_releases
+from tests.support.hosting import World, hosted
+from tests.support.lenders import ask, tell
+from tests.unit.lending.protocol.hosted.test_hosted_once import drop
+from wire.time import SECOND
+from wire.types import MessageType
+from zenmesh.agent_contract import HAS_HANDLERS
+
+
+def cancel(world: World, task, **fields) -> dict:
+    return ask(world.sim, "alpha", TaskStop(task=task["id"], **fields))
+
+
+def outcome(world: World, task) -> tuple[str, list[str]]:
+    return (row := world.show(task))["state"], row["warning_codes"]
+
+
+def fail_with_handlers(world: World, run) -> None:
+    tell(world.sim, "beta", StepAsked(run=run.order.run, call=1 << 20, name=HAS_HANDLERS, result=StepResult(b"null")))
+    world.run(0.2)
+    world.agents.of(world.sim["beta"])._end(run, RunEnded(run=run.order.run, error="the service is down"))
+    world.run(0.3)
+
+
+def cleanups(world: World) -> int:
+    return sum(run.order.cleanup for run in world.agents.runs)
+
+
+@pytest.mark.parametrize(("takes_s", "state", "warnings"), [(100, "CANCELLED", []), (2, "DONE", ["cancel_too_late"])])
+def test_a_cancelled_request_stays_open_until_its_owner_confirms(takes_s, state, warnings):
+    world = World()
+    task, run = world.start(takes_s=takes_s, key="k", deadline_s=40 if state == "CANCELLED" else 5)
+    world.ask(run, "Account?", to_caller=True)
+    world.cut()
+    assert cancel(world, task)["question"] is None
+    world.run(10)
+    world.sim.restart("alpha")
+    world.run(5)
+    assert (cancel(world, task)["ended_ms"], submit(world.sim, key="k")["id"]) == (None, task["id"])
+    assert outcome(world, task)[1] == ["cancel_unconfirmed"]
+    world.sim.world.heal()
+    world.run(20)
+    assert (world.tasks()[0]["state"], *outcome(world, task)) == (state, state, warnings)
+
+
+def test_a_request_that_is_cancelled_before_it_arrives_never_runs():
+    world = World()
+    drop(world, MessageType.HOSTED_REQUEST)
+    task = submit(world.sim)
+    world.run(1)
+    assert cancel(world, task)["ended_ms"] is None
+    drop(world)
+    world.run(10)
+    assert (outcome(world, task), world.tasks()) == (("CANCELLED", []), [])
+
+
+def test_a_request_can_be_abandoned_after_its_cancellation():
+    world = World()
+    task, _ = world.start()
+    world.cut()
+    cancel(world, task)
+    cancel(world, task, abandon=True)
+    world.sim.restart("alpha")
+    assert outcome(world, task) == ("CANCELLED", ["cancel_unconfirmed"])
+    world.sim.world.heal()
+    world.run(20)
+    assert (world.tasks()[0]["state"], outcome(world, task)) == ("CANCELLED", ("CANCELLED", []))
+
+
+def test_a_cancelled_batch_waits_for_the_owner_too():
+    world = World()
+    world.agents.takes = 100 * SECOND
+    (task,) = ask(world.sim, "alpha", TaskSubmitMany(type="indexer", items=(TaskItem(),), batch="b"))["tasks"]
+    world.run(1)
+    ask(world.sim, "alpha", CancelBatch(batch="b"))
+    assert wait(world.sim, task)["error_code"] == "batch_cancelled"
+    assert world.tasks()[0]["state"] == "CANCELLED"
+
+
+def test_a_backup_continues_a_cancellation():
+    sim, agents = backed(beta=(hosted(),))
+    agents.takes = 1000 * SECOND
+    task = submit(sim)
+    sim.world.run(2 * SECOND)
+    sim.world.partition([sim["beta"]], [host for name, host in sim.hosts.items() if name != "beta"])
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    sim.world.crash(sim["alpha"])
+    sim.world.heal()
+    take_over(sim)
+    assert ask(sim, SPARE, TaskWait(task=task["id"], wait_s=60))["state"] == "CANCELLED"
+
+
+@pytest.mark.parametrize(("retries", "state"), [(0, "FAILED"), (1, "CANCELLED")], ids=["failed", "before a retry"])
+def test_the_owner_runs_the_handlers_of_a_failed_request(retries, state):
+    world = World()
+    task, run = world.start(retries=retries)
+    fail_with_handlers(world, run)
+    assert cleanups(world) == 0
+    cancel(world, task)
+    world.run(10)
+    assert (outcome(world, task), cleanups(world), len(world.agents.runs)) == ((state, ["cleanup_started"]), 1, 2)
+
+
+def test_an_owner_of_the_previous_release_is_reported_not_to_run_them(monkeypatch):
+    claim_releases(monkeypatch).update(beta="zenmesh/0.11.0")
+    world = World()
+    world.agents.fails = lambda run: "down"
+    cancel(world, task := wait(world.sim, submit(world.sim)))
+    world.run(1)
+    assert outcome(world, task) == ("FAILED", ["cancel_too_late"])

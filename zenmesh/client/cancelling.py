@@ -1,0 +1,37 @@
+"""Waits for the owner of a hosted agent to confirm a cancellation."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zenmesh.client.session import Session
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import warnings_in
+from zenmesh.common.waiting import Deadline, pause
+from zenmesh.errors import Rejected, WaitTimeout
+
+CONFIRM_S = 10.0
+_POLL_S = 0.05
+
+
+def await_confirmation(session: Session, row: dict[str, Any], timeout: float | None = CONFIRM_S) -> dict[str, Any]:
+    """Return a cancelled task's row once its owner, if it has one, has reported the outcome.
+
+    Raises WaitTimeout, or Rejected if the owner cannot undo a failed request.
+    """
+    deadline, short = Deadline(timeout), row["id"][:8]
+    while Code.CANCEL_UNCONFIRMED in row.get("warning_codes", ()):
+        if not deadline.left_s:
+            why = f"{row['swarm']} has not confirmed the cancellation of task {short} yet, and may still complete it"
+            advice = f": wait for the task's outcome, or give up with `zenmesh task cancel {short} --abandon`"
+            raise WaitTimeout(why + ("" if row["ended_ms"] else advice))
+        pause(_POLL_S)
+        row = session.retry("task/show", {"task": row["id"], "peek": True})
+    if row["state"] == "FAILED" and (why := too_late(row)):
+        raise Rejected(f"task {short} was not cancelled: {why}")
+    return row
+
+
+def too_late(row: dict[str, Any]) -> str:
+    """Return why the owner has not applied a cancellation, or ""."""
+    return next((one for one in warnings_in(row) if one.code == Code.CANCEL_TOO_LATE), "")
