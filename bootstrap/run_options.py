@@ -36,3 +36,4 @@ class RunOptions:
     autopilot: bool | None = None
     pools_file: str | None = None
     stop_timeout_s: int | None = None
+    shared: bool | None = None

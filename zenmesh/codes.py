@@ -40,6 +40,7 @@ class Code(StrEnum):
     NOT_QUEEN = auto()
     NOT_SHAREABLE = auto()
     SHARED_UNAVAILABLE = auto()
+    SHARED_UNDECIDED = auto()
     SESSION_BUSY = auto()
     STEPS_AT_OWNER = auto()
     CONFLICT = auto()

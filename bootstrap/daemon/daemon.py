@@ -154,7 +154,7 @@ def run_daemon(home: Home, options: RunOptions, *, between: Between | None = Non
     config = override(config, map_port=options.map_port, secret_file=options.secret_file, expect=options.expect)
     config = override(config, federation=options.federation, seed_hosts=options.seed_hosts)
     config = override(config, autopilot=options.autopilot, pools_file=options.pools_file)
-    config = override(config, stop_timeout_s=options.stop_timeout_s)
+    config = override(config, stop_timeout_s=options.stop_timeout_s, shared=options.shared)
     allow_open_files(config)
     with ExitStack() as stack:
         stack.enter_context(home.lock())
@@ -528,6 +528,7 @@ class Daemon:
             home_option=home_option(self._home.path),
             expect=config.expect,
             autopilot=config.autopilot,
+            shared=config.shared,
             replace_voter_after=seconds(config.replace_voter_after_s),
             expire_worker_after=seconds(config.expire_worker_after_s),
         )

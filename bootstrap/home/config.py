@@ -81,7 +81,7 @@ _COMMENTED_OUT = (
     *("gossip_writes", "relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
     "trusted",
     *("secret_file", "expect", "seed_hosts", "federation", "pools_file", "stop_timeout_s"),
-    *("autopilot", "replace_voter_after_s", "expire_worker_after_s", "limits.agents_per_borrower"),
+    *("shared", "autopilot", "replace_voter_after_s", "expire_worker_after_s", "limits.agents_per_borrower"),
 )
 _SHOWN = 80  # characters of an invalid line to include in the error
 _VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
@@ -160,6 +160,7 @@ class Config:
     secret_file: str = ""
     expect: int = 0
     autopilot: bool = False
+    shared: bool | None = None
     replace_voter_after_s: int = 60
     expire_worker_after_s: int = 3600
     seed_hosts: tuple[str, ...] = ()  # as multiaddrs
@@ -858,6 +859,11 @@ FIELDS: dict[str, _Field] = {
         0,
         "The number of machines that create the federation and become its voters. With 0, the node only joins an"
         " existing federation. Requires secret_file.",
+    ),
+    "shared": _Field(
+        lambda value: None if value == ASK else _switch(value),
+        ASK,
+        "With secret_file: whether tasks with a key or a session are shared by default. true is recommended.",
     ),
     "autopilot": _Field(_switch, False, "With secret_file: replace lost voters, and remove dead workers."),
     "replace_voter_after_s": _Field(

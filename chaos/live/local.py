@@ -58,6 +58,8 @@ def local_cluster(
             write_secret(secret, new_secret())
         defaults = {"secret_file": str(secret), "limits": {"agents_per_borrower": 0}}
         settings = {name: merged({"project": name, **defaults}, config) for name in names}
+        for swarm in cluster.swarms:  # not in config.toml, which the previous release must be able to read
+            swarm.arguments += () if "shared" in config else ("--no-shared",)
         cluster.form(settings=settings, name="local", observed=faults)
         yield cluster
 

@@ -18,6 +18,7 @@ x-node: &node
     - --secret-file=/run/secrets/support/fleet.secret
     - --expect=3
     - --autopilot
+    - --shared
     - --bootstrap=support
     - --no-mdns
     - --metrics=0.0.0.0:9150

@@ -59,6 +59,7 @@ spec:
             - --secret-file=/run/secrets/support/fleet.secret
             - --expect=3
             - --autopilot
+            - --shared
             - --bootstrap=support
             - --no-mdns
             - --metrics=0.0.0.0:9150

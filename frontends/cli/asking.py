@@ -59,7 +59,7 @@ def node_of(
     *,
     restricted: bool = False,
     on_warning: Callable[[Coded], None] | None = None,
-    shared: bool = False,
+    shared: bool | None = None,
 ) -> zenmesh.Client:
     """Return a client for a home, a URL or a task's socket. Raises ConfigError or UsageError.
 

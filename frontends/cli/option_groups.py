@@ -15,7 +15,7 @@ _LIMITS = "--max-usd --max-tokens --budget --deadline --retries"
 OPTION_GROUPS: dict[str, dict[str, str]] = {
     "up": {
         "Common options": "--join --bootstrap --background --service",
-        "Fleet setup": "--secret-file --expect --autopilot",
+        "Fleet setup": "--secret-file --expect --autopilot --shared",
         "Deployment": "--pools --metrics --stop-timeout",
         "Names (first start only)": "--swarm --project --federation",
         "Network": "--relay --map-port --listen --mdns",

@@ -165,7 +165,9 @@ class Requests:
             self._journal.put(id_, {"state": "BEGUN"})
         if isinstance(request, Submit):
             # Submitting the key again would restart a task that has failed meanwhile.
-            found = next((task for task in self._node.tasks() if task["key"] == id_), None) if again else None
+            found = (
+                next((task for task in self._node.tasks(shared=False) if task["key"] == id_), None) if again else None
+            )
             return self._answer_of(self._node.task(found["id"]) if found else self._submit(id_, request))
         if isinstance(request, Plan):
             if not again or all(plan["name"] != id_ for plan in self._node.plans()):
@@ -187,7 +189,9 @@ class Requests:
         if fields.pop("repo") or (last_turn and last_turn.info.get("repo")):
             fields |= {"repo": self._directory, "exclude": PRIVATE}
         fields["after"] = [self._own_task(task).id for task in request.after]
-        return self._node.submit(key=id_, despite_block=(), **fields)  # only the user may override a block
+        return self._node.submit(
+            key=id_, shared=False, despite_block=(), **fields
+        )  # only the user may override a block
 
     def _plan_file(self, id_: str, request: Plan) -> PlanFile:
         """Build the plan for a hive request.

@@ -20,6 +20,7 @@ class NodeConfig(MeshConfig):
     notifies: bool = False  # the owner has a notify command
     archive_bytes: int = 4096 * 1024 * 1024  # size limit of the task archive
     archive_days: int = 90
+    shared: bool | None = False  # for tasks with a user's key or a session; None if each must choose
 
     @property
     def fixed_capabilities(self) -> Capabilities:

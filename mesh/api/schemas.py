@@ -25,7 +25,10 @@ from zenmesh.results import RESULTS
 
 Schema = dict[str, Any]
 
-_SHARED = "Use the fleet's shared tasks instead of this node's own."
+_SHARED = (
+    "Use the fleet's shared tasks instead of this node's own. In a fleet, a submission with a key or a session must"
+    " specify this, unless the node's config.toml does."
+)
 
 
 def request_schema(operation: str) -> Schema:

@@ -89,6 +89,7 @@ class RecordKind(IntEnum):
     # These are never in the journal (`Service.is_journaled`).
     FLEET_MACHINE = 142
     TRUSTED_LENDERS = 143
+    HAD_KEYS = 157  # never in the journal
     PROPOSED_BACKUPS = 160
     ASKED_FAILOVER = 161
 

@@ -21,7 +21,7 @@ from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, Operation, Servi
 from wire.errors import UsageError
 from zenmesh.codes import Code, Coded
 from zenmesh.common.nesting import check_value_depth
-from zenmesh.common.shared_tasks import is_shareable
+from zenmesh.common.shared_tasks import SUBMISSIONS, is_shareable
 
 MAX_TEXT = 4096  # default limit for text fields, in characters; a ticket needs about 700
 
@@ -82,7 +82,8 @@ def parse(name: str, body: bytes) -> Operation:
     kind: type = SERVICE_OPERATIONS[name]
     given = _object(body)
     shared = given.pop("shared", None) if is_shareable(name) else None
-    values: dict[str, object] = {}
+    is_shared = shared is not None and _value(_SHARED, bytes(shared))
+    values: dict[str, object] = {"shared": False} if name in SUBMISSIONS and shared and not is_shared else {}
     for expected in _fields_of(kind):
         raw = given.pop(expected.name, None)
         if raw is not None:
@@ -97,7 +98,7 @@ def parse(name: str, body: bytes) -> Operation:
         operation = make(**values)
     except UsageError as error:  # a rule that no annotation can state
         raise BadRequest(error.coded_message) from None
-    return Shared(operation) if shared is not None and _value(_SHARED, bytes(shared)) else operation
+    return Shared(operation) if is_shared else operation
 
 
 def no_operation(name: str) -> Coded:

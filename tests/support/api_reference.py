@@ -14,6 +14,7 @@ from frontends.cli.lending.blocking import Blocked
 from frontends.cli.lending.lend_change import Lent
 from frontends.cli.lending.update_steps import Updated
 from frontends.cli.programs.hive import Attached
+from frontends.cli.work.task_pages import TaskPage
 from frontends.cli.work.task_replay import Replayed
 from frontends.coding.cli.pull_feedback import NothingToFix, PullStatus
 from frontends.web.logins import Token
@@ -250,7 +251,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "plan draft": (Drafted,),
     "task map": (Batch,),
     "task rm": (results.Removed,),
-    "task list": (results.TaskList,),
+    "task list": (TaskPage,),
     "task logs": (results.TaskLog,),
     "task stream": (results.StreamItem,),
     "session list": (Sessions,),

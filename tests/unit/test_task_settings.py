@@ -145,6 +145,7 @@ def test_the_api_has_all_settings_with_their_bounds():
         "rerun",
         "submission_id",
         "files_digest",
+        "shared",
         "hints",
         "hosts",
         "tools",

@@ -309,7 +309,7 @@ class AsyncClient(_Wrapper[Client]):
         on_warning: Callable[[Coded], None] | None = None,
         on_transfer: Callable[[int, int], None] | None = None,
         restrictions: Restrictions = None,
-        shared: bool = False,
+        shared: bool | None = None,
     ) -> None:
         sync = Client(
             target,

@@ -89,7 +89,8 @@ class Client:
     - `restrictions`: whether to apply `to`, `exclude` and the spending limits from your settings file. With
       "default", an explicit argument overrides the setting. With "strict", the argument must stay within it. With
       None, the file is ignored.
-    - `shared`: submit and list the fleet's shared tasks by default, instead of the node's own. A task ID refers to
+    - `shared`: True to submit and list the fleet's shared tasks, or False for the node's own. With None, lists cover
+      both kinds, and a fleet refuses a key or session unless the call or config.toml chooses. A task ID refers to
       either kind.
     """
 
@@ -102,7 +103,7 @@ class Client:
         on_warning: Callable[[Coded], None] | None = None,
         on_transfer: Callable[[int, int], None] | None = None,
         restrictions: Restrictions = None,
-        shared: bool = False,
+        shared: bool | None = None,
     ) -> None:
         self._home: Path | None = None
         self._helper: Helper | None = None  # set for the nodes of a local federation
@@ -301,7 +302,7 @@ class Client:
         Filter by `state`, agent `type`, the `swarm` that runs the task, the ID of the `parent` task, the exact
         `key`, or a `key_prefix`. `since` and `until` select tasks by when they ended, and accept a `datetime`, or a
         `timedelta` before now. With `unresolved`, yield only the failed tasks that have not been run again.
-        With `shared`, search the fleet's shared tasks instead of this node's own. With `caller`, yield only that
+        `shared` selects only the fleet's tasks, or if false, only this node's own. With `caller`, yield only that
         swarm's requests to your hosted agents; `key` and `key_prefix` then refer to its keys. `waiting_for` and
         `min_wait` select open tasks by what they are waiting for, and for how long. `user` and `session` also
         select the tasks that theirs have started. For requests to hosted agents, they need `caller`.
@@ -343,7 +344,7 @@ class Client:
     def questions(self, *, shared: bool | None = None, for_callers: bool = False) -> Generator[results.OpenQuestion]:
         """Yield the open questions that workers have asked with `task.ask`, oldest first.
 
-        With `shared`, list those of the fleet's shared tasks instead. To answer one, call
+        `shared` narrows the list as in `tasks`. To answer one, call
         `client.task(question["task"]).answer(question["id"], value=...)`. Questions that your hosted agents have
         sent to their callers are listed only with `for_callers`.
         """
@@ -361,8 +362,8 @@ class Client:
     ) -> SessionSnapshot:
         """Return the current `state` and `info` of a session. The state of an unknown session is None.
 
-        With `shared`, read a session of the fleet's shared tasks. At the owner of a hosted agent, `caller` selects
-        the swarm whose session it is.
+        If there is both a shared and an unshared session, return the one that was used last, unless `shared` selects
+        one. At the owner of a hosted agent, `caller` selects the swarm whose session it is.
         """
         return read_session(self._session, type=type, name=name, caller=caller, shared=shared)
 
@@ -377,11 +378,12 @@ class Client:
 
         Raises `Rejected` if the session has unfinished tasks.
         """
-        result = self.call("session/rm", without_none(type=type, name=name, caller=caller, shared=shared))
-        for warning in warnings_in(result):
+        scopes = self._session.scopes(without_none(type=type, name=name, caller=caller, shared=shared))
+        removals = [self.call("session/rm", fields) for fields in reversed(scopes)]
+        for warning in (warning for result in removals for warning in warnings_in(result)):
             if warning.code != Code.BACKUP_BEHIND:  # `call` has reported it
                 self._session.warn(warning)
-        return bool(result["removed"])
+        return any(result["removed"] for result in removals)
 
     def conversations(self, *, directory: StrPath | None = None) -> Generator[results.ConversationInfo]:
         """Yield all conversations, or only those about `directory`, starting with the most recently active."""
@@ -458,7 +460,7 @@ class Client:
         if ids is not None and not ids:
             return 0
         fields = without_none(tasks=ids, user=user, session=session, caller=caller, shared=shared)
-        removed = self.call("task/rm", fields)
+        removed = finding.remove(self._session, self._session.scopes(fields))
         for warning in removed.get("warnings", ()):
             self._session.warn(warning)
         return int(removed["removed"])
@@ -518,7 +520,7 @@ class Client:
             for one in inputs
         )
         make_fields = blocking(self._batch_fields) if uses_files(session, options) else self._batch_fields
-        if not key and (session.shared if shared is None else shared):
+        if not key and ((session.shared if shared is None else shared) or options.get("session")):
             rerun = False  # its keys only recur if a failover repeats a submission
         common = make_fields(type, options) | key_fields(shared, rerun)
         yield from Batch(session, common, key, Deadline(timeout, "the batch did not finish")).run(items)

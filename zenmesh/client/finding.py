@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import base64
+import heapq
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from zenmesh.client.session import Session, without_none
 from zenmesh.codes import Code
@@ -14,7 +15,7 @@ from zenmesh.errors import UsageError
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
 
-    from zenmesh.results import Retried, RetriedTask, TaskInfo
+    from zenmesh.results import Removed, Retried, RetriedTask, TaskInfo
 
 _PAGE = 200
 _MAX_RETRIED = 100  # the node's limit for one request
@@ -51,7 +52,12 @@ def _unix_ms(name: str, moment: object) -> int:
 
 
 def matching(session: Session, fields: Mapping[str, object]) -> Iterator[TaskInfo]:
-    """Yield the tasks that match the `task/list` fields, newest first, without their results."""
+    """Return the tasks that match the `task/list` fields, newest first, without their results."""
+    lists = (_read_pages(session, scope) for scope in session.scopes(fields))
+    return heapq.merge(*lists, key=lambda row: row["submitted_ms"], reverse=True)
+
+
+def _read_pages(session: Session, fields: Mapping[str, object]) -> Iterator[TaskInfo]:
     request = {**fields, "limit": _PAGE, "results": False}
     while True:
         page = session.retry("task/list", request)
@@ -90,6 +96,14 @@ def _retry_page(session: Session, ids: Sequence[str], dry_run: bool, accept_warn
     # One request cannot mix the node's own tasks with shared ones. If an ID is wrong, nothing is started.
     found = {row["id"]: row for id_ in ids for row in send([id_], True)}
     return list(found.values()) if dry_run else [row for id_ in found for row in send([id_], False)]
+
+
+def remove(session: Session, scopes: Sequence[Mapping[str, object]]) -> Removed:
+    """Remove the tasks that match any of these `task/rm` requests. The last goes first, because it may be shared."""
+    total, *others = (session.call("task/rm", fields) for fields in reversed(scopes))
+    for other in others:
+        total |= {name: total[name] + other[name] for name in ("removed", "bytes", "lenders", "warnings")}
+    return cast("Removed", total)
 
 
 def read_input(session: Session, task: str) -> tuple[bool, Iterable[bytes]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 
@@ -19,8 +20,13 @@ _POLL_S = 0.25
 def open_questions(
     session: Session, task: str | None = None, shared: bool | None = None, *, for_callers: bool = False
 ) -> Iterator[OpenQuestion]:
-    """Yield the open questions of all tasks, or of one task and its subtasks, oldest first."""
+    """Return the open questions of all tasks, or of one task and its subtasks, oldest first."""
     fields = without_none(task=task, shared=shared, limit=_PAGE, for_callers=for_callers or None)
+    lists = (_read_pages(session, {**scope}) for scope in session.scopes(fields))
+    return heapq.merge(*lists, key=lambda question: question["asked_ms"])
+
+
+def _read_pages(session: Session, fields: dict[str, object]) -> Iterator[OpenQuestion]:
     while True:
         page = session.retry("question/list", fields)
         yield from page["questions"]
@@ -32,6 +38,8 @@ def open_questions(
 def wait_for_question(session: Session, timeout: float | None, shared: bool | None) -> OpenQuestion:
     """Return the oldest open question, once there is one. Raises WaitTimeout."""
     deadline, fields = Deadline(timeout, "no question was asked"), without_none(shared=shared, limit=1)
-    while not (found := session.retry("question/list", fields, deadline)["questions"]):
+    while True:
+        pages = (session.retry("question/list", scope, deadline) for scope in session.scopes(fields))
+        if found := [question for page in pages for question in page["questions"]]:
+            return cast("OpenQuestion", min(found, key=lambda question: question["asked_ms"]))
         deadline.pause(_POLL_S)
-    return cast("OpenQuestion", found[0])

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 from zenmesh.client.connection_errors import NoMultiplexing
 from zenmesh.client.slots import Slots
 from zenmesh.client.tracing import SUBMISSIONS, submit_traced
-from zenmesh.client.transport import LONG_POLLS, SocketTransport, Transport
+from zenmesh.client.transport import LONG_POLLS, SocketTransport, TaskSocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.option_names import for_python
@@ -60,7 +60,7 @@ class Session:
         warn: Callable[[Coded], None],
         on_transfer: Callable[[int, int], None] | None,
         restrictions: Restrictions = None,
-        shared: bool = False,
+        shared: bool | None = None,
     ) -> None:
         self.restrictions = restrictions
         self.shared = shared
@@ -116,16 +116,29 @@ class Session:
         return self.call(operation, fields)
 
     def _with_shared(self, operation: str, fields: Fields) -> Fields:
-        """Apply this client's default to the field `shared`, and omit the field unless it is true.
+        """Apply this client's default to the field `shared`, and omit the field where false is implied.
 
         The default is not needed for an operation that names its tasks, because the node finds them in either place.
         """
         if not is_shareable(operation):
             return fields
         shared = fields.get("shared")
-        if shared is None:
-            shared = self.shared and not any(map(fields.get, _TASK_IDS))
-        return {**fields, "shared": shared} if shared else {name: fields[name] for name in fields if name != "shared"}
+        if shared is None and not any(map(fields.get, _TASK_IDS)):
+            shared = self.shared
+        if shared or (shared is not None and operation in SUBMISSIONS):
+            return {**fields, "shared": shared}
+        return {name: fields[name] for name in fields if name != "shared"}
+
+    def scopes(self, fields: Fields) -> list[Fields]:
+        """Return a selection's fields once for each kind of task that it covers: this node's own, and then shared."""
+        is_one_kind = any(map(fields.get, (*_TASK_IDS, "caller", "for_callers")))  # a hosted task is never shared
+        if is_one_kind or self.shared is not None or fields.get("shared") is not None:
+            return [fields]
+        if isinstance(self.transport, TaskSocketTransport):
+            return [fields]
+        # A fleet that has never had a shared task would elect a leader in order to answer.
+        has_shared = self.retry("status").get("shared_tasks", {}).get("leader")
+        return [fields, {**fields, "shared": True}] if has_shared else [fields]
 
     def request(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
         """Send an HTTP request. Raises UsageError if the node's release is not supported."""

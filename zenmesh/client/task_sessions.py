@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -23,12 +24,17 @@ class SessionSnapshot(NamedTuple):
 
 
 def read_session(connection: Session, **fields: object) -> SessionSnapshot:
-    row = connection.retry("session/show", without_none(**fields))
+    rows = (connection.retry("session/show", scope) for scope in connection.scopes(without_none(**fields)))
+    row = max(rows, key=lambda row: (bool(row["tasks"]), row["updated_ms"] or 0))
     return SessionSnapshot(row.pop("state"), cast("SessionInfo", row))
 
 
 def list_sessions(connection: Session, **fields: object) -> Iterator[SessionInfo]:
-    request = without_none(**fields, limit=_PAGE)
+    lists = (_read_pages(connection, {**scope}) for scope in connection.scopes(without_none(**fields, limit=_PAGE)))
+    return heapq.merge(*lists, key=lambda row: (row["type"], row["name"]))
+
+
+def _read_pages(connection: Session, request: dict[str, object]) -> Iterator[SessionInfo]:
     while True:
         page = connection.retry("session/list", request)
         yield from page["sessions"]

@@ -24,7 +24,13 @@ from frontends.cli.first_steps.background import show_running, up_in_background
 from frontends.cli.maintenance import service
 from frontends.cli.node import nodes, pairing
 from frontends.cli.node.federations import member_address
-from frontends.cli.node.fleet import AutopilotOption, ExpectOption, SecretOption, parse_fleet_options
+from frontends.cli.node.fleet import (
+    AutopilotOption,
+    ExpectOption,
+    SecretOption,
+    SharedKeysOption,
+    parse_fleet_options,
+)
 from frontends.cli.node.relay import keep_relays, typed_relays
 from frontends.cli.node.status_text import other_version
 from frontends.cli.options import (
@@ -129,6 +135,7 @@ def up(
             help="When stopping, wait this long for running once-only actions. Default: 10s.",
         ),
     ] = None,
+    shared: SharedKeysOption = None,
 ) -> None:
     """Start the node, setting it up first if necessary. The first run creates a home and creates or joins a
     federation.
@@ -154,7 +161,7 @@ def up(
         )
     members = list(line.bootstrap) if line else [member_address("--bootstrap", text) for text in bootstrap or ()]
     relays = typed_relays(relay or [])
-    deployment = _deployment_settings(pools, metrics, stop_timeout)
+    deployment = _deployment_settings(pools, metrics, stop_timeout) | {"shared": shared}
     if as_service:
         service.check_possible(home)
     ticket = None if join is None else parse_ticket(typed_ticket(join))

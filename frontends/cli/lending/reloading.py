@@ -7,7 +7,6 @@ from contextlib import suppress
 
 from bootstrap.daemon.releases.notices import waiting_notice
 from frontends.cli.asking import Result, client_to, warn
-from frontends.cli.work.shared_hint import has_shared_tasks
 from mesh.protocol.commands import RELOAD_S
 from wire.errors import ZenmeshError
 from zenmesh.client.finding import matching
@@ -31,9 +30,9 @@ def describe_waiting(home: str | None, reloaded: Result) -> Iterator[str]:
     for type_ in reloaded.get("code_changed", ()):
         count = 0
         with suppress(ZenmeshError):  # the deployment has succeeded, even if the tasks cannot be listed
-            for scope in ({}, {"shared": True}):
-                if not scope or has_shared_tasks(client):
-                    rows = matching(session_of(client), {"type": type_, "state": "QUEUED", **scope})
-                    count += sum(bool(row["attempts"]) for row in rows)
+            for scope in session_of(client).scopes({"type": type_, "state": "QUEUED"}):
+                count += sum(
+                    bool(row["attempts"]) for row in matching(session_of(client), {"shared": False, **scope})
+                )
         if count:
             yield waiting_notice(type_, count)

@@ -38,6 +38,14 @@ ExpectOption = Annotated[
         help="With --secret-file, the number of machines that create the federation together and become its voters.",
     ),
 ]
+SharedKeysOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--shared/--no-shared",
+        help="In a fleet, whether tasks with a key or a session are shared by default.",
+        show_default=False,
+    ),
+]
 AutopilotOption = Annotated[
     bool | None,
     typer.Option(

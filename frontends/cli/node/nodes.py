@@ -13,6 +13,7 @@ from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.system import git_variables
 from frontends.cli.asking import Result, home_of, node_of, print_result, warn
 from frontends.cli.console import facts, on_terminal, say, table
+from frontends.cli.node.fleet import SharedKeysOption
 from frontends.cli.node.health_text import health_text, quorum_facts
 from frontends.cli.node.status_text import Activity, activity_of, attention, summary, waiting_for_user
 from frontends.cli.options import (
@@ -56,6 +57,7 @@ def run(
     home: HomeOption = None,
     as_json: JsonOption = False,
     map_port: MapPortOption = None,
+    shared: SharedKeysOption = None,
 ) -> None:
     """Run the node in the foreground. Stop it with Ctrl-C or SIGTERM."""
     options = RunOptions(
@@ -66,6 +68,7 @@ def run(
         log_format=log_format or LogFormat.TEXT,
         trace=trace,
         map_port=map_port,
+        shared=shared,
     )
     run_node(home, options, log_format, as_json)
 

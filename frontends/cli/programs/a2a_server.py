@@ -54,9 +54,13 @@ def a2a(
         typer.Option("--tls-key", metavar="FILE", help="The certificate's key, if it is in its own file."),
     ] = None,
     shared: Annotated[
-        bool,
-        typer.Option("--shared", help="Use the fleet's shared tasks, so that any machine can serve any request."),
-    ] = False,
+        bool | None,
+        typer.Option(
+            "--shared/--no-shared",
+            help="Use the fleet's shared tasks, so that any machine can serve any request.",
+            show_default=False,
+        ),
+    ] = None,
     to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Use only this swarm's agents.")] = None,
     subtask_depth: Annotated[int | None, option("subtask_depth")] = None,
     retries: Annotated[int | None, option("retries")] = None,

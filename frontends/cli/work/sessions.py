@@ -11,8 +11,7 @@ import typer
 from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
-from frontends.cli.work.shared_hint import suggest_shared
-from frontends.cli.work.task_options import SharedOption
+from frontends.cli.work.task_options import SharedFilter
 from frontends.text.times import ago
 
 _UNKNOWN_HERE = "no such session on this node: if a hosted agent has it, the session's next task erases its state"
@@ -35,7 +34,7 @@ def list_(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    is_shared: SharedOption = False,
+    is_shared: SharedFilter = None,
 ) -> None:
     """List the sessions of your tasks, by type and name."""
     node = node_of(home, credentials, shared=is_shared)
@@ -43,8 +42,6 @@ def list_(
     print_result({"sessions": found[:limit]}, as_json, _show_list)
     if len(found) > limit:
         warn("increase --limit to see more sessions")
-    if not (found or is_shared or as_json):
-        suggest_shared(node, "list the sessions of")
 
 
 def show(
@@ -54,14 +51,12 @@ def show(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    is_shared: SharedOption = False,
+    is_shared: SharedFilter = None,
 ) -> None:
     """Show a session's state and its unfinished tasks."""
     node = node_of(home, credentials, shared=is_shared)
     state, info = node.session(type_, name, caller=caller)
     print_result({**info, "state": state}, as_json, _show_session)
-    if not (info["last_task"] or info["tasks"] or is_shared or as_json):
-        suggest_shared(node, "show a session of")
 
 
 def rm(
@@ -71,15 +66,13 @@ def rm(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    is_shared: SharedOption = False,
+    is_shared: SharedFilter = None,
 ) -> None:
     """Erase a session's state from the disk. To erase its tasks too, use `task rm --session`."""
     node = node_of(home, credentials, shared=is_shared)
     removed = node.remove_session(type_, name, caller=caller)
     unknown = "no such session" if caller else _UNKNOWN_HERE
     print_result({"removed": removed}, as_json, lambda _: say("removed" if removed else unknown))
-    if not (removed or is_shared or as_json):
-        suggest_shared(node, "remove a session of")
 
 
 def _show_list(result: Result) -> None:

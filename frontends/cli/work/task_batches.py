@@ -29,6 +29,7 @@ from frontends.coding.cli.user_settings import NoSettingsOption
 from wire.errors import FailureKind
 from wire.text import NOT_UTF8, saved_text
 from zenmesh import Rejected, TaskFailed, TaskOptions, UsageError
+from zenmesh.client.submission import new_key
 from zenmesh.codes import Code
 from zenmesh.common.directories import state_directory
 
@@ -55,7 +56,7 @@ def map_(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
-    is_shared: shared.SharedOption = False,
+    is_shared: shared.ShareOption = None,
     no_rerun: shared.NoRerunOption = False,
 ) -> int:
     """Run one task for each line of a file. The results are printed in order as JSON lines.
@@ -63,10 +64,10 @@ def map_(
     A failed task prints null and sets the exit code to 6. After Ctrl-C, run the same command to resume.
     """
     node = node_of(home, credentials, restricted=not no_settings, shared=is_shared)
-    lines, scope = _read_inputs(file, text), ["--shared"] * is_shared
+    lines, scope = _read_inputs(file, text), ["--shared"] * bool(is_shared)
     inputs = {number: line for number, line in lines.items() if line is not _BLANK}
     if not as_json:
-        options["to"] = ask_for_lender(node, [type_], options, is_shared=is_shared) or options["to"]
+        options["to"] = ask_for_lender(node, [type_], options, is_shared=bool(is_shared)) or options["to"]
     places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
     rows, failed, printed = [], 0, 0
     keeps_lines = text and not as_json  # blank lines print null, so that each result is on the line of its input
@@ -129,7 +130,7 @@ def _batch_key(given: str | None, work: object, scope: list[str]) -> Iterator[tu
     The key is stored on disk until the batch finishes.
     """
     record = state_directory() / "batches" / sha256(json.dumps([given, work]).encode()).hexdigest()
-    key, resumed, how = given or os.urandom(6).hex(), False, "the same command"
+    key, resumed, how = given or new_key(), False, "the same command"
     try:
         record.parent.mkdir(parents=True, exist_ok=True)
         record.symlink_to(key)  # creating a symlink is atomic

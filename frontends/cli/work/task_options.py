@@ -75,6 +75,22 @@ RawOption = Annotated[
 SharedOption = Annotated[
     bool, typer.Option("--shared", help="Use the fleet's shared tasks, which survive the loss of this machine.")
 ]
+ShareOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--shared/--no-shared",
+        help="Store the task in the fleet, or only on this machine. A fleet requires one with --key or --session.",
+        show_default=False,
+    ),
+]
+SharedFilter = Annotated[
+    bool | None,
+    typer.Option(
+        "--shared/--no-shared",
+        help="Include only the fleet's shared tasks, or only this node's own.",
+        show_default=False,
+    ),
+]
 NoRerunOption = Annotated[
     bool, typer.Option("--no-rerun", help="With --key, reuse a task even if it failed or was cancelled.")
 ]

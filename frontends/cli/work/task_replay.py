@@ -16,7 +16,6 @@ from frontends.cli.console import say
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
-from frontends.cli.work.shared_hint import has_shared_tasks
 from wire.errors import FailureKind
 from wire.text import counted
 from zenmesh import Rejected, UsageError
@@ -83,7 +82,7 @@ def replay(
     session: filters.SessionFilter = None,
     waiting_for: filters.WaitingForFilter = None,
     min_wait: filters.MinWaitFilter = None,
-    is_shared: Annotated[bool, typer.Option("--shared", help="Include only the fleet's shared tasks.")] = False,
+    is_shared: shared.SharedFilter = None,
     is_open: Annotated[bool, typer.Option("--open", help="Give the worker your files and network.")] = False,
     read: Annotated[
         list[str] | None, typer.Option("--read", metavar="PATH", help="Let the worker read this path. Repeatable.")
@@ -113,14 +112,11 @@ def replay(
     pool = replace(pool, closed=not is_open, readable=readable, environment=(*pool.environment, *(env or ())))
     if not (tasks or types):
         raise UsageError(f"this node does not lend {worker}: select its tasks with --type, or by ID")
-    sessions = [session_of(node)]
-    if not (tasks or is_shared) and has_shared_tasks(node):
-        sessions.append(session_of(node_of(home, credentials, shared=True)))
-    selected = [(one, id_) for one in sessions for id_ in tasks or _find_tasks(one, types, fields)]
+    selected = tasks or _find_tasks(session_of(node), types, fields)
     rows = []
     with replay_process(pool, sandbox) as process:
-        for one, id_ in selected:
-            stored = _read_task(one, id_, is_named=bool(tasks))
+        for id_ in selected:
+            stored = _read_task(session_of(node), id_, is_named=bool(tasks))
             found = {"outcome": "unchecked", "reason": stored["unavailable"]}
             if not stored["unavailable"]:
                 found = process.replay({**stored, "is_hosted": pool.hosted})

@@ -13,7 +13,6 @@ from frontends.cli.console import can_ask, confirm, say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
-from frontends.cli.work.shared_hint import suggest_shared
 from wire.errors import FailureKind
 from wire.text import counted
 from zenmesh import UsageError
@@ -67,7 +66,7 @@ def retry(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    is_shared: shared.SharedOption = False,
+    is_shared: shared.SharedFilter = None,
     accept_warnings: Annotated[
         bool, typer.Option("--accept-warnings", help="Continue after the replay warnings that stopped the tasks.")
     ] = False,
@@ -94,16 +93,14 @@ def retry(
     if as_json:
         print_json(result)
     else:
-        _show_retried(result, dry_run, is_shared)
+        _show_retried(result, dry_run)
         _show_refused(refused)
         if not ids and state is None and finding.unresolved_ids(session, {**fields, "state": "CANCELLED"}):
             warn("to retry the matching tasks that were cancelled, add --state cancelled")
-        if not (ids or is_shared):
-            suggest_shared(node, "retry")
     return int(FailureKind.REJECTED) if refused else 0
 
 
-def _show_retried(result: Retried, dry_run: bool, is_shared: bool) -> None:
+def _show_retried(result: Retried, dry_run: bool) -> None:
     for row in result["tasks"]:
         if row["retried_as"] and not row["started"]:
             say(f"task {row['id'][:8]} has already been retried as {row['retried_as'][:8]}")
@@ -115,7 +112,7 @@ def _show_retried(result: Retried, dry_run: bool, is_shared: bool) -> None:
     elif len(new) == 1:
         say(f"started task {new[0]}: run `zenmesh task wait {new[0]}` for the result")
     elif new:
-        say(f"started {len(new)} tasks: run `zenmesh task list{' --shared' * is_shared}` to follow them")
+        say(f"started {len(new)} tasks: run `zenmesh task list` to follow them")
 
 
 def _show_refused(rows: list[RetriedTask]) -> None:

@@ -12,7 +12,6 @@ from frontends.cli import console
 from frontends.cli.asking import node_of, print_result, typed_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
-from frontends.cli.work.shared_hint import suggest_shared
 from frontends.cli.work.task_questions import answering_user, ask, chosen, has_keyboard, how_to_answer, open_question
 from frontends.cli.work.tasks import deliver_turns
 from frontends.text.times import ago
@@ -146,7 +145,7 @@ def questions(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    is_shared: shared.SharedOption = False,
+    is_shared: shared.SharedFilter = None,
     for_callers: Annotated[
         bool,
         typer.Option("--for-callers", help="List the questions that your hosted agents have sent to their callers."),
@@ -160,8 +159,6 @@ def questions(
     def show(_: object) -> None:
         if not found:
             console.say("no questions are open")
-            if task is None and not is_shared:
-                suggest_shared(node, "list the questions of")
             return
         rows = [
             [

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from contextlib import ExitStack, redirect_stdout
+from contextlib import ExitStack, redirect_stdout, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
@@ -14,13 +14,13 @@ import typer
 from bootstrap import streams
 from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import can_ask, confirm, on_terminal, say, show_text
-from frontends.cli.options import BeforeOption, CredentialsOption, JsonOption, NodeOption, between
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from frontends.cli.work import task_filters as filters
 from frontends.cli.work import task_options as shared
 from frontends.cli.work import task_text
 from frontends.cli.work.memories import PIPED, parsed
-from frontends.cli.work.shared_hint import suggest_shared
 from frontends.cli.work.task_options import PRIORITIES as PRIORITIES
+from frontends.cli.work.task_pages import read_page
 from frontends.cli.work.task_progress import Bar, follow, show_events
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_tree import with_tree
@@ -37,6 +37,7 @@ from frontends.text.turns import answered_text
 from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Rejected, Task, TaskOptions, UsageError
+from zenmesh.client import finding
 from zenmesh.client.batch import MAX_KEY
 from zenmesh.client.cancelling import await_confirmation, too_late
 from zenmesh.client.last_task import remember_submission
@@ -141,7 +142,7 @@ def submit(
     pr_allow: pulls.AllowOption = None,
     pr_draft: pulls.DraftOption = False,
     project: shared.ProjectOption = None,
-    is_shared: shared.SharedOption = False,
+    is_shared: shared.ShareOption = None,
     no_rerun: shared.NoRerunOption = False,
 ) -> int:
     """Submit a task to an idle agent in the federation. Your own agents are preferred."""
@@ -317,7 +318,10 @@ def list_(
             "--limit", metavar="N", min=1, help=f"Show only the N most recent tasks. Default on a terminal: {PAGE}."
         ),
     ] = None,
-    before: BeforeOption = None,
+    before: Annotated[
+        str | None,
+        typer.Option("--before", metavar="N", help="Show older tasks. N is printed at the end of the previous page."),
+    ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
@@ -328,14 +332,14 @@ def list_(
     unresolved: Annotated[
         bool, typer.Option("--unresolved", help="Include only failed tasks that have not been run again.")
     ] = False,
-    is_shared: shared.SharedOption = False,
+    is_shared: shared.SharedFilter = None,
     caller: filters.CallerFilter = None,
     waiting_for: filters.WaitingForFilter = None,
     min_wait: filters.MinWaitFilter = None,
     user: filters.UserFilter = None,
     session: filters.SessionFilter = None,
 ) -> None:
-    """List the tasks that this node submitted, newest last."""
+    """List this node's tasks and the fleet's shared tasks, newest last."""
     node = node_of(home, credentials, shared=is_shared)
     fields = without_none(
         state=shared.state_of(state),
@@ -343,7 +347,6 @@ def list_(
         swarm=swarm,
         parent=parent,
         limit=limit,
-        before=before,
         caller=caller,
         user=user,
         session=session,
@@ -351,10 +354,8 @@ def list_(
     fields |= filters.fields_of(key, key_prefix, since, until) | without_none(unresolved=unresolved or None)
     fields |= filters.wait_fields_of(waiting_for, min_wait)
     brief = {} if as_json else without_none(results=False, limit=PAGE if on_terminal() else None)
-    page = node.call("task/list", brief | fields)
-    print_result(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
-    if not (page["tasks"] or is_shared or as_json):
-        suggest_shared(node, "list")
+    page = read_page(session_of(node), brief | fields, before)
+    print_result(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields or before)))
 
 
 def check(
@@ -441,11 +442,11 @@ def cancel(
     """
     if batch and (abandon or abandon_cleanup):
         raise UsageError("--abandon and --abandon-cleanup cannot be used with --batch")
-    node = node_of(home, credentials, shared=is_shared)
+    node = node_of(home, credentials, shared=is_shared or None)
     if key is not None or task is None:
         task = node.task(task, key=key, shared=is_shared or None).id
     if batch:
-        done = node.call("task/cancel-batch", {"batch": task[:MAX_KEY]})
+        done = _cancel_batch(node, task[:MAX_KEY])
         print_result(
             done, as_json, lambda one: say(f"cancelled {counted(one['cancelled'], 'task')} of batch {one['batch']}")
         )
@@ -479,6 +480,14 @@ def cancel(
         )
 
 
+def _cancel_batch(node: Client, name: str) -> Result:
+    *first, last = session_of(node).scopes({"batch": name})
+    for fields in first:
+        with suppress(Rejected):  # it may be a batch of shared tasks
+            return node.call("task/cancel-batch", fields)
+    return node.call("task/cancel-batch", last)
+
+
 def rm(
     tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Task IDs, or prefixes of them.")] = None,
     state: shared.StateFilter = None,
@@ -496,11 +505,12 @@ def rm(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    is_shared: shared.SharedOption = False,
+    is_shared: shared.SharedFilter = None,
     key: filters.KeyFilter = None,
     user: filters.UserFilter = None,
     session: filters.SessionFilter = None,
     caller: filters.CallerFilter = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Delete matching shared tasks without confirmation.")] = False,
 ) -> None:
     """Delete finished tasks locally and on their lenders. Their subtasks and files are deleted too."""
     fields = without_none(state=shared.state_of(state), type=type_, key=key, fetched=fetched or None)
@@ -521,10 +531,30 @@ def rm(
             say(f"  {line}")
         if not confirm("These changes may be deleted too. Continue?"):
             raise UsageError("nothing was deleted. Use `zenmesh task apply ID` to apply the changes")
-    result = node.call("task/rm", fields or {"all": True})
-    print_result(result, as_json, show_removed)
-    if not (result["removed"] or tasks or is_shared or as_json):
-        suggest_shared(node, "delete")
+    scopes = session_of(node).scopes(fields or {"all": True})
+    is_erasure = bool(fields) and fields.keys() <= {"user", "session"}
+    if len(scopes) > 1 and not (yes or is_erasure or _confirm_shared(node, fields, as_json)):
+        scopes = scopes[:1]
+    print_result(finding.remove(session_of(node), scopes), as_json, show_removed)
+
+
+def _confirm_shared(node: Client, fields: Result, as_json: bool) -> bool:
+    """Return False if `task/rm` would delete no shared task. Otherwise, raise UsageError unless the user agrees.
+
+    A script that cleans up one machine must not erase the keys that all machines rely on.
+    """
+    search = {name: fields[name] for name in ("state", "type", "key", "user", "session") if name in fields}
+    # Any `until_ms` excludes the tasks that have not ended.
+    until_ms = round((time.time() - fields["older_than_s"]) * 1000) if fields.get("older_than_s") else 1 << 53
+    search |= {"until_ms": max(0, until_ms), "limit": 1, "results": False, "shared": True}
+    if not node.call("task/list", search)["tasks"]:
+        return False
+    if as_json or not (can_ask() and confirm("This also deletes the fleet's shared tasks that match. Continue?")):
+        raise UsageError(
+            "nothing was deleted, because the fleet's shared tasks match too: add --no-shared to keep them, --shared"
+            " to delete only them, or --yes to delete both kinds"
+        )
+    return True
 
 
 def _unapplied(node: Client, fields: Result) -> list[str]:

@@ -168,7 +168,7 @@ async function newTask() {
             name,
             bounds ? Number(given[name]) : given[name],
         ]);
-        const task = await call("task/submit", { ...content, ...Object.fromEntries(settings), type, key });
+        const task = await call("task/submit", { ...content, ...Object.fromEntries(settings), type, key, shared: false });
         if (task.warnings.length) toast(task.warnings.join("; "));
         location.hash = `#/tasks/${task.id}`;
     });

@@ -260,6 +260,8 @@ class TaskSubmit(TaskOptions):
     attempt created."""
     hints: Hints = ""
     """What the JSON input cannot express, such as a model's unset fields. Only the Python client sets it."""
+    shared: bool | None = None
+    """False if the request has chosen an unshared task. If it is true, `parse` returns a `Shared` operation."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)
@@ -299,6 +301,8 @@ class TaskSubmitMany(TaskOptions):
     """Start a new task if the task with an item's `key` failed or was cancelled. If false, return that task."""
     submission_id: Id | None = None
     """A random hexadecimal ID, as in `task/submit`."""
+    shared: bool | None = None
+    """As in `task/submit`."""
 
 
 @operation("task/wait-many")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from lending.protocol.borrower.api.submission import Submission
+from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.coding.lender.conversations import Conversations
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.runs import Runs
@@ -11,6 +13,7 @@ from lending.protocol.migration.target import Arrivals
 from lending.protocol.services import find_service
 from lending.protocol.shared.archive_io import SharedTaskArchive
 from lending.protocol.shared.calls.forwarding import Forwarding
+from lending.protocol.shared.calls.key_choice import KeyChoice
 from lending.protocol.shared.calls.serving import CallServer
 from lending.protocol.shared.host import FleetHost
 from lending.protocol.shared.lenders import FleetLending, ViaLeader
@@ -18,6 +21,7 @@ from lending.protocol.transfers.service import Transfers
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.node.application import Core
+from mesh.protocol.parsing import Shared
 
 
 def shared_services(
@@ -28,5 +32,8 @@ def shared_services(
     lender = find_service(Conversations, work), find_service(Runs, work), lending, find_service(Arrivals, work)
     fleet_lending = FleetLending(context, direct, core.log, lending, lender)
     host = core.log.machine = FleetHost(context, direct, core.log, archive, files, lending, fleet_lending, core)
-    calls = Forwarding(context, direct, core.log), CallServer(context, direct, core.log, host)
+    forwarding = Forwarding(context, direct, core.log)
+    choice = KeyChoice(context, find_service(TaskStore, work), forwarding.commands()[Shared])
+    find_service(Submission, work).divert = choice.divert
+    calls = forwarding, choice, CallServer(context, direct, core.log, host)
     return [fleet_lending, host, host.clock, host.replica, host.copies, host.repair, host.directories, *calls, direct]

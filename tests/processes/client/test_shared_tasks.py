@@ -118,10 +118,33 @@ def test_a_shared_task_writes_to_the_memory_and_publishes(mesh):
 def test_one_retry_can_name_both_shared_and_unshared_tasks(mesh):
     node = mesh["a"]
     ids = [node.submit("work", "fail", key="both", shared=shared).wait(PATIENCE_S)["id"] for shared in (True, False)]
-    assert "add --shared" in cli(mesh, "b", "task", "retry", "--key", "both").err
+    assert cli(mesh, "a", "task", "retry", "--key", "both", "--dry-run").out == "would start 2 tasks\n"
     with pytest.raises(zenmesh.UsageError, match="f" * 8):
         node.retry_tasks([*ids, "f" * 32])
     assert [(row["id"], row["started"]) for row in node.retry_tasks(ids)["tasks"]] == [(id_, True) for id_ in ids]
+
+
+def test_lists_and_removals_cover_both_kinds_of_task(mesh):
+    node, ids = mesh["a"], []
+    for number, shared in enumerate((False, True, True, False, True)):
+        task = node.submit("work", 1, key=f"kind/{number}", user="u1", session="kinds", shared=shared)
+        ids.insert(0, task.wait(PATIENCE_S)["id"])
+    assert [row["id"] for row in node.tasks(user="u1")] == ids
+    assert [row["id"] for row in node.tasks(user="u1", shared=False)] == [ids[1], ids[4]]
+    assert [row["shared"] for row in node.sessions("work", prefix="kinds")] == [False, True]
+    assert node.session("work", "kinds").info["last_task"] == ids[0]
+
+    listed, before = [], ""
+    while before is not None:
+        page = cli(mesh, "a", "task", "list", "--user", "u1", "--limit", "2", "--before", before, "--json").json
+        listed, before = [*listed, *(row["id"] for row in reversed(page["tasks"]))], page["next"]
+    assert listed == ids
+
+    assert "--yes" in cli(mesh, "a", "task", "rm", "--user", "u1", "--state", "done", check=False).error(2)
+    assert cli(mesh, "a", "task", "rm", "--key", "kind/0", "--json").json["removed"] == 1
+    assert cli(mesh, "a", "task", "rm", "--key", "kind/1", "--yes", "--json").json["removed"] == 1
+    assert (node.remove_tasks(user="u1"), node.remove_session("work", "kinds")) == (3, True)
+    assert [*node.tasks(user="u1"), *node.sessions("work", prefix="kinds")] == []
 
 
 def test_retry_points_out_matching_tasks_that_were_cancelled(mesh):
@@ -138,13 +161,11 @@ def test_the_cli_lists_answers_and_cancels_on_other_machines(mesh):
     question, _ = (task.wait_for_question(PATIENCE_S) for task in (answered, cancelled))
     status = cli(mesh, "b", "status").out
     assert (f"zenmesh task answer {answered.id[:8]}" in status, "leads" in status) == (True, True)
-    assert question["id"] in cli(mesh, "b", "task", "questions", "--shared").out
+    assert question["id"] in cli(mesh, "b", "task", "questions").out
     assert answered.id[:8] in cli(mesh, "b", "task", "list", "--shared").out
-    assert answered.id[:8] not in cli(mesh, "b", "task", "list").out
+    assert answered.id[:8] not in cli(mesh, "b", "task", "list", "--no-shared").out
     assert "zenmesh task list --shared" in status
     assert "exclude shared tasks" in cli(mesh, "b", "status", "--all").out
-    for command in (["questions"], ["list", "--key", "unused"], ["rm", "--type", "unused"]):
-        assert "add --shared" in cli(mesh, "b", "task", *command).err
 
     for wrong in (), ("--key", "q/1", answered.id[:8], "3"):
         assert "either a task ID or a key" in cli(mesh, "b", "task", "answer", *wrong, check=False).error(2)

@@ -11,7 +11,6 @@ from frontends.cli.work import sessions
 @pytest.fixture
 def node(monkeypatch) -> Mock:
     monkeypatch.setattr(sessions, "node_of", Mock(return_value=(node := Mock())))
-    monkeypatch.setattr(sessions, "suggest_shared", Mock())
     return node
 
 

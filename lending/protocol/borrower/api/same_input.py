@@ -9,6 +9,7 @@ from __future__ import annotations
 import zlib
 from base64 import b64decode
 from contextlib import suppress
+from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
 
@@ -26,11 +27,12 @@ MAX_HINT_BYTES = 9 * MIB  # after decompression
 MAX_SEARCHED = 4 * MAX_SUBTASKS  # subtasks of all the tasks with one key
 
 
-class _Hint(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class _Hint:
     """The members of a hint that locate the unset fields. See `zenmesh/agent/conversion/hints.py`."""
 
     unset: frozenset[str] = frozenset()
-    fields: dict[str, _Hint] = {}
+    fields: dict[str, _Hint] = field(default_factory=dict)
     items: tuple[_Hint, ...] = ()
 
 

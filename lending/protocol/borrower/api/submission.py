@@ -100,9 +100,19 @@ class Submission(Service):
         self.followed_by: Callable[[str], tuple[Proposed, ...]] = lambda key: ()
         # Assigns a new turn to a change request, given its conversation's earlier turns, oldest first.
         self.assign_request: Callable[[Task, Sequence[Task]], None] = lambda task, earlier: None
+        # Returns True if it has passed a client's submission on to the fleet. Raises Refused.
+        self.divert: Callable[[int, TaskSubmit | TaskSubmitMany, Instant, Outbox], bool] = lambda *_: False
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {TaskSubmit: refusable(self.submit), TaskSubmitMany: refusable(self.submit_many)}
+        return dict.fromkeys((TaskSubmit, TaskSubmitMany), refusable(self._on_request))
+
+    def _on_request(self, request_id: int, operation: TaskSubmit | TaskSubmitMany, now: Instant, out: Outbox) -> None:
+        if self.divert(request_id, operation, now, out):
+            return
+        if isinstance(operation, TaskSubmit):
+            self.submit(request_id, operation, now, out)
+        else:
+            self.submit_many(request_id, operation, now, out)
 
     def submit(
         self, request_id: int, operation: TaskSubmit, now: Instant, out: Outbox, parent: Task | None = None
