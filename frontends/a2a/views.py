@@ -47,14 +47,14 @@ def context_of(info: TaskInfo) -> str:
 
 async def read_status(node: AsyncClient, info: TaskInfo) -> TaskStatus:
     status, text = TaskStatus(), ""
-    attempts = info.get("attempts", ())
+    attempts, codes = info.get("attempts", ()), info.get("warning_codes", ())
     changed_ms = max([info["submitted_ms"], *(one["ended_ms"] or one["started_ms"] for one in attempts)])
     message_id = f"{info['id']}-{info['state'].lower()}"
     if info["state"] == "DONE":
         status.state = TaskState.TASK_STATE_COMPLETED
-    elif info["state"] == "CANCELLED" or (not info["ended_ms"] and Code.CANCEL_UNCONFIRMED in info["warning_codes"]):
+    elif info["state"] == "CANCELLED" or (not info["ended_ms"] and Code.CANCEL_UNCONFIRMED in codes):
         status.state = TaskState.TASK_STATE_CANCELED if info["ended_ms"] else TaskState.TASK_STATE_WORKING
-        if code := next((one for one in info.get("warning_codes", ()) if one in _CANCEL_WARNINGS), None):
+        if code := next((one for one in codes if one in _CANCEL_WARNINGS), None):
             text, message_id = _CANCEL_WARNINGS[code], f"{info['id']}-{code}"
     elif info["state"] == "FAILED":
         is_invalid = info.get("error_code") == Code.INVALID_INPUT
