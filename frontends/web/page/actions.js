@@ -13,12 +13,23 @@ let toastTimer;
 export const submitButton = () => may("tasks") && button("New task", newTask, "primary");
 
 export function cancelButton(task) {
+    if (task.warning_codes?.includes("cancel_unconfirmed")) {
+        const risk = h("p", {}, `The task will end here, but ${task.swarm} may still complete it.`);
+        const abandon = () => call("task/cancel", { task: task.id, abandon: true });
+        return may("tasks") && button("Abandon task", () => ask("Stop waiting for the owner?", risk, "Abandon", abandon));
+    }
     const text = h("p", {}, "The agent will stop, and the task will end without a result.");
     const cancel = () => call("task/cancel", { task: task.id });
     return (
         may("tasks") &&
         button("Cancel task", () => ask(`Cancel task ${shortId(task.id)}?`, text, "Cancel task", cancel))
     );
+}
+
+export function undoButton(task) {
+    const text = h("p", {}, "The task's on_cancel handlers will run, if it has any. It then cannot be run again.");
+    const cancel = () => call("task/cancel", { task: task.id });
+    return may("tasks") && button("Undo steps", () => ask("Cancel this failed task?", text, "Undo", cancel));
 }
 
 export function abandonButton(task) {

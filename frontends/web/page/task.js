@@ -1,6 +1,6 @@
 // One task: why it waits, its input, its tree, its live output, its result and its changes.
 
-import { abandonButton, cancelButton } from "./actions.js";
+import { abandonButton, cancelButton, undoButton } from "./actions.js";
 import { call, parse } from "./api.js";
 import { comparison } from "./comparison.js";
 import { perform } from "./conversations.js";
@@ -39,6 +39,7 @@ export async function task({ id, memo, redraw }) {
             task.parent && h("a.button", { href: `#/tasks/${task.parent}` }, "Open parent"),
             !ended && (task.cleans_up ? abandonButton(task) : cancelButton(task)),
             canRerun && standsAlone && rerunButton(task),
+            canRerun && standsAlone && task.state === "FAILED" && !task.cleans_up && undoButton(task),
         ),
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
         task.caller && notice("idle", "Hosted.", `This task serves a ${requestOf(task)}.`),
