@@ -57,7 +57,13 @@ from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
 from chaos.canaries.sessions import CancelledStateKept, SessionOrderLost
 from chaos.canaries.shared_log import AcknowledgesAlone, SuccessorTrustsOwnLog
 from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
-from chaos.canaries.succession import BackupNotAwaited, NoSuccessor, OldTermAfterFailover, WorkLeftBehind
+from chaos.canaries.succession import (
+    BackupNotAwaited,
+    NoSuccessor,
+    OldTermAfterFailover,
+    StalledBackupStaysEligible,
+    WorkLeftBehind,
+)
 from chaos.canaries.tallying import BallotAfterDeadline, WeightFromMessage
 from chaos.canaries.trust import ClockFromTheFuture, SignatureNotChecked, VectorIgnoresHash
 from chaos.canaries.voting import (
@@ -437,6 +443,12 @@ CANARIES: dict[str, Canary] = {
             name="backup-not-awaited",
             what="a queen acknowledges a change that an eligible backup lacks",
             rules=BackupNotAwaited,
+            takeovers=True,
+        ),
+        Canary(
+            name="stalled-backup-stays-eligible",
+            what="a backup that lacks acknowledged changes takes over",
+            rules=StalledBackupStaysEligible,
             takeovers=True,
         ),
         Canary(

@@ -8,6 +8,10 @@ from chaos.simulator.rules import Rules
 from lending.protocol.backups.copier import Copier
 from lending.protocol.backups.copy import Copy
 from mesh.protocol.failover.backup import BackupQueen
+from mesh.protocol.failover.eligibility import Eligibility, Progress
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.time import Instant
 
 
 class OldTermAfterFailover(Rules):
@@ -30,6 +34,20 @@ class BackupNotAwaited(Rules):
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Copier)._awaited, lambda _, now: [])
+
+
+class StalledBackupStaysEligible(Rules):
+    """Injected bug: a queen stops waiting for a stalled backup without removing it from the chain's list."""
+
+    def booted(self, process: Running) -> None:
+        def report(eligibility: Eligibility, peer: PeerId, progress: Progress, now: Instant, out: Outbox) -> None:
+            if progress is Progress.STALLED:
+                eligibility._required -= {peer}
+                eligibility._following.pop(peer, None)
+            else:
+                Eligibility.report(eligibility, peer, progress, now, out)
+
+        plant(process.node.services.find(Eligibility).report, report)
 
 
 class NoSuccessor(Rules):

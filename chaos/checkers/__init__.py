@@ -75,7 +75,7 @@ from chaos.checkers.tasks.limits import Budgeted, Confined
 from chaos.checkers.tasks.moves import Moved
 from chaos.checkers.tasks.offers import OffersKnown
 from chaos.checkers.tasks.parties import Authorized
-from chaos.checkers.tasks.takeovers import Inherited
+from chaos.checkers.tasks.takeovers import Inherited, Survives
 from chaos.checkers.workers.answers import AnswersFinal
 from chaos.checkers.workers.effects import ChargedOnce
 from chaos.checkers.workers.mailboxes import ReceivedOnce
@@ -131,6 +131,7 @@ ALL: tuple[type[Checker], ...] = (
     NothingKept,
     Finished,
     Inherited,
+    Survives,
     Progress,
     Succession,
     Convergence,

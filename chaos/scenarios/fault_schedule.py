@@ -38,7 +38,7 @@ MOST_BACKED = 2  # the most queens that have backups
 FAILS_MS = (12_000, 30_000)  # a queen's downtime: the minimum, and the most added to it
 _MEANWHILE_MS = 14_000  # the usual time until a queen is replaced
 _BEFORE_MS = 3_000  # the longest time by which work precedes a queen's failure
-LAG_MS = (3_000, 7_000)  # how long a backup lags before its queen fails: the minimum, and the most added to it
+LAG_MS = (2_500, 7_000)  # a backup's absence before its queen fails: the longest short one, and the most added
 WORDS = 6  # writes per backup; they succeed only while it is queen
 
 
@@ -100,11 +100,13 @@ def successions(
 
 
 def lagging_takeover(rng: Rng, host: str, hosts: Sequence[str], spares: Sequence[str], at: int) -> list[AnyAction]:
-    """Make the queen on `host` fail at the time `at`, after its backups have missed its last few seconds.
+    """Make the queen on `host` fail at the time `at`, just after its backups have been away.
 
-    The backups then return, so one of them takes over. The old queen returns later.
+    After a short absence they are still eligible, so one of them takes over. After a long one, the swarm must wait.
+    The old queen returns later.
     """
-    since, gone = max(0, at - LAG_MS[0] - rng.randbelow(LAG_MS[1])), 15_000 + rng.randbelow(15_000)
+    lag_ms = rng.randbelow(LAG_MS[0]) if rng.random() < 0.7 else LAG_MS[0] + rng.randbelow(LAG_MS[1])
+    since, gone = max(0, at - lag_ms), 15_000 + rng.randbelow(15_000)
     away, others = at + 100 - since, tuple(other for other in (*hosts, *spares) if other != host)
     lag: tuple[list[AnyAction], ...] = (
         [Crash(at_ms=since, host=spare, leaves=rng.choice(list(Left)), for_ms=away) for spare in spares],

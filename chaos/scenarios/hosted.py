@@ -2,7 +2,7 @@
 
 s1 and s2 are the owners, and s3 lends the same agent type as an ordinary agent. With four or more swarms, the last
 is a lying caller. In one seed of three, the hosts are a fleet and most requests are shared tasks. In another, one
-owner and one caller have a backup, which is often behind when it takes over. In the third, a home is restored.
+owner and one caller have one or two backups, which take over. In the third, a home is restored.
 """
 
 from __future__ import annotations
@@ -59,7 +59,8 @@ def hosted_requests(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenari
 
 
 def _federation(rng: Rng, seed: int, swarms: int, faults_s: int, *, has_backups: bool) -> Scenario:
-    hosts, backups = [f"s{number}" for number in range(1, swarms + 1)], (OWNERS[0], LENDER) if has_backups else ()
+    hosts, backups = [f"s{number}" for number in range(1, swarms + 1)], (OWNERS[0], LENDER) * has_backups
+    backups *= 1 + (seed % 4 < 2)
     everyone = [*hosts, *(spare for spares in spares_of(backups).values() for spare in spares)]
     kinds = rng.sample([kind for kind in KINDS if kind not in AMONG], 4)
     actions: list[AnyAction] = []

@@ -18,6 +18,7 @@ from consensus.blocks import GovernTx, block_hash, encode_tx, join_tx, promote_t
 from consensus.certificates import YEAR_MS, Backup, make_member_cert
 from consensus.chain import Chain
 from consensus.genesis import Params, make_genesis
+from consensus.governance.state import ELIGIBLE_BACKUPS
 from mesh.protocol.config import ProfileName
 from mesh.protocol.core.context import Identity
 from mesh.protocol.effects import RecordKind
@@ -110,7 +111,8 @@ def found(
     ends = {name: WALL_START_MS + seconds * 1_000 for name, seconds in expire_s}
     creator = new_home(names[0], None, rng, spares.get(names[0], ()), ends.get(names[0]))
     params = Params(admission="open", profile=profile.value)
-    genesis = make_genesis("chaos", params, creator.certificate, _FOUNDED_MS, creator.root, _RULES)
+    rules = ELIGIBLE_BACKUPS if backups else _RULES
+    genesis = make_genesis("chaos", params, creator.certificate, _FOUNDED_MS, creator.root, rules)
     chain = Chain.from_genesis(genesis, verify)
     others = (new_home(name, chain.federation_id, rng, spares.get(name, ()), ends.get(name)) for name in names[1:])
     homes = (creator, *others)

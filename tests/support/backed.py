@@ -58,7 +58,7 @@ def force_takeover(sim, old="alpha", new=SPARE, term=2):
     for name in (old, new):
         sim.world.crash(sim[name])
     sim[new].records = (*sim[new].records, (RecordKind.RESTORED, cbor.encode(True)))
-    sim.swarms[new].term = term
+    sim.swarms[new].term, sim.swarms[new].name = term, old
     sim.swarms[new].certify(sim.federation)
     sim.world.start(sim[new])
     await_queen(sim, new)

@@ -114,7 +114,7 @@ class Spare(Swarm):
         return self._key(b"spare")
 
     def certify(self, federation: FederationId | None, known_ms: int = 0, member: Member | None = None) -> bytes:
-        return b""
+        return super().certify(federation, known_ms, member) if self.term else b""
 
 
 # With this configuration the creator governs alone, as before an upgrade: its node does not hand over to the queens.

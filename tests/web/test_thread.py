@@ -249,21 +249,6 @@ def test_message_is_kept_and_sent_once_if_the_response_is_lost(scene: Scene) -> 
     assert scene.node.conversation(task.id)["turn_count"] == 2
 
 
-def test_a_change_that_the_backup_lacks_shows_a_warning(scene: Scene) -> None:
-    def add_warning(route) -> None:
-        body = route.fetch().json()
-        body["result"] |= {"warnings": ["the backup is behind"], "warning_codes": ["backup_behind"]}
-        route.fulfill(body=json.dumps(body))
-
-    scene.begin("hello")
-    scene.ended(1)
-    scene.page.route("**/v1/task/say", add_warning, times=1)
-    scene.field.fill("more")
-    scene.field.press("Enter")
-    expect(scene.page.locator("#banner")).to_contain_text("the backup is behind")
-    scene.ended(2)
-
-
 def test_hidden_tab_stops_polling_and_a_reader_cannot_send_messages(scene: Scene, tmp_path: Path) -> None:
     page, task = scene.page, scene.begin("wait")
     expect(scene.answer).to_contain_text("waiting")

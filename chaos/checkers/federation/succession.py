@@ -1,7 +1,7 @@
 """Property L4: a lost queen is fenced, and its successor becomes ACTIVE, within the time that the profile specifies.
 
 The check applies after the faults end, if the healed hosts form a quorum. It covers each swarm whose queen is still
-down and that has a backup among the healed hosts.
+down and that has an eligible backup among the healed hosts.
 
 The time limit starts once all healed hosts are running, in service and connected, and their clocks have reached the
 latest block's timestamp. Extra time is allowed for consensus views that failed earlier, and for views whose leader
@@ -19,7 +19,6 @@ from chaos.checkers.consensus.patience import Patience
 from chaos.checkers.replication.convergence import expected, in_service
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
-from consensus.certificates import Backup
 from consensus.membership import MemberState
 from mesh.protocol.config import ProfileName
 from mesh.protocol.effects import Persist
@@ -69,7 +68,7 @@ def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
             continue
         queens = world.instances(member.peer)  # a running twin counts as the queen
         gone = all(queen.process is None and queen not in core for queen in queens)
-        if gone and member.queen_key != host.home.queen.public and _heir(host, member.backups):
+        if gone and member.queen_key != host.home.queen.public and host.peer in member.eligible.peers:
             if member.state in (MemberState.ACTIVE, MemberState.SUSPENDED, MemberState.TAKING_OVER):
                 found[member.swarm] = Vacancy(member.swarm, member.name, fenced=False)
         elif host in queens and member.state is MemberState.TAKING_OVER:
@@ -80,8 +79,8 @@ def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
 class Origins:
     """Records which queen was in charge when each piece of work began.
 
-    Checkers use this after a backup has taken over: work that began under the previous queen is allowed to be lost,
-    but work that began under the new queen is not.
+    It serves the checkers that follow a node's journal, where the last records of a replaced queen may never have
+    been acknowledged.
     """
 
     def __init__(self) -> None:
@@ -107,9 +106,10 @@ def was_replaced(world: World, host: Host) -> bool:
     return bool(world.scenario.backups) and any(member is not None and member.term > 1 for member in members)
 
 
-def _heir(host: Host, backups: Sequence[Backup]) -> bool:
-    """Return True if `host` is one of `backups`, as identified by its queen key."""
-    return any(backup.key == host.home.queen.public for backup in backups)
+def current_queen(world: World, host: Host) -> Host:
+    """Return the host that now has the work of the swarm of `host`."""
+    member = world.ledger.chain.member(host.home.swarm)
+    return (member and world.scenario.backups and world.host_of(member.peer)) or host
 
 
 class Succession(Checker):

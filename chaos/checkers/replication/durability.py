@@ -14,6 +14,8 @@ import cbor2
 from msgspec import Struct
 
 from chaos.checkers.base import Checker, PerProcess
+from chaos.checkers.federation.succession import current_queen
+from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from crdt.batch import Header, parse, parse_header
@@ -146,7 +148,9 @@ class Acknowledged(Checker):
             self._last[place] = request, operation
 
     def _cut_off(self, world: World, owner: Host, key: str) -> bool:
-        """Return True if the write was discarded because the queen was replaced before the write had replicated."""
+        """Return True if an operator's new term has discarded the write. A backup's takeover never may."""
+        if world.scenario.backups and is_sound(world, owner):
+            return False
         term, seq = self._written.get((owner.name, key), (0, 0))
         close = world.ledger.chain.close_of(owner.home.swarm, term)
         return close is not None and seq > close[0]
@@ -155,7 +159,12 @@ class Acknowledged(Checker):
         for (name, key), (request, operation) in self._last.items():
             owner = world.hosts[name]
             excused = not owner.honest or owner.rotten or max(self._unanswered[name, key], default=0) > request
-            if excused or self._cut_off(world, owner, key) or owner not in core or not world.member(owner):
+            if (
+                excused
+                or self._cut_off(world, owner, key)
+                or current_queen(world, owner) not in core
+                or not world.member(owner)
+            ):
                 continue
             wanted = operation.value if isinstance(operation, MemoryPut) else None
             for host in core:

@@ -1,8 +1,7 @@
 """Property A13: backups receive their queen's tasks, a new queen keeps them, and the old one assigns no more work.
 
-A takeover may lose whatever the backup had not stored. Checkers that follow a single borrower's records therefore
-skip work that spans a takeover (`chaos.checkers.federation.succession.Origins`). This checker requires the new queen
-to keep only the tasks that were already on its own disk.
+A takeover loses nothing that a queen has acknowledged, to a user or to a lender. `Survives` checks tasks, their
+outcomes and their messages. Steps, answers, sessions, actions, memory and published messages have their own checkers.
 
 A swarm is exempt if one of its hosts is Byzantine, or has a lost or corrupted disk.
 """
@@ -11,25 +10,33 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from chaos.checkers.base import Checker
+from chaos.checkers.base import Checker, PerProcess
+from chaos.checkers.federation.succession import current_queen
 from chaos.checkers.replication.convergence import forked
 from chaos.checkers.tasks.lending import is_sound
+from chaos.simulator.federation import TERM
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from lending.protocol.backups.copy import Copy
+from lending.protocol.borrower.mailbox.operations import TaskSend
+from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.borrower.records.task import HOSTED_CHOICE, Effect
+from lending.protocol.borrower.records.task import ENDED, HOSTED_CHOICE, Effect
+from lending.protocol.commands.task_commands import TaskStop, TaskSubmit, TaskWait
 from lending.protocol.effects.archive_io import Search
 from lending.protocol.lender.lending import Lending
 from lending.protocol.messages.task_messages import TaskOrder
+from mesh.protocol.commands import Operation, Success
 from mesh.protocol.effects import Effect as AnyEffect
-from mesh.protocol.effects import Persist, RecordKind, Subscribe
+from mesh.protocol.effects import Persist, RecordKind, Reply, Send, Subscribe
 from mesh.protocol.events import InEvent, MessageReceived
 from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.types import MessageType
+from zenmesh.codes import Code
 
 _ALL = 1 << 62
+_ACKNOWLEDGED = (TaskSubmit, TaskStop, TaskSend, TaskWait)
 
 
 class Inherited(Checker):
@@ -77,6 +84,64 @@ class Inherited(Checker):
                 if lost := [id_ for id_ in self._copied.get(host.name, ()) if store.get(id_) is None]:
                     yield f"{host.name} had a copy of task {lost[0][:8]}, but lost it in the takeover"
         yield from unsettled(world, core)
+
+
+class Survives(Checker):
+    """Checks at the start of each term that the new queen has what the earlier queens have acknowledged."""
+
+    name = "survives"
+    judges = (Reply, Send)
+    words = frozenset({MessageType.TASK})
+
+    def __init__(self) -> None:
+        self._asked: PerProcess[dict[int, Operation]] = PerProcess(dict)
+        self._tasks: dict[tuple[bytes, str], str] = {}  # by swarm and ID: the state, if the task had ended
+        self._messages: dict[tuple[bytes, str, str], None] = {}  # the swarm, the task's ID and the message's key
+        self._terms: dict[bytes, int] = {}  # the latest that was checked
+
+    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
+        if process.host.swarm_name in world.scenario.backups and isinstance(operation, _ACKNOWLEDGED):
+            self._asked.of(process)[request] = operation
+        return iter(())
+
+    def releasing(self, world: World, process: Running, effect: AnyEffect) -> Iterator[str]:
+        swarm = process.host.home.swarm
+        if process.host.swarm_name not in world.scenario.backups or process.node.context.backup() is not None:
+            return
+        if isinstance(effect, Send):
+            order = cbor.decode_as(unpack_message(effect.message)[1], TaskOrder)
+            self._tasks.setdefault((swarm, order.task), "")
+        elif isinstance(effect, Reply) and (asked := self._asked.of(process).pop(effect.request_id, None)):
+            if not isinstance(effect.outcome, Success):
+                return
+            id_, state = str(effect.outcome.result["id"]), str(effect.outcome.result["state"])
+            self._tasks[swarm, id_] = state if state in ENDED else self._tasks.get((swarm, id_), "")
+            if isinstance(asked, TaskSend) and asked.key:
+                self._messages[swarm, id_, asked.key] = None
+        if process.node.context.me.term < self._terms.get(swarm, 0):  # a replaced queen has spoken late
+            yield from self._compare(world, current_queen(world, process.host).process)
+
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+        context = process.node.context
+        if world.scenario.backups and context.queen and context.me.term > self._terms.get(context.me.swarm, TERM):
+            self._terms[context.me.swarm] = context.me.term
+            yield from self._compare(world, process)
+
+    def _compare(self, world: World, queen: Running | None) -> Iterator[str]:
+        if queen is None or not queen.node.context.queen or not is_sound(world, queen.host):
+            return
+        store, mailboxes = queen.node.services.find(TaskStore), queen.node.services.find(Mailboxes)
+        for (swarm, id_), state in self._tasks.items():
+            if swarm != queen.host.home.swarm:
+                continue
+            if (task := store.get(id_)) is None or task.code == Code.QUEEN_REPLACED:
+                yield f"{queen.host.name} took over without task {id_[:8]}"
+            elif state not in ("", task.state):
+                yield f"task {id_[:8]} was reported as {state}, but is {task.state} after a takeover"
+        for swarm, id_, key in self._messages:
+            task = store.get(id_) if swarm == queen.host.home.swarm else None
+            if task is not None and key not in (message.key for message in mailboxes.read(task)):
+                yield f"{queen.host.name} took over without the message {key!r} of task {id_[:8]}"
 
 
 def unsettled(world: World, core: Sequence[Host]) -> list[str]:

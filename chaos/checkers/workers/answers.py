@@ -1,6 +1,6 @@
 """The answer to a question from `task.ask` never changes, and is not lost once the borrower has acknowledged it.
 
-A borrower is exempt if its swarm is Byzantine, has a lost or corrupted disk, or has had a takeover.
+A borrower is exempt if its swarm is Byzantine, or has a lost or corrupted disk.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from chaos.checkers.base import Checker, PerProcess
-from chaos.checkers.federation.succession import was_replaced
+from chaos.checkers.federation.succession import current_queen
 from chaos.checkers.tasks.demands import honest_borrower
 from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.host import Host, Running
@@ -54,21 +54,18 @@ class AnswersFinal(Checker):
         if world.scenario.hosted:  # a refund has several questions
             return
         _, first = self._outcomes.setdefault(task, (borrower, outcome))
-        if outcome != first and is_bound(world, borrower):
+        if outcome != first and is_sound(world, borrower):
             yield f"{outcome} was {verb} as the answer in task {task[:8]}, but the answer had already been {first}"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
-        for id_, (borrower, outcome) in self._outcomes.items():
-            if borrower in core and borrower.process is not None and is_bound(world, borrower):
+        for id_, (asked_at, outcome) in self._outcomes.items():
+            borrower = current_queen(world, asked_at)
+            if borrower in core and borrower.process is not None and is_sound(world, borrower):
                 services = borrower.process.node.services
                 task = services.find(TaskStore).get(id_)
                 stored = task and services.find(Steps).outcome(task, NAME)
                 if not stored or _text(stored.result) != outcome:
                     yield f"{borrower.name} has lost the answer {outcome} in task {id_[:8]}"
-
-
-def is_bound(world: World, borrower: Host) -> bool:
-    return is_sound(world, borrower) and not was_replaced(world, borrower)
 
 
 def _text(result: StepResult) -> str:

@@ -1,7 +1,7 @@
 """A slow once-only action takes effect at most once, and two attempts never perform it concurrently.
 
-A task is exempt if its borrower's swarm has a Byzantine host or a damaged disk. A takeover exempts only a key
-that is resubmitted to a backup which has never received it. Actions performed by a Byzantine lender are ignored.
+A task is exempt if its borrower's swarm has a Byzantine host or a damaged disk. Actions performed by a Byzantine
+lender are ignored.
 """
 
 from __future__ import annotations
@@ -10,14 +10,10 @@ from collections.abc import Iterator
 
 from chaos.checkers.base import Checker
 from chaos.checkers.tasks.lending import is_sound
-from chaos.simulator.federation import TERM
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
-from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.commands.task_commands import TaskSubmit
 from lending.protocol.effects.agent_io import AnswerEffect, Before
 from lending.protocol.lender.roster import borrower_of, task_in
-from mesh.protocol.commands import Operation
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.effects import Effect, Instruct
 from mesh.protocol.events import InEvent
@@ -35,17 +31,6 @@ class ChargedOnce(Checker):
     def __init__(self) -> None:
         self._seen = 0
         self._first: dict[str, str] = {}  # by order: the host that charged
-        self._charged: dict[str, None] = {}  # tasks
-        self._exempt: dict[
-            str, None
-        ] = {}  # the keys that a backup or a new queen did not know when they were submitted
-
-    def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
-        if isinstance(operation, TaskSubmit) and (key := operation.key):
-            store, is_successor = process.node.services.find(TaskStore), process.node.context.me.term != TERM
-            if is_successor and store.with_key(key) is None and key not in store.copied_keys():
-                self._exempt[key] = None
-        return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         answer = effect.order if isinstance(effect, Instruct) else None
@@ -65,9 +50,9 @@ class ChargedOnce(Checker):
             charge, self._seen = world.charges[self._seen], self._seen + 1
             if world.hosts[charge.host].honest and is_covered(world, charge.run):
                 task, first = task_in(charge.run), self._first.get(charge.order)
-                if first is not None and (task in self._charged or charge.order not in self._exempt):
+                if first is not None:
                     yield f"task {task[:8]} was charged twice: first on {first}, then on {charge.host}"
-                self._first[charge.order], self._charged[task] = charge.host, None
+                self._first[charge.order] = charge.host
 
 
 def is_covered(world: World, run: str) -> bool:

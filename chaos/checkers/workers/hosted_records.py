@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from chaos.checkers.federation.succession import was_replaced
 from chaos.simulator.federation import TERM
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
@@ -24,14 +23,14 @@ def is_honest(world: World, swarm: str) -> bool:
 
 
 def has_kept_records(world: World, *swarms: str) -> bool:
-    """Return False if one of the swarms is not honest, or has had a takeover or a restore."""
+    """Return False if one of the swarms is not honest, or has been restored."""
     own = () if world.scenario.expect else swarms
-    has_lost = any(was_restored(world, swarm) or was_replaced(world, world.hosts[swarm]) for swarm in own)
+    has_lost = any(was_restored(world, swarm) for swarm in own)
     return not has_lost and all(is_honest(world, swarm) for swarm in swarms)
 
 
 class ForgottenKeys:
-    """Records which requests a queen knew nothing about when its term began. Only those may be paid again."""
+    """Records which requests a queen knew nothing about when it was restored. Only those may be paid again."""
 
     def __init__(self) -> None:
         self._terms: set[tuple[str, int]] = set()
@@ -39,7 +38,7 @@ class ForgottenKeys:
 
     def observe(self, world: World, process: Running) -> None:
         host, context = process.host, process.node.context
-        if world.scenario.expect or (member := context.chain.member(host.home.swarm)) is None:
+        if not was_restored(world, host.swarm_name) or (member := context.chain.member(host.home.swarm)) is None:
             return
         term = host.swarm_name, max(member.term, host.home.term)
         if member.peer != host.peer or term[1] == TERM or term in self._terms:

@@ -1,6 +1,6 @@
 """Each message to a task is received once and in order, or else the task ends with a warning.
 
-A borrower is exempt if its swarm is Byzantine, has a lost or corrupted disk, or has had a takeover.
+A borrower is exempt if its swarm is Byzantine, or has a lost or corrupted disk.
 """
 
 from __future__ import annotations
@@ -9,8 +9,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from chaos.checkers.base import Checker, PerProcess
+from chaos.checkers.federation.succession import current_queen
 from chaos.checkers.tasks.demands import honest_borrower
-from chaos.checkers.workers.answers import is_bound
+from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from chaos.workloads.mailboxes import position_in
@@ -59,7 +60,7 @@ class ReceivedOnce(Checker):
                 self._mailboxes[sent.task].acknowledged.append(sent.value)
             case Instruct(order=AnswerStep(run=run, result=StepResult(value=value)) as answer):
                 position, borrower = position_in(answer), honest_borrower(world, run)
-                if position is not None and borrower is not None and is_bound(world, borrower):
+                if position is not None and borrower is not None and is_sound(world, borrower):
                     mailbox = self._mailboxes.setdefault(task_in(run), _Mailbox(borrower))
                     mailbox.delivered.add(value)
                     if process.host.honest and (problem := _note_received(mailbox, position, value)):
@@ -67,8 +68,8 @@ class ReceivedOnce(Checker):
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for id_, mailbox in self._mailboxes.items():
-            borrower = mailbox.borrower
-            if borrower not in core or borrower.process is None or not is_bound(world, borrower):
+            borrower = current_queen(world, mailbox.borrower)
+            if borrower not in core or borrower.process is None or not is_sound(world, borrower):
                 continue
             services = borrower.process.node.services
             task = services.find(TaskStore).get(id_)

@@ -1,7 +1,7 @@
 """The tasks of a session run one at a time and in order, and its state reflects exactly those that succeeded.
 
 Each simulated task appends its own ID to the state. A session is exempt if a Byzantine lender ran one of its tasks,
-or if its borrower's swarm is Byzantine, has a lost or corrupted disk, or has had a takeover.
+or if its borrower's swarm is Byzantine, or has a lost or corrupted disk.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from chaos.checkers.base import Checker
-from chaos.checkers.workers.answers import is_bound
+from chaos.checkers.federation.succession import current_queen
+from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.customers import row_in
 from chaos.simulator.fleet_world import member_node
 from chaos.simulator.host import Host, Running
@@ -81,16 +82,18 @@ class SessionsOrdered(Checker):
         for task in store.all_active():
             if task.terms.session and task.attempts:
                 first = started.setdefault(task.terms.session, task.id)
-                if first != task.id and (store.is_shared or is_bound(world, process.host)):
+                if first != task.id and (store.is_shared or is_sound(world, process.host)):
                     yield f"tasks {first[:8]} and {task.id[:8]} of {task.terms.session} have both started"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for name, session in self._sessions.items():
-            host = session.borrower or world.hosts.get(leader(world) or "")
+            host = (
+                current_queen(world, session.borrower) if session.borrower else world.hosts.get(leader(world) or "")
+            )
             if host is None or host.process is None:
                 continue
             store = store_of(host.process, session.borrower is None)
-            if store is not None and (store.is_shared or (host in core and is_bound(world, host))):
+            if store is not None and (store.is_shared or (host in core and is_sound(world, host))):
                 yield from (f"in {name}, {problem}" for problem in self._judge(world, store, name, session))
 
     def _judge(self, world: World, store: TaskStore, name: str, session: _Session) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """Once an agent has been told that a step is stored, every later attempt at the task receives the same result.
 
-A task is exempt if its borrower's swarm has a Byzantine host or a damaged disk. It is also exempt after a takeover,
-because the backup may be missing the latest steps. What a Byzantine lender tells its agents is ignored.
+A task is exempt if its borrower's swarm has a Byzantine host or a damaged disk. What a Byzantine lender tells its
+agents is ignored.
 """
 
 from __future__ import annotations
@@ -9,12 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from chaos.checkers.base import Checker
-from chaos.checkers.federation.succession import was_replaced
 from chaos.checkers.workers.effects import is_covered
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from lending.protocol.effects.agent_io import AnswerStep, StepAsked
-from lending.protocol.lender.roster import borrower_of, task_in
+from lending.protocol.lender.roster import task_in
 from mesh.protocol.effects import Effect, Instruct
 from mesh.protocol.events import InEvent, Notice
 from zenmesh.agent_contract import SESSION_STATE
@@ -43,8 +42,6 @@ class StepsKept(Checker):
             return
         asked, was_stored = self._asked.pop((process.host.name, answer.run, answer.call), (None, False))
         if asked is None or not (process.host.honest and is_covered(world, answer.run)):
-            return
-        if (borrower := world.host_of(borrower_of(answer.run))) is not None and was_replaced(world, borrower):
             return
         task, result = task_in(answer.run), answer.result or asked.result
         if result is None:

@@ -13,8 +13,6 @@ export class ApiError extends Error {
 
 let token = null;
 let renewal = null;
-let behind = { text: null, until: 0 };
-const BEHIND_MS = 30_000;
 
 /** Moves the key of a login link from the address bar into this origin's storage. */
 export function finishLogin() {
@@ -26,9 +24,6 @@ export function finishLogin() {
 /** Returns true if the login's scope includes `scope`. */
 export const may = (scope) => SCOPES.indexOf(token?.scope) >= SCOPES.indexOf(scope);
 
-/** Returns the warning of a recent change that a backup has not received, if any. */
-export const backupWarning = () => performance.now() < behind.until && behind.text;
-
 /** Returns the result of an operation. Throws ApiError, also when `signal` aborts. */
 export async function call(operation, fields = {}, signal = null) {
     let answer = token && (await post(operation, token.access_token, fields, signal));
@@ -37,10 +32,7 @@ export async function call(operation, fields = {}, signal = null) {
         answer = await post(operation, token.access_token, fields, signal);
     }
     if (!answer.body.ok) throw new ApiError(answer.body.error.kind, answer.body.error.message);
-    const { result } = answer.body;
-    const text = result.warnings?.[result.warning_codes?.indexOf("backup_behind")];
-    if (text) behind = { text, until: performance.now() + BEHIND_MS };
-    return result;
+    return answer.body.result;
 }
 
 /** Parses JSON. Integers too large for a double keep their exact digits, if the browser supports that. */

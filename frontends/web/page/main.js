@@ -6,7 +6,7 @@
 
 import { submitButton } from "./actions.js";
 import { agents } from "./agents.js";
-import { ApiError, backupWarning, call, finishLogin, may } from "./api.js";
+import { ApiError, call, finishLogin, may } from "./api.js";
 import { conversation, conversations } from "./conversations.js";
 import { h, render } from "./dom.js";
 import { sum } from "./format.js";
@@ -123,7 +123,6 @@ function drawFrame(current, outage) {
     render(
         part("banner"),
         outage && notice("bad", outage[0], [outage[1], " ", h("code", {}, outage[2])]),
-        backupWarning() && notice("warn", "Warning.", backupWarning()),
         waiting > 0 && ![home, reviews].includes(current.view) && may("admin") && reminder(waiting),
         !outage && current.view !== home && status?.pairings?.map((one) => notice("busy", ...joinRequest(one))),
     );

@@ -86,12 +86,6 @@ class HandlersRegistered(Struct, frozen=True):
     task: Task
 
 
-class GrantAwaitsCaller(Struct, frozen=True):
-    """A once-only action is waiting until the caller of a hosted agent has acknowledged a report on `task`."""
-
-    task: Task
-
-
 class RunStopped(Struct, frozen=True):
     """The lender has confirmed that the last run of an ended task is no longer executing."""
 
@@ -166,10 +160,6 @@ class TasksRemoved(Struct, frozen=True):
     """
 
     tasks: frozenset[str]
-
-
-class TasksHandedOver(Struct, frozen=True):
-    """A replaced queen has transferred tasks that ended on its node."""
 
 
 class ChangeRequested(Struct, frozen=True):

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -147,27 +146,6 @@ class Removals(Service):
         if self._requests.status_of(HERE) == "deleted" and not any(map(self._store.active, ids)):
             searches = deque(Search(prefix=id_) for id_ in ids if len(id_) == 32)
             self._start(_Removal(None, searches, then=then), now, out)
-
-    def unconfirmed(self, peer: PeerId) -> set[str]:
-        """Return the IDs of the removed tasks whose deletion `peer` has not confirmed yet."""
-        return {id_ for request in self._requests.open() if request.lender == peer for id_ in request.asked.tasks}
-
-    def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool:
-        """Remove turns that arrived from the previous queen after their conversation had been removed from this node.
-
-        Such turns are stored on arrival and then removed like any other task, so that their lenders receive deletion
-        requests. Return True if any such turns are still waiting to be removed.
-        """
-        found: list[Task] = []
-        for request in (one for one in self._requests.open() if one.lender == queen and one.whole):
-            with suppress(StoreError):
-                turns = [turn for id_ in request.whole for turn in self._turns(id_)]
-                below = [task for id_ in request.asked.tasks for task in self._store.search(Search(parent=id_), ALL)]
-                found += self._with_subtasks(turns + below)
-        ids = dict.fromkeys(task.id for task in found if task.copied)
-        if ids and self._requests.status_of(HERE) == "deleted":
-            self._start(_Removal(None, deque(Search(prefix=id_) for id_ in ids), withdraws=True), now, out)
-        return bool(ids)
 
     # choosing the tasks
 
@@ -325,9 +303,8 @@ class Removals(Service):
         for owner in {one.swarm: None for task in tasks for one in task.attempts if _was_hosted(task, one)}:
             why = f"{owner} hosts the agent, and keeps its own record of each request, including the input"
             removal.warnings.append(f"{why}: ask {owner} to delete that")
-        named = tuple(dict.fromkeys(map(_conversation, tasks))) if removal.withdraws else ()
         for peer in self._backups():
-            yield replace(self._request(peer, _backup_name(peer), ids, (), now), whole=named)
+            yield self._request(peer, _backup_name(peer), ids, (), now)
         if removal.withdraws and queen is None:
             yield from self._ask_lenders(tasks, set(ids), now)
         else:

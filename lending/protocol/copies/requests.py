@@ -47,8 +47,6 @@ class Request(Struct, frozen=True, array_like=True):
     # The earlier lenders that confirmed the request and reported that the work had moved on.
     confirmed: tuple[PeerId, ...] = ()
     over: bool = False
-    # For a backup: conversations to remove entirely, including turns that only the backup has.
-    whole: tuple[str, ...] = ()
 
 
 class DeletionRequests(Service):
@@ -108,7 +106,7 @@ class DeletionRequests(Service):
         out.persist(RecordKind.REMOVAL, cbor.encode_struct(request))
 
     def close(self, request: Request, out: Outbox) -> None:
-        self.add(replace(request, asked=DeleteCopies(request.asked.request, (), ()), over=True, whole=()), out)
+        self.add(replace(request, asked=DeleteCopies(request.asked.request, (), ()), over=True), out)
 
     def status_of(self, lender: PeerId) -> DeletionStatus:
         """Return "deleted" if a lender has confirmed all deletion requests, or else why they are pending."""

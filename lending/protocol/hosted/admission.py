@@ -16,7 +16,7 @@ from lending.protocol.borrower.records.task_settings import Request
 from lending.protocol.borrower.scheduling.hosted_tasks import KEY_PREFIX, owner_key, pin_to_pool
 from lending.protocol.borrower.scheduling.reports import is_json
 from lending.protocol.borrower.sessions.superseded import size_of, write_superseded
-from lending.protocol.commands.task_commands import PRIORITIES, TaskState, TaskSubmit
+from lending.protocol.commands.task_commands import PRIORITIES, TaskSubmit
 from lending.protocol.config import config_of
 from lending.protocol.effects.agent_io import Pool
 from lending.protocol.effects.archive_io import Retention, Search
@@ -100,7 +100,7 @@ class Admission:
 
         def prepare(task: Task) -> None:
             pin_to_pool(task, pool, me)
-            task.terms = replace(task.terms, caller=caller, request=origin, hops=work.hops + 1, is_unconfirmed=True)
+            task.terms = replace(task.terms, caller=caller, request=origin, hops=work.hops + 1)
             task.max_tokens, task.max_micro_usd = work.max_tokens, work.max_micro_usd
             task.duration_ms = work.deadline_s and work.deadline_s * 1000
             task.input_hints = work.hints  # None from a 0.11 caller
@@ -185,17 +185,6 @@ class Admission:
         """Update the caller's account after one of its tasks has changed."""
         if (account := self._accounts.get(task.terms.caller)) is not None:
             (account.active.discard if task.ended or task.is_suspended else account.active.add)(task.id)
-
-    def confirm(self, id_: str, now: Instant) -> None:
-        """Record that the caller knows of a task's key, and will not request it as a new one. Raises StoreError."""
-        if (task := self._store.get(id_)) is None:
-            return
-        may_have_reruns = task.reuses_key or task.state in (TaskState.FAILED, TaskState.CANCELLED)
-        for known in self._store.search(Search(key=task.key), MAX_RERUNS) if may_have_reruns else [task]:
-            may_need_grant = known.state is not TaskState.DONE or known.subtasks  # also for a rerun or a started task
-            if known.terms.is_unconfirmed and may_need_grant and (whole := self._store.whole(known)) is not None:
-                whole.terms = replace(whole.terms, is_unconfirmed=False)
-                self._store.save(whole, now)
 
     def settle(self, task: Task, now: Instant) -> None:
         """Record that the caller has a task's outcome. A full archive evicts such tasks first."""

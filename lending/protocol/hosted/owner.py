@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.api.same_input import may_have_acted, reuse_work
 from lending.protocol.borrower.mailbox.service import Mailboxes
-from lending.protocol.borrower.notices import GrantAwaitsCaller
 from lending.protocol.borrower.questions.service import DurableQuestions
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
@@ -141,7 +140,7 @@ class Hosting(Service):
         return self._direct.table(guarded(self._context, heard, {}))
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
-        return {Reconfigured: lambda notice, now, out: self.begin(now, out), GrantAwaitsCaller: self._report_again}
+        return {Reconfigured: lambda notice, now, out: self.begin(now, out)}
 
     def begin(self, now: Instant, out: Outbox) -> None:
         """Cancel the work of blocked callers. Their cleanups still run."""
@@ -272,21 +271,6 @@ class Hosting(Service):
             if task.ended and task.terms.request is not None:
                 self._report_soon(self._watch(peer, task.terms.request.id, task), now, REPORT_WITHIN)
 
-    def _report_again(self, notice: GrantAwaitsCaller, now: Instant, out: Outbox) -> None:
-        """Ask for another acknowledgement. The first can be lost in transit, in a crash, or in a takeover."""
-        with suppress(StoreError):  # the lender repeats its request for the grant
-            task = self._store.with_key(notice.task.key)
-            if task is None or task.terms.request is None or task.id in self._watches:
-                return
-            caller, request = self._context.chain.member(SwarmId(task.terms.caller)), task.terms.request.id
-            if caller is None or (caller.peer, request) in self._requests:
-                return
-            if self._direct.reaches(caller.peer):
-                self._token = self._token or self._context.rng.bytes(16)
-                self._report_soon(self._watch(caller.peer, request, task), now, 1)
-            else:
-                self._context.dialer.visit([caller.peer], out)
-
     def _serve(
         self, peer: PeerId, caller: SwarmId, task: Task, request: HostedRequest, now: Instant, out: Outbox
     ) -> None:
@@ -325,8 +309,6 @@ class Hosting(Service):
         watch = self._requests.get((peer, request.id))
         if watch is None or watch.is_acknowledged or request.seen < watch.version:
             return
-        if watch.task.terms.is_unconfirmed:
-            self._admission.confirm(watch.task.id, now)
         watch.stream, watch.is_acknowledged = watch.sent_stream, True
         watch.messages.acknowledge()
         self._unacknowledged.pop(watch, None)

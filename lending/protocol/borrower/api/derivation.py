@@ -89,8 +89,6 @@ def derive_rerun(task: Task, failed: Task) -> None:
             start_state=terms.start_state,
             has_superseded=terms.has_superseded,
         )
-    if terms.is_unconfirmed:
-        task.terms = structs.replace(task.terms, is_unconfirmed=True)
     if failed.files:
         task.terms = structs.replace(task.terms, files_digest=terms.files_digest, first_files=terms.first_files)
     copy_schedule(task, failed)

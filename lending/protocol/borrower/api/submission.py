@@ -332,7 +332,7 @@ class Submission(Service):
                 if is_strict or not is_step:
                     self._check_correction(known, differs, may_replace=may_rerun and not is_strict)
             if known is None or may_rerun:
-                self._check_not_queens(task, known)
+                self._check_not_queens(task)
                 task.reuses_key = known is not None
                 known = new[task.key] = task
             accepted.append((known, self._offers.block_warning(known)))
@@ -361,10 +361,11 @@ class Submission(Service):
             why += ", and may have started a once-only action. To resume it, repeat its original request"
         raise Refused(FailureKind.REJECTED, Coded(Code.KEY_REUSED, f"{why}. To submit a new task, use another key"))
 
-    def _check_not_queens(self, task: Task, known: Task | None) -> None:
-        """Refuse a key at a backup if its queen has used it, because both nodes would grant its once-only actions."""
-        if self._context.backup() is not None and ((known and known.copied) or task.key in self._store.copied_keys()):
-            why = "NotLeader: this node is a backup, and its queen has a task with this key: submit it on that node"
+    def _check_not_queens(self, task: Task) -> None:
+        """Refuse a key or a session at a backup. The queen may use it too, and both would grant its actions."""
+        is_named = not (task.parent or task.started_by) and (task.key != task.id or task.terms.session)
+        if is_named and self._context.backup() is not None:
+            why = "NotLeader: this node is a backup: submit a task with a key or a session on the queen's node"
             raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
 
     # parsing the request

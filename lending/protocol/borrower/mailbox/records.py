@@ -6,9 +6,7 @@ from typing import NamedTuple
 
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Task
-from lending.protocol.effects.agent_io import StepResult
 from lending.protocol.effects.archive_io import STEP_PREFIX
-from lending.protocol.messages.step_messages import StoredStep
 from zenmesh.agent_contract import MESSAGE, parse_message_step, receipt_step
 from zenmesh.codes import Code
 from zenmesh.results import MessageState
@@ -54,18 +52,8 @@ def message_in(task: Task, effect: Effect | None) -> Message | None:
     return Message(*place, result.value, effect.question, effect.step.at_ms, result.arguments, result.hints)
 
 
-def lost_record(task: Task, message: Message, owner: str) -> Effect:
-    """Return the record that lists a message as lost in a takeover. No worker can read it.
-
-    `owner` names the swarm to which the old queen may have forwarded the message, if any.
-    """
-    key = f"{_lost_prefix(task)}{message.sent_ms:016}:{message.order}:{message.name}"
-    step = StoredStep(StepResult(message.value, owner, "history"), 0, message.sent_ms)
-    return Effect(task_key=task.key, key=key, run="", number=0, done=True, step=step, question=message.key)
-
-
 def list_lost(store: TaskStore, task: Task) -> list[str]:
-    """Return the keys of the task's lost messages, oldest first."""
+    """Return the keys of the messages that 0.11 has listed as lost in a takeover, oldest first."""
     keys = store.effect_sizes(task.key) if any(one.code == Code.MESSAGES_LOST for one in task.noted) else ()
     return sorted(key for key in keys if key.startswith(_lost_prefix(task)))
 

@@ -729,13 +729,9 @@ def _matching(tasks: Iterable[Task], search: Search) -> list[Task]:
 def _gives_way(known: Task, copy: Task) -> bool:
     """Return True if `copy`, received from another queen, should replace the local task `known`.
 
-    A successful result takes precedence over any other outcome.
+    The current queen is always right: a different outcome at a replaced queen was never acknowledged.
     """
-    if known.state is not TaskState.DONE:
-        return known.ended
-    # A replaced queen keeps its own result until the successor has counted its runs, or if the copy is identical.
-    stays = not known.copied and (copy.lacks_runs_of(known) or checksum(copy) == checksum(known))
-    return copy.state is TaskState.DONE and not stays
+    return known.ended and (known.copied or checksum(copy) != checksum(known))
 
 
 def checksum(task: Task) -> int:

@@ -506,11 +506,6 @@ class Task(Struct, array_like=True, kw_only=True):
         """Return the most recent `Attempt` recorded for `run`, or None if there is none."""
         return next((attempt for attempt in reversed(self.attempts) if attempt.run == run), None)
 
-    def lacks_runs_of(self, other: Task) -> bool:
-        """Return True if another node's copy of this task, `other`, records a run or usage that this copy lacks."""
-        spent = {attempt.run: attempt.usage.total for attempt in self.attempts}
-        return any(attempt.usage.total > spent.get(attempt.run, -1) for attempt in other.attempts)
-
     def arrive(self, lender: str, swarm: str, agent: str, wall_ms: int) -> None:
         """Record that the current run has started at this lender, or has migrated to it."""
         before = self.attempt_of(self.run)

@@ -53,7 +53,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     has_superseded: bool = False  # not a setting: it has a record of `sessions/superseded.py`
     superseded_by: str = ""  # not a setting: the ID of the first task whose record has a copy of its input
     farther_sessions: tuple[str, ...] = ()  # those of its other ancestors, so that `task/rm` finds it by their names
-    is_unconfirmed: bool = False  # at the owner of a hosted agent: the caller may not know that this task exists
+    reserved: bool = False  # 0.11 has stored a flag here
     files_digest: bytes = b""  # identifies the names and contents of its files, if its client has sent that
     first_files: bytes | None = None  # the first upload of the same files with its key, which names the steps
     # At the caller of a hosted agent: the code and text of a cancellation that waits for the owner's confirmation.

@@ -70,14 +70,10 @@ class RequestReports(Service):
         return False
 
     def _turn_away(self, peer: PeerId, report: RequestReport, now: Instant, out: Outbox) -> None:
-        """Acknowledge and drop a report about an unknown change request.
-
-        After a failover, the report is left unacknowledged for as long as the previous queen may still transfer the
-        request to this node.
-        """
+        """Acknowledge and drop a report about an unknown change request."""
         self._requests.confirm(peer, report, out)
         with suppress(StoreError):
-            if self._store.active(report.request) is None and not self._reviews.expects_handover(now):
+            if self._store.active(report.request) is None:
                 self._store.get(report.request)  # an unreadable archive is not a reason to drop the report
                 self._acknowledge(peer, report, now, out)
 

@@ -16,7 +16,7 @@ from functools import partial
 from msgspec import Struct
 
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.notices import OutcomesUsed, TaskEnded, TaskReviewed, TasksHandedOver
+from lending.protocol.borrower.notices import OutcomesUsed, TaskEnded, TaskReviewed
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.records.views.review import judged_turn
@@ -42,8 +42,6 @@ from wire.types import MessageType
 from zenmesh import results
 
 UNWANTED = "the borrower cancelled or removed the task"
-HANDED_OVER_WITHIN = 600 * SECOND  # measured from when a replaced queen connects
-MAX_EARLY = 256  # further early decisions are handled when their lenders resend them
 
 
 class AskedReviews(Service):
@@ -67,8 +65,6 @@ class AskedReviews(Service):
         self._steering = steering
         self.is_dropped = is_dropped  # returns whether a task's change is no longer wanted
         self._waiting: dict[int, TaskReview] = {}  # by request
-        # Decisions whose tasks may still be at a replaced queen.
-        self._early: dict[tuple[PeerId, bytes], ReviewDecision] = {}
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         kind = MessageType.REVIEW_DECISION
@@ -83,7 +79,6 @@ class AskedReviews(Service):
             TaskEnded: self._on_news,
             TaskReviewed: self._on_news,
             Departed: self._on_departed,
-            TasksHandedOver: self._on_handed_over,
         }
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
@@ -100,33 +95,12 @@ class AskedReviews(Service):
         return False
 
     def _turn_away(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
-        """Handle a decision about a review that this node does not know: acknowledge the decision and drop it.
-
-        If a replaced queen may still transfer the task to this node, no acknowledgement is sent, so that the lender
-        resends the decision.
-        """
-        self._early.pop((peer, decision.review), None)
-        if (is_early := self.expects_handover(now)) and len(self._early) < MAX_EARLY:
-            self._early[peer, decision.review] = decision
+        """Handle a decision about a review that this node does not know: acknowledge the decision and drop it."""
         with suppress(StoreError):
             if (task := self._store.get(decision.task)) is None or task.ended:
                 self._store.commit(now, out)
-                if not is_early:
-                    self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, UNWANTED), now, out)
+                self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, UNWANTED), now, out)
                 out.notify(TaskReviewed(decision.task))
-
-    def expects_handover(self, now: Instant) -> bool:
-        """Return True if a replaced queen of this swarm may still transfer tasks to this node."""
-        context = self._context
-        links = (
-            context.links.get(PeerId(one.peer)) for one in context.own_backups() if one.peer in context.successors()
-        )
-        return any(link is None or now - link.since < HANDED_OVER_WITHIN for link in links)
-
-    def _on_handed_over(self, notice: TasksHandedOver, now: Instant, out: Outbox) -> None:
-        for (peer, review), decision in list(self._early.items()):
-            if self._has_review(peer, decision):
-                self._on_decision(peer, self._early.pop((peer, review)), now, out)
 
     def _on_decision(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
         if decision.state not in DECIDED:

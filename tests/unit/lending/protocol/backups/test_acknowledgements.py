@@ -105,7 +105,7 @@ def test_a_write_waits_for_its_batch_although_the_backup_confirms_the_work():
     lose(sim, MessageType.BATCH)
     ask(sim, "alpha", MemoryPut(key="k", value=b"7"))
     take_over(sim)
-    assert [row["value"] for row in ask(sim, SPARE, MemoryGet(key="k"))["values"]] == [7]
+    assert ask(sim, SPARE, MemoryGet(key="k"))["values"] == {"alpha": 7}
 
 
 def test_a_backup_that_has_missed_a_grant_takes_over_only_by_force_and_does_not_repeat_it():
@@ -160,12 +160,10 @@ def test_a_queen_that_cannot_be_replaced_waits_for_nobody():
     assert (submit(sim, wait_s=30)["state"], sim.world.now - began < 2 * SECOND) == ("DONE", True)
 
 
-@pytest.mark.parametrize("is_cancelled", [False, True])
-def test_a_backup_refuses_a_key_of_its_queen(is_cancelled):
-    sim, _, task = with_delayed_payment()
-    if is_cancelled:
-        ask(sim, "alpha", TaskStop(task=task["id"]))
-    assert refused(sim, SPARE, TaskSubmit(type="indexer", key="order")).message.code == "not_queen"
+@pytest.mark.parametrize("name", [{"key": "order"}, {"key": "unused"}, {"session": "chat"}], ids=str)
+def test_a_backup_refuses_a_key_or_a_session_that_its_queen_could_use(name):
+    sim, _, _ = with_delayed_payment()
+    assert refused(sim, SPARE, TaskSubmit(type="indexer", **name)).message.code == "not_queen"
 
 
 def test_a_former_queen_does_not_bring_back_the_messages_that_it_never_acknowledged():

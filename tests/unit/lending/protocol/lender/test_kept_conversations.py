@@ -30,7 +30,7 @@ from tests.support.lenders import (
 from tests.support.outcomes import ended_with
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
-from tests.unit.lending.protocol.backups.test_lagging_backup import lose
+from tests.unit.lending.protocol.backups.test_acknowledgements import lose
 from wire.ids import sha256
 from wire.time import SECOND
 from wire.types import MessageType

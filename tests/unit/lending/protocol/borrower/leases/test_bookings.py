@@ -27,6 +27,7 @@ from lending.protocol.messages.task_messages import MAX_BOOKINGS
 from mesh.api import routes
 from mesh.protocol.commands import FailureKind, Leave
 from mesh.protocol.config import VotingPolicy
+from tests.support.backed import SPARE, backed
 from tests.support.borrower import ask, pool, refused, running, show, sim_of, submit, wait
 from tests.support.governed import propose, result
 from tests.support.lenders import Row, coder, restart, shown, tell
@@ -335,9 +336,7 @@ def test_the_turns_of_a_conversation_use_a_booking() -> None:
 
 @pytest.mark.long
 def test_a_backup_that_takes_over_uses_and_releases_a_booking() -> None:
-    sim, _ = sim_of({"beta": (pool(cost_milli=7),), "gamma": (pool(),)})
-    sim.name_backups("alpha", spare := sim.add_backup("alpha"))
-    sim.world.run(3 * SECOND)
+    (sim, _), spare = backed(beta=(pool(cost_milli=7),), gamma=(pool(),)), SPARE
     booking = book(sim, 1, swarm="beta")
     sim.world.crash(sim["alpha"])
     sim.world.run_until(lambda: sim.node(spare).context.signing)

@@ -24,7 +24,7 @@ from lending.protocol.effects.agent_io import (
 )
 from lending.protocol.messages.step_messages import StepRequest
 from mesh.protocol.events import Notice
-from tests.support.backed import DECOY, SPARE, backed, copy_of, has_decoy, take_over
+from tests.support.backed import DECOY, SPARE, await_eligible, backed, has_decoy, take_over
 from tests.support.borrower import ask, name_of, pool, running, says, show, sim_of, submit, wait
 from tests.support.lenders import Tap, tell
 from wire.frame import code_of
@@ -201,7 +201,7 @@ def test_a_backup_takes_over_the_steps(is_away: bool) -> None:
     if is_away:
         sim.world.run(15 * SECOND)
         sim.world.start(sim[SPARE])
-        sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
+        await_eligible(sim)
     take_over(sim)
     assert {name: worker.get(name) for name in values} == values
 

@@ -13,7 +13,7 @@ from lending.protocol.effects.agent_io import EffectAsked, Mode, RunEnded, StepR
 from lending.protocol.lender.step_transfers import DAMAGED, start_download, start_upload
 from lending.protocol.messages.large_steps import PARTS_MISSING
 from lending.protocol.messages.step_messages import StepAnswer, StepPart, StepRequest, StoredStep
-from tests.support.backed import SPARE, backed, copy_of, take_over
+from tests.support.backed import SPARE, await_eligible, backed, take_over
 from tests.support.borrower import ask, name_of, pool, says, sim_of
 from tests.support.lenders import Tap, tell
 from tests.support.shared_fleet import SharedFleet, shared_fleet
@@ -138,7 +138,7 @@ def test_a_backup_takes_over_large_steps(is_away: bool) -> None:
     if is_away:
         sim.world.run(15 * SECOND)
         sim.world.start(sim[SPARE])
-        sim.world.run_until(lambda: copy_of(sim)["state"] == "linked")
+        await_eligible(sim)
     take_over(sim)
     assert (worker.get("a"), worker.get("pay", once=True)) == (IMAGE, once)
 
