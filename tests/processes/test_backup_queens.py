@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from mesh.protocol.commands import FailureKind
+from tests.support.coding import typed
 from tests.support.commands import conforms
 from tests.support.processes import Federation, Home
 
@@ -79,7 +80,10 @@ def test_a_planned_switch_and_a_forced_takeover(tmp_path: Path) -> None:
         gamma.wait_until(lambda _: gamma.metrics()["node_backups_eligible"] == 1, "an eligible backup")
         gamma.wait_until(lambda status: status["consensus"]["protocol_version"] == 9, "rules 9")
         gamma.put("plan", "a")
-        task = gamma.call("task/submit", {"type": "absent", "input": "x"})["id"]
+        typed(alpha, "lend", "echo", "--to", "gamma", "--open", "--", "cat")
+        gamma.wait_offered("echo")
+        alpha.cli("drain")
+        task = gamma.call("task/submit", {"type": "echo", "input": "x"})["id"]
         switched = gamma.cli("backup", "switch").json
         conforms(switched, "backup-switch")
         assert switched["queen"] == peer
@@ -94,5 +98,6 @@ def test_a_planned_switch_and_a_forced_takeover(tmp_path: Path) -> None:
         alpha.wait_until(lambda status: "recover --new-term" in str(status["warnings"]), "the remedy")
         gamma.cli("recover", "--new-term", "--root-key", str(gamma.directory.with_name("gamma.root")))
         gamma.run().wait_until(lambda status: status["term"] == 3 and not status["read_only"], "the forced takeover")
+        alpha.cli("drain", "--undo")
         ended = gamma.call("task/wait", {"task": task, "wait_s": 25})
         assert (ended["state"], ended["reason_code"]) == ("FAILED", "restored")

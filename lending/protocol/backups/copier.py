@@ -26,7 +26,7 @@ from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnNotice, Service
-from mesh.protocol.failover.eligibility import Progress
+from mesh.protocol.failover.eligibility import Progress, why_no_takeover
 from mesh.protocol.node.application import Core
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -268,12 +268,18 @@ class Copier(Service):
             state = "connecting"
         else:
             state = "linked" if backup.is_following and not stream.is_copying else "copying"
-        return {
+        row: results.BackupCopy = {
             "state": state,
             "changes": None if backup.confirmed < 0 else self._position - backup.confirmed,
             "behind_s": None if backup.confirmed < 0 else round((now - since) / SECOND, 1),
             "missing_directories": backup.missing,
         }
+        member = self._context.chain.member(self._context.me.swarm)
+        if member is not None and (why := why_no_takeover(self._context, member)):
+            row["obstacle"] = why
+        elif not reaches_other_voters(self._context):
+            row["obstacle"] = "too few of the other voters are online"
+        return row
 
     def warnings(self, now: Instant) -> Iterator[str]:
         for peer, backup in self._backups.items():

@@ -83,9 +83,9 @@ def eligible_backups(context: Context, member: Member, now: Instant) -> list[Bac
     """Return the backups that the voters would admit if the member's queen failed, in the order of succession."""
     if not member.backups or why_no_takeover(context, member):
         return []
-    listed = (one for one in member.backups if one.peer in member.eligible.peers or not lists_eligible(context))
-    unexpired = (one for one in listed if one.not_after_ms > context.chain_ms(now))
-    return sorted(unexpired, key=lambda one: (one.rank, one.key))
+    ordered = sorted(member.backups, key=lambda one: (one.rank, one.key))
+    unexpired = [one for one in ordered if one.not_after_ms > context.chain_ms(now)]
+    return [one for one in unexpired if one.peer in member.eligible.peers or not lists_eligible(context)]
 
 
 class Eligibility(Service):
@@ -185,11 +185,11 @@ class Eligibility(Service):
             return
         self._epoch, self._required, self._candidates = epoch, frozenset(), frozenset()
         if (member := self._member()) is not None:
-            backups = frozenset(PeerId(one.peer) for one in member.backups)
-            could_take_over = frozenset() if why_no_takeover(context, member) else backups
+            named = frozenset(PeerId(one.peer) for one in member.backups)
+            could_take_over = frozenset() if why_no_takeover(context, member) else named
             if lists_eligible(context):
                 listed = {*member.eligible.peers, member.eligible.successor, *self._undecided(member)}
-                self._required, self._candidates = backups & listed, could_take_over | (backups & {self._successor})
+                self._required, self._candidates = named & listed, could_take_over | (named & {self._successor})
             else:
                 self._required = could_take_over
         self._following = {peer: done for peer, done in self._following.items() if peer in self._candidates}
@@ -224,8 +224,8 @@ class Eligibility(Service):
             self._driver.submit(self._submitted[1], now, out, Reach.ALL)
 
     def _persist(self, statement: EligibleStatement, out: Outbox) -> None:
-        added = {PeerId(peer) for peer in (*statement.backups, statement.successor) if peer} - self._required
-        if added:
+        signed = [*statement.backups, statement.successor]
+        if added := {PeerId(peer) for peer in signed if peer} - self._required:
             self._required |= added
             peers = tuple(sorted(self._required))
             self._proposed = ProposedBackups(statement.federation, statement.term, statement.number, peers)
