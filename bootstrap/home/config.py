@@ -566,7 +566,9 @@ POOL_FIELDS: dict[str, _Field] = {
         _number(0, MAX_AGENTS), 0, "The number of spare processes to start in advance (mode lines only)."
     ),
     "lend_to": _Field(
-        _swarms, [], 'The swarms that may borrow these agents; "*" for all members. Default: your swarm and fleet.'
+        lambda value: () if value is None else _swarms(value),
+        None,
+        'The swarms that may borrow these agents; "*" for all members. Default: your swarm and its fleet.',
     ),
     "runs_code": _Field(
         _switch,

@@ -266,10 +266,10 @@ def test_a_started_node_joins_with_a_ticket_and_runs_until_stopped(project: Path
             assert not home.exists()
             options["config"] = {"voting": {"default": "approve"}}
             with zenmesh.start_node(home, ticket=mesh["shop"].call("invite")["ticket"], **options) as node:
-                node.lend("version", "workers:version", closed=False)
+                node.lend("version", "workers:version", closed=False, to="shop", hosted=False)
                 pid = node.status()["pid"]
             assert any(mesh["shop"].agents()["offers"] for _ in patiently(60))
-            assert mesh["shop"].submit("version").result(60) == "v1"
+            assert mesh["shop"].submit("version", to="server").result(60) == "v1"
             edited = {"limits": {"max_links": 77}}
             for config, is_new in (options["config"], False), (edited, True), (edited, True):
                 caplog.clear()

@@ -651,13 +651,14 @@ class Client:
         - `count`: the number of processes.
         - `concurrency`: the number of tasks that each process runs concurrently. More than 1 requires an async
           function. Defaults to the value in the function's `@agent` decorator, or 1.
-        - `to`: the swarms that may borrow the agents. Defaults to all members.
+        - `to`: the swarms that may borrow the agents, or "*" for all members. Defaults to this swarm and its fleet.
         - `closed`: whether to run the agents in the closed sandbox. Defaults to True, except in a `LocalFederation`.
         - `read`: additional paths that the sandbox exposes.
         - `env`: the names of the node's environment variables to pass to the agents.
         - `force`: deploy a hosted agent even if an unfinished task does not fit its new schema, or it stops being
           hosted.
-        - `hosted`: run other swarms' requests as this node's own tasks, like `@agent(hosted=True)`.
+        - `hosted`: run other swarms' requests as this node's own tasks, like `@agent(hosted=True)`. To lend a
+          function or a `lines` program outside your fleet, specify True or False, here or in its decorator.
         - `requests_per_day`: a hosted agent's limit for each calling swarm, or 0 for no limit.
         - `subtask_depth`, `memory_prefix`, `topic_prefix`: a hosted agent's access to this node, as in `submit`.
         - `settings`: any other fields of a pool in config.toml, such as `cost` or `max_duration_s`. A pool that

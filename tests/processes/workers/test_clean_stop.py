@@ -56,9 +56,9 @@ def wait_until(condition: Callable[[], object]) -> None:
 @pytest.mark.sandbox
 def test_actions_of_local_and_remote_borrowers_finish_in_closed_and_shared_processes(home: Path) -> None:
     with start(home) as shop, start(home.with_name("buyer"), ticket=shop.call("invite")["ticket"]) as buyer:
-        shop.lend("step", "payments:step", count=2, lend_to=["buyer"])
-        shop.lend("once", "payments:once", concurrency=2, count=2, lend_to=["buyer"])
-        tasks = [node.submit(type_, 4) for node in (buyer, shop) for type_ in ("step", "once")]
+        shop.lend("step", "payments:step", count=2, lend_to=["buyer"], hosted=False)
+        shop.lend("once", "payments:once", concurrency=2, count=2, lend_to=["buyer"], hosted=False)
+        tasks = [node.submit(type_, 4, to=home.name) for node in (buyer, shop) for type_ in ("step", "once")]
         wait_until(lambda: all(task.refresh()["note"] == "paying" for task in tasks))
         zenmesh.stop_node(home)
         with start(home) as restarted:

@@ -31,7 +31,7 @@ def refund(task, request: Request) -> str:
     task.ask("Refund?", to="caller")
     return "{version}"
 """
-REFUND = '[[agents]]\ntype = "refund"\nfunction = "billing:refund"\n'
+REFUND = '[[agents]]\ntype = "refund"\nfunction = "billing:refund"\nlend_to = ["shop", "@fleet"]\n'
 ECHO = '[[agents]]\ntype = "echo"\ncommand = ["cat"]\n'
 
 
@@ -97,7 +97,7 @@ def test_rollout_broken_images_and_rollback(billing: Container, tmp_path: Path) 
         tmp_path / "shop", swarm="shop", listen="/ip4/127.0.0.1/tcp/0", mdns=False, ticket=billing.invite()
     )
     try:
-        first, second, third = tasks = [shop.submit("refund", {"user": name}) for name in "abc"]
+        first, second, third = tasks = [shop.submit("refund", {"user": name}, to="billing") for name in "abc"]
         for task in tasks:
             task.wait_for_question(timeout=60)
 
