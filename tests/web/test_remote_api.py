@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
+from multiprocessing import get_context
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -221,6 +222,19 @@ def test_a_timeout_applies_while_the_server_is_silent(server: Server, monkeypatc
             assert isinstance(waiting.exception(60), zenmesh.WaitTimeout)
         finally:
             process.resume()
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_a_forked_child_does_not_use_its_parents_connection(server: Server) -> None:
+    def list_ports() -> set[int]:
+        return {one.laddr.port for one in psutil.Process().net_connections("tcp4") if server.site.port in one.raddr}
+
+    with zenmesh.connect(server.site.api, credentials=server.grant("forking")) as node:
+        swarm, ports = node.status()["swarm"], list_ports()
+        child = get_context("fork").Process(target=lambda: sys.exit(not (node.status() and list_ports() - ports)))
+        child.start()
+        child.join(60)
+        assert (child.exitcode, node.status()["swarm"]) == (0, swarm)
 
 
 def test_restoring_an_archive_does_not_restore_grants(tmp_path: Path) -> None:
