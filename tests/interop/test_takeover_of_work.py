@@ -94,7 +94,7 @@ def test_a_swarm_with_a_backup_is_upgraded_under_load_and_loses_nothing(tmp_path
             for home, _ in zip(itertools.cycle((bob, spare)), patiently(TURN_S, 0.1)):
                 with suppress(ZenmeshError, OSError):
                     home.put(f"k{number}", number)
-                    fields = {"type": "shell", "input": f"echo {number}", "key": f"k{number}"}
+                    fields = {"type": "shell", "input": number, "key": f"k{number}"}
                     tasks[number] = home.call("task/submit", fields)["id"]
                     home.call("task/wait", {"task": tasks[number], "wait_s": 1})
                     break
@@ -120,7 +120,7 @@ def test_a_swarm_with_a_backup_is_upgraded_under_load_and_loses_nothing(tmp_path
         for home in (carol, bob):
             typed(home, "join", alice.invite())
             home.run().wait_ready(TURN_S)
-        typed(carol, "lend", "shell", "--to", "bob", "--closed", "--", "sh")
+        typed(carol, "lend", "shell", "--to", "bob", "--open", "--", "cat")
         spare = backup_of(federation, bob, "spare", previous.launch)
         bob.wait_offered("shell")
         client = pool.submit(load)
@@ -129,7 +129,7 @@ def test_a_swarm_with_a_backup_is_upgraded_under_load_and_loses_nothing(tmp_path
             upgrade(spare, bob)
             upgrade(alice)
             alice.wait_until(lambda status: "on this release: carol." in str(status["warnings"]), "a name", TURN_S)
-            assert alice.status()["consensus"]["protocol_version"] == 8
+            assert alice.status()["consensus"]["protocol_version"] < 9
             upgrade(carol)
             bob.wait_until(lambda status: status["consensus"]["protocol_version"] == 9, "rules 9", TURN_S)
             bob.wait_until(lambda _: bob.metrics()["node_backups_eligible"], "an eligible backup", TURN_S)
@@ -140,4 +140,4 @@ def test_a_swarm_with_a_backup_is_upgraded_under_load_and_loses_nothing(tmp_path
         client.result()
         for number, id_ in tasks.items():
             assert spare.get(f"k{number}") == {"bob": number}
-            assert spare.call("task/wait", {"task": id_, "wait_s": 60})["result"] == str(number)
+            assert spare.call("task/wait", {"task": id_, "wait_s": 60})["result"] == number

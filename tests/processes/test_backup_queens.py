@@ -100,4 +100,4 @@ def test_a_planned_switch_and_a_forced_takeover(tmp_path: Path) -> None:
         gamma.run().wait_until(lambda status: status["term"] == 3 and not status["read_only"], "the forced takeover")
         alpha.cli("drain", "--undo")
         ended = gamma.call("task/wait", {"task": task, "wait_s": 25})
-        assert (ended["state"], ended["reason_code"]) == ("FAILED", "restored")
+        assert (ended["state"], ended["error_code"]) == ("FAILED", "restored")
