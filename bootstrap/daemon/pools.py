@@ -38,6 +38,7 @@ from lending.agents.pool import Agents
 from lending.gateway.control import has_open_gateway, open_gateway_warning
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.refused import allow_command
+from lending.protocol.borrower.leases.trust import TrustConfigured
 from lending.protocol.effects.agent_io import AgentReady, Engine, Hold, Pool, SchemaDeployed
 from lending.protocol.effects.check_io import CheckerStarted, StartChecker
 from lending.protocol.effects.notify_io import NotifyConfigured
@@ -364,6 +365,7 @@ class Pools:
             edited = self._list_edited(versions)
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
+            self._report(TrustConfigured(config.trusted))
         kept = [(old[name], pool) for name, pool in new.items() if name in old]
         changed = [pool.type for before, pool in kept if settings_of(before) != settings_of(pool)]
         result: Reloaded = {

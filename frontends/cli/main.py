@@ -127,6 +127,7 @@ COMMANDS = _Commands(
         "project init": "coding.cli.project.commands.init",
         "project check": "coding.cli.project.commands.check",
         "agents": "cli.work.agents.agents",
+        "trust": "cli.work.trust.trust",
         "lend": "cli.lending.lend.lend",
         "lent list": "cli.lending.lent.list_",
         "lent show": "cli.lending.lent.show",

@@ -21,6 +21,7 @@ from frontends.hive.hives import PRIVATE
 from frontends.hive.journal import Answer, Journal
 from zenmesh import Client, NotRunning, StorageError, Task, Unavailable, UsageError, ZenmeshError
 from zenmesh.client.restrictions import check_model_choice
+from zenmesh.client.session import session_of
 from zenmesh.client.submission import as_list
 from zenmesh.plans.plan_file import PlanFile
 from zenmesh.results import Priority, Subject
@@ -183,7 +184,7 @@ class Requests:
             return {"state": "FAILED", "error": str(error)}
 
     def _submit(self, id_: str, request: Submit) -> Task:
-        check_model_choice(self._node._session, as_list(request.to))
+        check_model_choice(session_of(self._node), as_list(request.to))
         fields = msgspec.structs.asdict(request)
         last_turn = self._own_task(request.continues) if request.continues is not None else None
         if fields.pop("repo") or (last_turn and last_turn.info.get("repo")):
@@ -198,7 +199,7 @@ class Requests:
 
         The plan is named after the request, so it cannot overwrite a user's plan.
         """
-        check_model_choice(self._node._session, [step.swarm for step in request.steps.values() if step.swarm])
+        check_model_choice(session_of(self._node), [step.swarm for step in request.steps.values() if step.swarm])
         steps = json.loads(msgspec.json.encode(request.steps))
         for step in steps.values():
             if step.get("repo"):
@@ -247,7 +248,7 @@ class Requests:
             case Cancel():
                 return {"cancelled": self._own_task(request.task).cancel()}
             case Borrow():
-                check_model_choice(self._node._session, as_list(request.to))
+                check_model_choice(session_of(self._node), as_list(request.to))
                 return {"leases": self._node.lease(**fields)}
             case Release():
                 return {"released": self._node.release(request.lease)["lease"]}

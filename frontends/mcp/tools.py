@@ -16,6 +16,7 @@ from typing import Any, Literal
 from frontends.text.task_states import cleanup_text, reason_text
 from zenmesh import Client, Task, UsageError, WaitTimeout, ZenmeshError
 from zenmesh.client.restrictions import check_model_choice
+from zenmesh.client.session import session_of
 from zenmesh.client.submission import as_list
 from zenmesh.codes import Code
 from zenmesh.coding.conversation.conversation import next_turn
@@ -94,7 +95,7 @@ class Tools:
         self, type: str, count: int = 1, minutes: int = 30, swarm: str = "", budget: float | None = None
     ) -> str:
         """Reserve agents for a series of tasks, and return their leases. submit_task needs no reservation."""
-        check_model_choice(self._node._session, [swarm] if swarm else [])
+        check_model_choice(session_of(self._node), [swarm] if swarm else [])
         return quoted(self._node.lease(type, count, duration_s=60 * minutes, to=swarm or None, budget=budget))
 
     def release_agent(self, lease: str) -> str:
@@ -136,7 +137,7 @@ class Tools:
         """
         if history and repo:
             _check_history(self._inside(repo))
-        check_model_choice(self._node._session, swarms)
+        check_model_choice(session_of(self._node), swarms)
         task = self._node.submit(
             [type, *other_types],
             input,
@@ -346,7 +347,7 @@ class Tools:
                 _check_history(repo)
         named = [swarm for step in read.steps for swarm in as_list(step.fields.get("swarm"))]
         projects = (step.fields["project"] for step in read.steps if "project" in step.fields)
-        check_model_choice(self._node._session, [*named, *(self._node.project(one)["owner"] for one in projects)])
+        check_model_choice(session_of(self._node), [*named, *(self._node.project(one)["owner"] for one in projects)])
         plan = self._node.run_plan(read, dry_run=dry_run, keep_base=keep_base)
         head = (
             "The plan is valid. Nothing was submitted."

@@ -120,6 +120,7 @@ SCOPES: Mapping[str, Scope] = {
     "lent/show": Scope.ADMIN,
     "lent/stop": Scope.ADMIN,
     "lent/unblock": Scope.ADMIN,
+    "trust/remove": Scope.ADMIN,
     "request/received": Scope.ADMIN,
     "review/list": Scope.ADMIN,
     "review/show": Scope.ADMIN,

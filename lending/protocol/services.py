@@ -26,6 +26,7 @@ from lending.protocol.borrower.leases.negotiation.orders import BookingOrders
 from lending.protocol.borrower.leases.negotiation.waiting import WaitingTasks
 from lending.protocol.borrower.leases.offers import ReceivedOffers
 from lending.protocol.borrower.leases.reservations import Reservations
+from lending.protocol.borrower.leases.trust import TrustedLenders
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.monitoring.metrics import TaskMetrics
 from lending.protocol.borrower.monitoring.notifications import Notifications
@@ -190,14 +191,17 @@ def build_borrower(
     The records of these services are copied to a queen's backups.
     """
     store = TaskStore(context, archive)
-    offers = ReceivedOffers(context, direct, lending.entitlement.blocks.why_distrusted, lending.lent_to_others)
+    is_fleet = context.me.peer == FLEET_PEER
+    trust = None if is_fleet else TrustedLenders(context, store)  # a leader's settings must not affect shared tasks
+    trusts = context.is_in_fleet if trust is None else trust.trusts
+    blocks = lending.entitlement.blocks
+    offers = ReceivedOffers(context, direct, trusts, blocks.why_distrusted, lending.lent_to_others)
     known = KnownPools(context, offers)
     projects = Projects(context, offers, known)
     requests = LeaseRequests(context, direct, offers)
     borrowing = Borrowing(context, direct, lending.problem, offers, requests)
     reservations = Reservations(context, offers, borrowing)
     # The fleet has no agents of its own: it borrows those of its leader like any other lender's.
-    is_fleet = context.me.peer == FLEET_PEER
     hosted_pool = (lambda type_: None) if is_fleet else lending.hosted_pool
     tasks = Tasks(context, direct, borrowing, files, store, offers, hosted_pool, metrics)
     answers = Answers(store, tasks)
@@ -260,6 +264,7 @@ def build_borrower(
     of_agents = requests, reservations, borrowing.bookings, orders, WaitingTasks(context, store, tasks)
     of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
     services: list[Service] = [
+        *(() if trust is None else (trust,)),
         borrowing,
         *of_agents,
         *of_tasks,

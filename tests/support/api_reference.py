@@ -16,6 +16,7 @@ from frontends.cli.lending.update_steps import Updated
 from frontends.cli.programs.hive import Attached
 from frontends.cli.work.task_pages import TaskPage
 from frontends.cli.work.task_replay import Replayed
+from frontends.cli.work.trust import Trusted
 from frontends.coding.cli.pull_feedback import NothingToFix, PullStatus
 from frontends.web.logins import Token
 from frontends.web.own_operations import OWN_OPERATIONS
@@ -274,6 +275,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "drain": (results.Drain,),
     "usage": (results.Spending, results.MonthSpending),
     **dict.fromkeys(("lent block", "lent unblock"), (Blocked,)),
+    "trust": (Trusted,),
     "lent update": (Updated,),
     **dict.fromkeys(("lent list", "lent show"), (results.LentRuns,)),
     "lent cancel": (results.LentRun,),

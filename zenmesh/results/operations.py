@@ -92,6 +92,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "lent/show": (usage.LentRuns,),
     "lent/stop": (usage.LentRun,),
     "lent/unblock": (agents.Unblocked,),
+    "trust/remove": (agents.TrustRemoved,),
     "memory/put": (memory.Written,),
     "memory/get": (memory.Values, memory.Value),
     "memory/list": (memory.Keys,),

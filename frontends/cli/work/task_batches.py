@@ -67,7 +67,7 @@ def map_(
     lines, scope = _read_inputs(file, text), ["--shared"] * bool(is_shared)
     inputs = {number: line for number, line in lines.items() if line is not _BLANK}
     if not as_json:
-        options["to"] = ask_for_lender(node, [type_], options, is_shared=bool(is_shared)) or options["to"]
+        options["to"] = ask_for_lender(node, [type_], options, home, is_shared=bool(is_shared)) or options["to"]
     places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
     rows, failed, printed = [], 0, 0
     keeps_lines = text and not as_json  # blank lines print null, so that each result is on the line of its input

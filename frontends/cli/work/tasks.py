@@ -24,6 +24,7 @@ from frontends.cli.work.task_pages import read_page
 from frontends.cli.work.task_progress import Bar, follow, show_events
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_tree import with_tree
+from frontends.cli.work.trust import ask_for_lender
 from frontends.coding.cli import pull_requests as pulls
 from frontends.coding.cli.conversations import show_removed
 from frontends.coding.cli.task_branches import check_branch, make_branch, show_branch
@@ -145,7 +146,7 @@ def submit(
     is_shared: shared.ShareOption = None,
     no_rerun: shared.NoRerunOption = False,
 ) -> int:
-    """Submit a task to an idle agent in the federation. Your own agents are preferred."""
+    """Submit a task to an idle agent of your own or of a trusted lender. Your own are preferred."""
     settings = user_settings(warn, ignored=no_settings or bool(project) or not (options["repo"] or continues))
     type_, options = with_defaults(settings, type_ or (), options, Derived.TURN if continues else None)
     if dry_run:
@@ -186,6 +187,8 @@ def submit(
         elif branch is not None and key is None:  # with a key, the task and its branch may already exist
             check_branch(branch, options["repo"], before)
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
+        if types and not (before or as_json):
+            options["to"] = ask_for_lender(node, types, options, home, is_shared=bool(is_shared)) or options["to"]
         task = node.submit(
             types, value, data=data, key=key, continues=before, project=project, rerun=not no_rerun, **options
         )

@@ -12,6 +12,7 @@ from frontends.cli.asking import Result, ask, home_of, print_result, warn
 from frontends.cli.console import can_ask, clean, say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
+from zenmesh.client.target import is_home
 from zenmesh.common.policy import trusted_members
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ def change_trust(home: Home, swarms: Sequence[str], *, remove: bool = False) -> 
                     raise UsageError(f"the federation has no member named {name}{near_miss(name, members.others)}")
                 listed = members.without(listed, swarm)
                 if not remove:
-                    listed.append(_unambiguous(option, name) if members.known else swarm)
+                    listed.append(_unambiguous(option, name, status) if members.known else swarm)
             file.set_field("trusted", listed or None)
             file.checked()
             save_and_reload(home, file)
@@ -81,12 +82,11 @@ def change_trust(home: Home, swarms: Sequence[str], *, remove: bool = False) -> 
     return {"trusted": sorted(home.config().trusted), "running": False}
 
 
-def _unambiguous(option: str, name: str) -> str:
+def _unambiguous(option: str, name: str, status: Result) -> str:
     """Return a member's name, or its ID if a former member had the same name."""
-    from frontends.cli.governance.members import GONE
-
-    bearers = [row for row in ask(option, "members")["members"] if row["swarm"] == name]
-    return name if len(bearers) < 2 else str(next(row for row in bearers if row["state"] not in GONE)["swarm_id"])
+    if sum(row["swarm"] == name for row in ask(option, "members")["members"]) < 2:
+        return name
+    return str(next(row["swarm_id"] for row in status["members"] if row["swarm"] == name))
 
 
 def _not_listed(name: str, trusted: Sequence[str], *, is_running: bool) -> str:
@@ -108,7 +108,9 @@ def trust_text(trusted: Sequence[str]) -> str:
     return f"trusted lenders: {', '.join('every member (*)' if one == '*' else one for one in trusted)}"
 
 
-def ask_for_lender(node: Client, types: Sequence[str], options: TaskOptions, *, is_shared: bool = False) -> list[str]:
+def ask_for_lender(
+    node: Client, types: Sequence[str], options: TaskOptions, home: str | None, *, is_shared: bool = False
+) -> list[str]:
     """If only untrusted lenders offer the agent, ask the user at a terminal about each, until one is accepted.
 
     Return the `to` option for the answer "once", and otherwise an empty list. After "no", the node refuses the task.
@@ -125,7 +127,7 @@ def ask_for_lender(node: Client, types: Sequence[str], options: TaskOptions, *, 
     offline = (row["capabilities"] for row in trusted_members(status) if not row["connected"])
     if any(row["type"] in one["worker_types"] for one in offline if one for row in pools):
         return []  # the task can wait for that lender
-    can_trust = node._home is not None and not is_shared  # shared tasks ignore the list, and it is a local file
+    can_trust = is_home(home) and not is_shared  # shared tasks ignore the list, and it is a local file
     for lender, type_ in {row["swarm"]: row["type"] for row in pools}.items():
         if lender in status.get("blocked", ()):
             continue
@@ -134,7 +136,7 @@ def ask_for_lender(node: Client, types: Sequence[str], options: TaskOptions, *, 
         if answer == "once":
             return [lender]
         if answer == "always":
-            node.trust(lender)
+            change_trust(home_of(home), [lender])
             say(f"To undo this, run `zenmesh trust --remove {lender}`")
             break
     return []

@@ -120,7 +120,7 @@ def chat(
     types, completed = with_defaults(settings, [type_] if type_ else [], options, None)
     if not (last or resume or dry_run or print_ or as_json):
         with suppress(NotRunning, ConfigError):  # a first chat offers to start the node below
-            options["to"] = ask_for_lender(connect(), types, completed) or options["to"]
+            options["to"] = ask_for_lender(connect(), types, completed, home) or options["to"]
     only_words = options.get("read_only") or (
         bool(types) and _takes_only_words(home, credentials, types[0], as_list(completed.get("to")))
     )

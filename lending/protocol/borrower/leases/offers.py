@@ -90,9 +90,9 @@ class ReceivedOffers:
         self,
         context: Context,
         direct: Direct,
+        trusts: Callable[[SwarmId | None], bool],
         why_distrusted: Callable[[SwarmId | None], str] = lambda swarm: "",
         lent_to_others: Callable[[], list[tuple[PeerId, str]]] = list,
-        trusts: Callable[[SwarmId | None], bool] = lambda swarm: True,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -539,9 +539,9 @@ class ReceivedOffers:
 
     def _why_untrusted(self, want: Requirements) -> str:
         """Return an explanation if the type is offered only by lenders that the user has not chosen."""
-        lenders = {peer for peer, offer in self if offer.type == want.type}
-        lenders |= {one.peer for one in self._context.chain.members() if want.type in self.remembered_types(one)}
-        lenders = {peer for peer in lenders if self._is_named(want, peer)}
+        lenders = [peer for peer, offer in self if offer.type == want.type]
+        lenders += [one.peer for one in self._context.chain.members() if want.type in self.remembered_types(one)]
+        lenders = [peer for peer in lenders if self._is_named(want, peer)]
         if not lenders or any(self._may_choose(want, peer) for peer in lenders):
             return ""
         names = sorted(set(map(self._context.name_of_peer, lenders)))

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from msgspec import Struct
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import LinkClosed, TrustChanged
+from mesh.protocol.core.notices import Departed, LinkClosed, TrustChanged
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.members.fleet.holder import Holder
@@ -51,6 +51,7 @@ class FleetMachines(Service):
         return {
             SecretChanged: self._secret_changed,
             LinkClosed: self._forget_proof,
+            Departed: self._forget_machine,
             TrustChanged: lambda notice, now, out: None,  # a node may have no application that handles it
         }
 
@@ -63,9 +64,7 @@ class FleetMachines(Service):
         return kind is RecordKind.FLEET_MACHINE
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        """Omit former members, of which an autoscaled fleet has any number. One that returns proves itself again."""
-        members = (row for row in self._proved.items() if self._context.chain.member(row[0]))
-        return [(RecordKind.FLEET_MACHINE, cbor.encode_struct(Machine(*row))) for row in members]
+        return [(RecordKind.FLEET_MACHINE, cbor.encode_struct(Machine(*row))) for row in self._proved.items()]
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._check_proof(link.peer, out)
@@ -81,6 +80,12 @@ class FleetMachines(Service):
 
     def _forget_proof(self, closed: LinkClosed, now: Instant, out: Outbox) -> None:
         self._proofs.pop(closed.link.peer, None)
+
+    def _forget_machine(self, departed: Departed, now: Instant, out: Outbox) -> None:
+        """Forget even an expired worker, of which an autoscaled fleet has any number. It can prove itself again."""
+        if self._proved.pop(departed.swarm, None) is not None:
+            self._publish()
+            self.save_snapshot(out)
 
     def _secret_changed(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
         self._publish()

@@ -72,6 +72,7 @@ KEEP_THEIR_ROWS = {
     "shared-log": "it belongs to the federation",
     "tasks": "they are this node's; `AskedReviews` ends their reviews",
     "tickets": "they are this node's",
+    "trusted-lenders": "the user edits the list, and a namesake does not match an entry",
     "usage": "it is the record of costs",
     "votes": "they are this node's votes",
 }

@@ -1,0 +1,171 @@
+"""Work goes only to the swarm, its fleet, and the lenders that its user has trusted or named."""
+
+import pytest
+
+from lending.protocol.borrower.leases.trust import RemoveTrust, TrustConfigured, TrustedLenders
+from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
+from lending.protocol.commands.task_commands import (
+    BookAgents,
+    Drain,
+    GetAgents,
+    MoveAgent,
+    RequestAgents,
+    TaskOptions,
+    TaskSubmit,
+)
+from lending.protocol.effects.agent_io import PoolsChanged
+from lending.protocol.effects.call_io import ForTask
+from lending.protocol.messages.task_messages import LeaseRequest
+from mesh.protocol.commands import GetStatus
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.members.fleet.notices import SecretChanged
+from tests.support.backed import SPARE, backed, take_over
+from tests.support.borrower import name_of, refused
+from tests.support.lenders import Tap, ask, ended, forge, lenders, pool, restart, shown, submit, tell
+from tests.support.outcomes import mentions
+from tests.support.shared_fleet import SECRET, shared_fleet
+from wire.time import SECOND
+from wire.types import REGISTRY, MessageType
+
+FOR_EVERY_MEMBER = "AGENT_OFFERS", "MOVE_OFFERS", "BACKUP_LAG"
+
+
+def trust(sim, *swarms, name="alpha"):
+    sim.trusted[name] = swarms
+    tell(sim, name, TrustConfigured(swarms))
+
+
+def trusted(sim, name="alpha"):
+    return ask(sim, name, GetStatus())["trusted"]
+
+
+def work_sent_to(tap, name):
+    """Return the kinds of messages about leases, tasks, files and moves that a swarm has received."""
+    return {kind for kind in tap.kinds(name) if REGISTRY[kind].work and kind.name not in FOR_EVERY_MEMBER}
+
+
+@pytest.mark.parametrize("is_hosted", [False, True])
+def test_task_goes_to_a_member_only_if_it_is_named_or_trusted(is_hosted):
+    sim, _ = lenders(beta=pool(hosted=is_hosted))
+    trust(sim)
+    tap, failure = Tap(sim), refused(sim, "alpha", TaskSubmit(type="indexer"))
+    assert mentions(failure.message, "only by beta", "--to beta", "zenmesh trust beta")
+    assert failure.message.code == "untrusted_lender"
+    assert [offer["trusted"] for offer in ask(sim, "alpha", GetAgents())["offers"]] == [False]
+    assert not work_sent_to(tap, "beta")
+    assert ended(sim, submit(sim, swarm="beta"))["state"] == "DONE"
+    assert "zenmesh trust beta" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
+    trust(sim, "beta")
+    assert ended(sim, submit(sim))["state"] == "DONE"
+    tell(sim, "alpha", PoolsChanged(pools=(), blocked=("beta",)))
+    assert "beta is blocked" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
+
+
+def test_queued_task_follows_the_current_list_and_a_running_one_finishes():
+    sim, agents = lenders(beta=pool())
+    trust(sim, "beta")
+    running, queued = submit(sim), submit(sim)
+    trust(sim)
+    assert ended(sim, running)["state"] == "DONE"
+    sim.world.run(3 * SECOND)
+    assert "zenmesh trust beta" in shown(sim, queued)["reason"]
+    assert len(agents.runs) == 1
+    trust(sim, "beta")
+    assert ended(sim, queued)["state"] == "DONE"
+
+
+@pytest.mark.long
+def test_member_that_offers_and_requests_everything_never_receives_work():
+    own = pool(type="own", lend_to=(), has_default_borrowers=True)
+    sim, agents = backed(alpha=(own,), beta=(pool(),), gamma=(pool(count=8), pool(type="refund", hosted=True)))
+    sim.trusted[SPARE] = ()
+    tell(sim, SPARE, TrustConfigured(()))
+    trust(sim, "beta")
+    agents.takes, tap, options = 10 * SECOND, Tap(sim), TaskOptions(type="indexer")
+    forge(sim, "gamma", "alpha", MessageType.LEASE_REQUEST, LeaseRequest(bytes(16), "own", 1, 60))
+    first, queued = submit(sim, subtask_depth=1), submit(sim)
+
+    def subtask(**fields):
+        return ForTask(run=name_of(agents.runs[0]), operation=TaskSubmit(**fields))
+
+    child = ask(sim, "alpha", subtask(type="indexer"))
+    assert "does not trust gamma" in refused(sim, "alpha", subtask(type="indexer", swarm="gamma")).message
+    for operation in subtask(type="refund"), RequestAgents(type="refund"), BookAgents(type="refund"):
+        assert "only by gamma" in refused(sim, "alpha", operation).message
+    assert "trust it" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    steps = PlanStep(name="a", text="a", options=options), PlanStep(name="b", text="b", needs=("a",), options=options)
+    ask(sim, "alpha", RunPlan(name="p", steps=steps))
+    ask(sim, "beta", Drain())
+    sim.world.run(2 * SECOND)
+    sim.world.crash(sim["beta"])  # the attempt is lost, and gamma has the only free agents
+    sim.world.run(60 * SECOND)
+    sim.world.start(sim["beta"])
+    sim.world.run(15 * SECOND)
+    take_over(sim)
+    sim.world.run(5 * SECOND)
+    ask(sim, "beta", Drain(undo=True))
+    sim.world.run(120 * SECOND)
+    assert [shown(sim, task, SPARE)["swarm"] for task in (first, queued)] == ["beta", "beta"]
+    assert shown(sim, child, SPARE)["swarm"] != "gamma"
+    assert ask(sim, SPARE, ShowPlan(name="p"))["state"] == "DONE"
+    assert work_sent_to(tap, "gamma") == {MessageType.LEASE_REFUSAL}
+    assert MessageType.TASK in work_sent_to(tap, "beta")
+
+
+@pytest.mark.long
+def test_successor_inherits_the_list_until_an_entry_is_removed():
+    sim, _ = backed()
+    trust(sim, name=SPARE)
+    trust(sim, "beta", "gamma")
+    trust(sim, "beta")
+    sim.world.run(SECOND)
+    take_over(sim)
+    assert RecordKind.TRUSTED_LENDERS not in dict(sim[SPARE].records)  # 0.11 would report it as damage
+    restart(sim, SPARE)
+    assert trusted(sim, SPARE) == ["beta"]
+    assert ask(sim, SPARE, RemoveTrust(swarm="beta")) == {"removed": True}
+    restart(sim, SPARE)
+    assert trusted(sim, SPARE) == []
+
+
+@pytest.mark.parametrize("is_hosted", [False, True])
+def test_upgrade_trusts_the_past_lenders_once(is_hosted):
+    sim, _ = lenders(beta=pool(hosted=is_hosted), gamma=pool())
+    ended(sim, submit(sim, swarm="beta"))
+    sim.world.run(10 * SECOND)
+    sim.world.crash(alpha := sim["alpha"])
+    alpha.files = {name: data for name, data in alpha.files.items() if name != TrustedLenders.name}
+    sim.trusted["alpha"] = ()
+    sim.world.start(alpha)
+    sim.world.run(4 * SECOND)
+    assert trusted(sim) == ["beta"]
+    ended(sim, submit(sim, swarm="gamma"))
+    ask(sim, "alpha", RemoveTrust(swarm="beta"))
+    restart(sim, "alpha")
+    assert trusted(sim) == []
+
+
+@pytest.mark.long
+def test_task_moves_to_a_machine_that_joined_the_fleet_after_it_started():
+    sim, _ = lenders(beta=pool(), gamma=pool())
+    trust(sim)
+    for name in "alpha", "beta":
+        tell(sim, name, SecretChanged(SECRET))
+    task = submit(sim)
+    move = MoveAgent(agent="indexer-1", swarm="gamma", wait=True)
+    assert ask(sim, "beta", move)["state"] == "ABORTED"
+    tell(sim, "gamma", SecretChanged(SECRET))
+    assert ask(sim, "beta", move)["state"] == "DONE"
+    assert ended(sim, task)["result"] == {"by": "gamma"}
+
+
+@pytest.mark.long
+def test_shared_task_leaves_the_fleet_only_for_a_named_lender():
+    fleet = shared_fleet()  # its leader trusts every member
+    sim, outsider = fleet.sim, fleet.one
+    for name in fleet.leader, fleet.other:
+        fleet.configure(name)
+    sim.node(fleet.leader).context.fleet_machines.remove(sim.node(outsider).context.me.swarm)
+    sim.world.run(SECOND)
+    assert mentions(fleet.refused(TaskSubmit(type="indexer")).message, "outside your fleet", f"--to {outsider}")
+    assert fleet.wait(fleet.submit(swarm=outsider))["state"] == "DONE"
