@@ -1,4 +1,4 @@
-"""Generates the `takeovers` scenario: users make payments and send messages while backups fall behind and take over.
+"""Generates the `takeovers` scenario: users pay, answer and chat while backups fall behind and take over.
 
 s1 has one backup, or two in a third of the seeds. Some payments have a key. Users cancel those, and submit them again
 at the queen and at its successor. Even seeds add random faults.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from chaos.scenarios.actions import AnyAction, Pay, Send, Write
+from chaos.scenarios.actions import AnyAction, Ask, Chat, Pay, Send, Write
 from chaos.scenarios.fault_schedule import lagging_takeover
 from chaos.scenarios.generator import AMONG, GOVERNED_SETTLE_S, KINDS
 from chaos.scenarios.scenario import Scenario, spares_of
@@ -35,7 +35,7 @@ def lagging_takeovers(seed: int, swarms: int, faults_s: int) -> Scenario:
         actions += [_payment(rng, queen, at - rng.randbelow(_BUSY_MS)) for _ in range(_PAYMENTS)]
         for number in range(_WRITES):
             actions.append(Write(at_ms=max(0, at - rng.randbelow(_LAST_MS)), host=queen, key=f"last{term}/{number}"))
-        actions.append(Send(at_ms=max(0, at - rng.randbelow(_LAST_MS)), host=queen))
+        actions += [kind(at_ms=max(0, at - rng.randbelow(_LAST_MS)), host=queen) for kind in (Send, Ask, Chat)]
         for order in (f"order-{term}-{number}" for number in range(_ORDERS)):
             first = _payment(rng, queen, at - rng.randbelow(_BUSY_MS))
             actions.append(replace(first, order=order, cancel_ms=rng.randbelow(500)))

@@ -107,9 +107,11 @@ def was_replaced(world: World, host: Host) -> bool:
 
 
 def current_queen(world: World, host: Host) -> Host:
-    """Return the host that now has the work of the swarm of `host`."""
+    """Return the host that now has the work of `host`: its successor if it was replaced as queen."""
     member = world.ledger.chain.member(host.home.swarm)
-    return (member and world.scenario.backups and world.host_of(member.peer)) or host
+    if member is None or not world.scenario.backups or all(term.peer != host.peer for term in member.terms.values()):
+        return host
+    return world.host_of(member.peer) or host
 
 
 class Succession(Checker):

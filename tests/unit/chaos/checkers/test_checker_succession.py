@@ -35,8 +35,9 @@ class Palace(CheckerHarness):
         self.world.core = [self.world.hosts[name] for name in CORE]
         links: Any = SimpleNamespace(linked=lambda one, other: not self.cut)
         self.world.links = links
+        self.stands(MemberState.ACTIVE)
 
-    def stands(self, state: MemberState, queen: str = "s2") -> None:
+    def stands(self, state: MemberState, queen: str = "s2", eligible: tuple[str, ...] = ("s2b",)) -> None:
         """Set the state and the queen of s2 on the chain."""
         host = self.world.hosts[queen]
         stand_in = SimpleNamespace(
@@ -46,6 +47,7 @@ class Palace(CheckerHarness):
             peer=host.peer,
             queen_key=host.home.queen.public,
             backups=self.member.backups if self.member else (),
+            eligible=SimpleNamespace(peers=[self.world.hosts[name].peer for name in eligible]),
             term=1 + (queen != "s2"),
         )
         known = self.chain.member
@@ -61,6 +63,11 @@ class Palace(CheckerHarness):
 @pytest.fixture
 def palace() -> Palace:
     return Palace()
+
+
+def test_no_takeover_is_expected_without_an_eligible_backup(palace: Palace) -> None:
+    palace.stands(MemberState.ACTIVE, eligible=())
+    assert palace.after(0) == palace.after(100) == []
 
 
 def test_a_timely_failover_is_not_reported(palace: Palace) -> None:

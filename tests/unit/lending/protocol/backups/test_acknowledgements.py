@@ -28,6 +28,7 @@ from tests.support.backed import (
 )
 from tests.support.borrower import ask, pool, refused, sim_of, submit
 from tests.support.lenders import ended, shown
+from tests.support.simulated_agents import NOWHERE
 from wire import cbor
 from wire.frame import code_of
 from wire.time import SECOND
@@ -106,6 +107,17 @@ def test_a_write_waits_for_its_batch_although_the_backup_confirms_the_work():
     ask(sim, "alpha", MemoryPut(key="k", value=b"7"))
     take_over(sim)
     assert ask(sim, SPARE, MemoryGet(key="k"))["values"] == {"alpha": 7}
+
+
+def test_a_backup_confirms_no_task_without_its_files_unless_the_queen_lacks_them_too():
+    sim, _ = backed()
+    lose(sim, MessageType.CHUNK_REQUEST)
+    submit(sim, files=NOWHERE.hex(), delay_s=3600)
+    sim.world.run(70 * SECOND)
+    assert not is_eligible(sim)
+    lose(sim)
+    sim.world.run_until(lambda: is_eligible(sim), 70 * SECOND)
+    assert copy_of(sim)["missing_directories"] == 1
 
 
 def test_a_backup_that_has_missed_a_grant_takes_over_only_by_force_and_does_not_repeat_it():
