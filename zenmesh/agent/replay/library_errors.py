@@ -21,6 +21,8 @@ _CODE = re.compile(
 )
 _RESPONSE = ("response", "body", "http_body", "json_body")
 _STATUS = {"response", "status", "status_code", "http_status"}  # without one, `body` may be that of a request
+# An agent framework reads its own exceptions in a replay. They describe the conversation, which its adapter stores.
+_OWN_PACKAGES = ("zenmesh", "agents", "pydantic_ai", "langgraph", "langchain_core")
 
 
 def may_store(error: Exception, name: str, value: object, message: str) -> bool:
@@ -28,8 +30,6 @@ def may_store(error: Exception, name: str, value: object, message: str) -> bool:
     if name.startswith("zenmesh_") or name == "__notes__" or _is_own_attribute(type(error), name):
         return True
     if name in _RESPONSE and isinstance(value, str | bytes | dict | list) and vars(error).keys() & _STATUS:
-        return True
-    if name == "metadata" and type(error).__module__ == "pydantic_ai.exceptions":  # a tool defers its call with these
         return True
     if isinstance(value, int | float | datetime.timedelta) and name != "obj":
         return True
@@ -62,7 +62,7 @@ def _is_own_attribute(kind: type, name: str) -> bool:
 
 
 def _is_own_class(kind: type) -> bool:
-    return is_own_module(kind.__module__) or kind.__module__.partition(".")[0] == "zenmesh"
+    return is_own_module(kind.__module__) or kind.__module__.partition(".")[0] in _OWN_PACKAGES
 
 
 def _list_names(kind: type) -> tuple[str, ...]:
