@@ -204,7 +204,7 @@ class Submission(Service):
         self._tasks.budgets.count_turns(
             task
         )  # a question that follows a failed one continues no turn, but shares its limit
-        self._admit(options, [task], now)
+        self._admit(options, [task], now, requester)
         self._count_subtasks(task, 1, now)
         self._tasks.add(task, now, out)
         self._store.commit(now, out)  # otherwise a crash could lose a question that is being paid for
@@ -219,7 +219,7 @@ class Submission(Service):
         task.builds_on = self.followed_by(task.key)
         if requester is not None:
             charge_to(task, requester, self._tasks.budgets.part_for_request(requester))
-        self._admit(options, [task], now)
+        self._admit(options, [task], now, requester)
         self._tasks.add(task, now, out)
         if requester is not None:
             requester.requests = (*requester.requests, task.id)
