@@ -18,6 +18,7 @@ _OF_TASKS = {
     **{f"--{name}": f"{name}=" for name in ("type", "key", "input", "text")},
     **{f"--{name}": f"{name}=True" for name in ("shared", "conflicts")},
     "--continue": "continues=",
+    "--no-shared": "shared=False",
     "--no-rerun": "rerun=False",
     "--within": "within_s=",
 }

@@ -342,7 +342,7 @@ def list_(
     user: filters.UserFilter = None,
     session: filters.SessionFilter = None,
 ) -> None:
-    """List this node's tasks and the fleet's shared tasks, newest last."""
+    """List this node's tasks and the shared ones, newest last."""
     node = node_of(home, credentials, shared=is_shared)
     fields = without_none(
         state=shared.state_of(state),

@@ -32,8 +32,8 @@ MAX_SEARCHED = 20_000  # of the newest tasks, at the first start
 _RISK = "another machine of this fleet would run the same key again, and have its own state for the same session"
 _UNDECIDED = Coded(
     Code.SHARED_UNDECIDED,
-    f"specify whether this task is shared. Unless it is, {_RISK}. We recommend shared=True (--shared), or"
-    " `shared = true` in config.toml. To keep the task on this machine, specify shared=False (--no-shared)",
+    f"specify whether this task is shared. Unless it is, {_RISK}. We recommend --shared, or `shared = true` in"
+    " config.toml. To keep the task on this machine, use --no-shared",
 )
 _KEPT = Coded(
     Code.SHARED_UNDECIDED,

@@ -13,6 +13,7 @@ from tests.support.borrower import ask, batch, pool, refused, sim_of, status, su
 from tests.support.shared_fleet import SECRET, shared_fleet
 from wire.time import SECOND
 from zenmesh.common.keys import default_key
+from zenmesh.common.option_names import for_python
 
 GENERATED = default_key(bytes(12))
 
@@ -27,7 +28,7 @@ def test_a_key_or_session_is_refused_until_the_request_chooses():
     sim = shared_fleet(shared=None).sim
     for operation in (TaskSubmit(type="indexer", key="k"), TaskSubmit(type="indexer", session="chat"), batch(2)):
         message = refused(sim, "alpha", operation).message
-        assert (message.code, "shared=True" in message) == ("shared_undecided", True)
+        assert (message.code, "recommend shared=True" in for_python(message)) == ("shared_undecided", True)
     chosen = ask(sim, "alpha", parse("task/submit", b'{"type": "indexer", "key": "k", "shared": false}'))
     exempt = [submit(sim), submit(sim, key=GENERATED), submit(sim, key="files", want_files=True)]
     exempt += ask(sim, "alpha", replace(batch(2, "item"), batch=GENERATED))["tasks"]
