@@ -27,7 +27,6 @@ from frontends.a2a.following import Event, follow, wait_for_turn
 from frontends.a2a.gate import CALL, Call, HttpError
 from frontends.a2a.tasks import AgentTasks
 from frontends.a2a.views import TaskView, context_of, needs_input, read_status
-from frontends.a2a.warnings import collect_warnings, with_warnings
 from zenmesh import AsyncTask, Unavailable, WaitTimeout, ZenmeshError
 from zenmesh.client.task import ENDED
 
@@ -66,20 +65,20 @@ class AgentHandler(RequestHandler):
 
     async def on_message_send(self, params: types.SendMessageRequest, context: ServerCallContext) -> types.Task:
         with _serving(params, context) as user:
-            task, codes = await self._deliver(user, params)
+            task = await self._deliver(user, params)
             if params.configuration.return_immediately:
-                return with_warnings(await self._snapshot(task), codes)
-            return with_warnings(await self._show(await wait_for_turn(self._node, task)), codes)
+                return await self._snapshot(task)
+            return await self._show(await wait_for_turn(self._node, task))
 
     async def on_message_send_stream(
         self, params: types.SendMessageRequest, context: ServerCallContext
     ) -> AsyncGenerator[Event]:
         with _serving(params, context) as user:
-            task, codes = await self._deliver(user, params)
+            task = await self._deliver(user, params)
             async with aclosing(follow(self._node, task, is_subscription=False)) as events:
                 async for event in events:
                     await self._show(event)
-                    yield with_warnings(event, codes) if isinstance(event, types.Task) else event
+                    yield event
 
     async def on_subscribe_to_task(
         self, params: types.SubscribeToTaskRequest, context: ServerCallContext
@@ -100,11 +99,11 @@ class AgentHandler(RequestHandler):
     async def on_cancel_task(self, params: types.CancelTaskRequest, context: ServerCallContext) -> types.Task:
         with _serving(params, context) as user:
             task = await self._tasks.find(user, params.id)
-            with collect_warnings() as codes, suppress(WaitTimeout):  # the task then stays open
+            with suppress(WaitTimeout):  # the task then stays open
                 if task.info["state"] in ENDED or not await task.cancel():
                     raise errors.TaskNotCancelableError("the task has already ended")
             await task.refresh()
-            return with_warnings(await self._snapshot(task), codes)
+            return await self._snapshot(task)
 
     async def on_list_tasks(
         self, params: types.ListTasksRequest, context: ServerCallContext
@@ -136,13 +135,12 @@ class AgentHandler(RequestHandler):
                 found.append(types.Task(id=row["id"], context_id=context_of(row), status=status))
         return sorted(found, key=lambda task: _cursor(task).sort_key(), reverse=True)
 
-    async def _deliver(self, user: str, params: types.SendMessageRequest) -> tuple[AsyncTask, set[str]]:
+    async def _deliver(self, user: str, params: types.SendMessageRequest) -> AsyncTask:
         """Return the message's task, and the codes of the warnings about its delivery."""
         validate_history_length(params.configuration)
         if params.configuration.HasField("task_push_notification_config"):
             raise errors.PushNotificationNotSupportedError
-        with collect_warnings() as codes:
-            return await self._tasks.deliver(user, params.message), codes
+        return await self._tasks.deliver(user, params.message)
 
     async def _snapshot(self, task: AsyncTask) -> types.Task:
         status = await read_status(self._node, task.info)

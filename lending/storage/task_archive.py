@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from lending.protocol.effects.archive_io import (
+    ERASED,
     NEVER_EXPIRES,
     SESSION_HEAD,
     SESSION_PREFIX,
@@ -415,6 +416,8 @@ def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
         "REPLACE INTO effects VALUES (?, ?, ?, ?)",
         (effect._replace(record=_with_checksum(effect.record)) for effect in order.effects),
     )
+    erased = (effect[:2] for effect in order.effects if effect.at_ms == ERASED)
+    database.executemany("DELETE FROM effects WHERE (task_key, key) = (?, ?)", erased)
     database.executemany(_PUT_TASK, map(_columns, order.tasks))
     database.executemany(
         "REPLACE INTO bodies SELECT row, ? FROM tasks WHERE id = ?",

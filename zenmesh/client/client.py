@@ -381,8 +381,7 @@ class Client:
         scopes = self._session.scopes(without_none(type=type, name=name, caller=caller, shared=shared))
         removals = [self.call("session/rm", fields) for fields in reversed(scopes)]
         for warning in (warning for result in removals for warning in warnings_in(result)):
-            if warning.code != Code.BACKUP_BEHIND:  # `call` has reported it
-                self._session.warn(warning)
+            self._session.warn(warning)
         return any(result["removed"] for result in removals)
 
     def conversations(self, *, directory: StrPath | None = None) -> Generator[results.ConversationInfo]:

@@ -17,7 +17,6 @@ from zenmesh.client.slots import Slots
 from zenmesh.client.tracing import SUBMISSIONS, submit_traced
 from zenmesh.client.transport import LONG_POLLS, SocketTransport, TaskSocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
-from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.option_names import for_python
 from zenmesh.common.shared_tasks import is_shareable
 from zenmesh.common.version import is_supported, node_too_old, unsupported_node
@@ -80,7 +79,9 @@ class Session:
 
     def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:
         """Send an operation once, and return its result."""
-        return self._result(operation, self._post(operation, encode(self._with_shared(operation, fields or {}))))
+        return _operation_result(
+            operation, *self._post(operation, encode(self._with_shared(operation, fields or {})))
+        )
 
     def _call_idempotent(self, operation: str, fields: Fields) -> dict[str, Any]:
         if operation != "task/submit" or (transport := self._multiplexing_transport()) is None:
@@ -88,13 +89,7 @@ class Session:
         self._check_version()
         answer = transport.request_idempotent(f"/v1/{operation}", encode(self._with_shared(operation, fields)))
         self._reached = True
-        return self._result(operation, answer)
-
-    def _result(self, operation: str, answer: tuple[int, bytes]) -> dict[str, Any]:
-        result = _operation_result(operation, *answer)
-        if Code.BACKUP_BEHIND in result.get("warning_codes", ()):  # no later response repeats it
-            self.warn(warnings_in(result, result.get("id", ""))[result["warning_codes"].index(Code.BACKUP_BEHIND)])
-        return result
+        return _operation_result(operation, *answer)
 
     def _multiplexing_transport(self) -> SocketTransport | None:
         """Return the transport if a request should be multiplexed. A few synchronous calls are not worth a thread."""
@@ -302,7 +297,8 @@ class Session:
         """Retry `attempt` while the node is down or busy. Fail immediately if the node has never responded.
 
         Waits and batches are also retried while shared tasks are unavailable. Other calls then fail, so that a front
-        end can turn to another machine. The node has already held them for the duration of a failover.
+        end can turn to another machine. The node has already held them for the duration of a failover. While a queen
+        is waiting for its backup, only waits are retried, because a change may still take effect.
         """
         outage: Deadline | None = None
         while True:
@@ -312,7 +308,8 @@ class Session:
                 if isinstance(error, NotRunning):  # it may restart with another release
                     self._node_version = ""
                 is_patient = is_wait or outage is not None or operation == "task/submit-many"
-                if isinstance(error, NoQuorum) and not (is_patient and error.error_code == Code.SHARED_UNAVAILABLE):
+                may_repeat: dict[str, bool] = {Code.SHARED_UNAVAILABLE: is_patient, Code.BACKUP_NOT_READY: is_wait}
+                if isinstance(error, NoQuorum) and not may_repeat.get(error.error_code):
                     raise
                 if outage is None and self._reached and self._reconnect_s:
                     outage = Deadline(self._reconnect_s)

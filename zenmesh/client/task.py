@@ -20,7 +20,7 @@ from zenmesh.client.target import StrPath
 from zenmesh.client.task_messages import list_messages
 from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.client.typed_values import check_result_type, load_result, value_fields
-from zenmesh.codes import OF_FILES, OF_REPLAY, Code, Coded, Serious, code_in, prefixed
+from zenmesh.codes import OF_FILES, OF_REPLAY, Code, Coded, Serious, prefixed
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.consent import CONSENT, DURABLE
 from zenmesh.common.log_notes import note_in
@@ -635,7 +635,7 @@ class Task:
         return *self._roots(), self._session.chunks(), self._warn_once
 
     def _warn_once(self, warning: str) -> None:
-        if warning not in self._warned and code_in(warning) != Code.BACKUP_BEHIND:  # the session has shown that
+        if warning not in self._warned:
             self._warned.add(warning)
             self._session.warn(warning)
 

@@ -21,7 +21,6 @@ from frontends.cli.programs.extras import missing_extra
 from frontends.cli.work.task_options import option
 from frontends.web.addresses import parse_listen, url_of
 from wire.errors import UsageError
-from zenmesh.codes import Coded
 
 REQUIREMENT = "a2a-sdk[http-server]>=1.4.1,<2"  # the extra `a2a` of pyproject.toml
 RECONNECT_S = 10.0  # if the node is down for longer, clients should turn to another machine
@@ -93,7 +92,6 @@ def a2a(
     from frontends.a2a.gate import Gate
     from frontends.a2a.server import load_certificate, serve
     from frontends.a2a.tokens import Tokens
-    from frontends.a2a.warnings import note_warning
     from zenmesh.client.session import without_none
 
     tls = load_certificate(certificate, key) if certificate else None
@@ -108,13 +106,9 @@ def a2a(
         print_result({"port": port, "agents": {name: f"{base}/{name}" for name in agents}}, as_json, _show)
         sys.stdout.flush()
 
-    def on_warning(warning: Coded) -> None:
-        note_warning(warning)
-        warn(warning)
-
     async def run() -> None:
         client = zenmesh.AsyncClient(
-            home, credentials=credentials, reconnect_s=RECONNECT_S, on_warning=on_warning, shared=shared
+            home, credentials=credentials, reconnect_s=RECONNECT_S, on_warning=warn, shared=shared
         )
         async with client as node:
             for name in agents:

@@ -213,8 +213,7 @@ def _tell_warnings(plan: Result) -> None:
     for step in plan["steps"]:
         for warning in step.get("warnings", ()):
             steps.setdefault(warning, []).append(step["name"])
-    own = (one for one in warnings_in(plan) if one.code != Code.BACKUP_BEHIND)  # the client has shown that one
-    for warning in (*(f"{some(names)}: {text}" for text, names in steps.items()), *own):
+    for warning in (*(f"{some(names)}: {text}" for text, names in steps.items()), *warnings_in(plan)):
         warn(warning)
 
 

@@ -141,6 +141,8 @@ class Copier(Service):
     def end_step(self, now: Instant, out: Outbox) -> None:
         if not self._backups:
             self._replies.let_pass(out)
+            if out.request is not None and self._context.me.peer in self._context.successors():
+                self._replies.refuse_change(out)
             return
         streams = [(one, one.stream) for one in self._backups.values() if one.stream and self._is_valid(one, now)]
         has_written = bool(self._work.written(out))

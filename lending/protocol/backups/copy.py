@@ -17,11 +17,11 @@ from enum import Enum
 from msgspec import Struct
 
 from lending.protocol.backups.messages import Parcel, Record
-from lending.protocol.borrower.mailbox.records import list_places
 from lending.protocol.borrower.records.live import SavedOutput
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect
 from lending.protocol.borrower.records.upgrade import decode_task
+from lending.protocol.effects.archive_io import STEP_PREFIX
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
@@ -31,7 +31,6 @@ from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import StoreError
 from wire.time import Instant
-from zenmesh.agent_contract import message_step, receipt_step
 from zenmesh.codes import Code
 
 COMPLETE = 0  # a pseudo record kind that marks the end of a snapshot
@@ -138,7 +137,7 @@ class Copy(Service):
     def store(self, parcel: Parcel, without: Collection[str], now: Instant, out: Outbox) -> None:
         """Store a parcel from the queen. Records that belong to the tasks in `without` are skipped."""
         if self._now.extent == Extent.OWN:
-            self._forget_own_messages(now, out)
+            self._forget_own_steps(parcel.snapshot or (), now, out)
         self._write(self._now.number, self._open_work(parcel.records, without, now, out), out)
         extent = Extent.PARTIAL if parcel.is_partial and self._context.lacks_copy else Extent.FULL
         if parcel.snapshot is not None:
@@ -146,17 +145,21 @@ class Copy(Service):
         elif self._now.extent != extent:
             self._write(self._now.number, [(EXTENT, extent.value)], out)
 
-    def _forget_own_messages(self, now: Instant, out: Outbox) -> None:
-        """Erase the messages of the tasks that a takeover has interrupted here. The new queen sends those that count.
+    def _forget_own_steps(self, snapshot: Iterable[Record], now: Instant, out: Outbox) -> None:
+        """Erase the steps, answers and messages of the tasks that were open at the takeover that replaced this node.
 
-        The sender of an unacknowledged message may have sent it again, so another takeover must not deliver it.
+        The last of them may be unacknowledged, and another takeover must not bring those back. The new queen sends
+        the ones that count, because its version of each task differs from this node's.
         """
-        for id_ in self._now.tasks:
+        still_open = {decode_task(body).id: None for kind, body in snapshot if kind == RecordKind.TASK}
+        for id_ in {**self._now.tasks, **still_open}:
             with suppress(StoreError):
-                if (task := self._store.get(id_)) is not None and task.code == Code.QUEEN_REPLACED:
-                    for place in list_places(self._store, task):
-                        for key in map(task.step_key, (message_step(*place), receipt_step(*place))):
-                            self._store.keep_effect(Effect(task_key=task.key, key=key, run="", number=0), now, out)
+                if (task := self._store.get(id_)) is None:
+                    continue
+                # The new queen may know only an earlier task with this key, and would not send that one's steps.
+                if id_ in still_open or (task.code == Code.QUEEN_REPLACED and not task.reuses_key):
+                    for key in [key for key in self._store.effect_sizes(task.key) if key.startswith(STEP_PREFIX)]:
+                        self._store.keep_effect(Effect(task_key=task.key, key=key, run="", number=0), now, out)
 
     def keep(self, records: Iterable[Record], out: Outbox) -> None:
         """Replace the stored copy with exactly these records, written as a new generation of COPIED records."""

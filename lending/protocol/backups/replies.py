@@ -14,10 +14,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from lending.protocol.effects.call_io import ForTask
-from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, Success
+from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Success
 from mesh.protocol.effects import Reply
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 # These wait for a healthy backup, but never fail, so that an operator can inspect a queen that is cut off.
 READS = (
@@ -26,6 +27,12 @@ READS = (
     *("question/list", "session/show", "session/list", "conversation/show", "conversation/list"),
     *("plan/show", "plan/list", "request/sent", "project/askable", "agents", "agents/schema", "leases"),
     *("shared/get", "shared/list"),
+)
+# A replaced queen refuses all other changes. It has cancelled its tasks, but they continue at its successor.
+AFTER_REPLACEMENT = ("task/wait", "task/wait-many", "task/rm", "conversation/rm")
+_REPLACED = Failure(
+    kind=FailureKind.REJECTED,
+    message=Coded(Code.NOT_QUEEN, "NotLeader: another node took over as queen: send the request to that node"),
 )
 
 
@@ -99,6 +106,15 @@ class HeldReplies:
             out.reply(self._changes.popleft().reply.request_id, failure)
         while self._reads:
             out.add(self._reads.popleft().reply)
+
+    def refuse_change(self, out: Outbox) -> None:
+        """At a replaced queen, replace the reply to this step's request with a refusal."""
+        if out.request is None or self._kinds.get(kind := type(out.request[1])) is not Kind.CHANGE:
+            return
+        if kind not in (SERVICE_OPERATIONS[path] for path in AFTER_REPLACEMENT):
+            for index, one in enumerate(out.effects):
+                if type(one) is Reply and one.request_id == out.request[0]:
+                    out.effects[index] = replace(one, outcome=_REPLACED)
 
     def let_pass(self, out: Outbox) -> None:
         """Hold nothing, but keep track of the requests: one of them may be answered after a backup was added."""

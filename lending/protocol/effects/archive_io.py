@@ -18,6 +18,7 @@ STEP_PREFIX = "\x1estep:"  # starts the key of an effect that only holds the res
 SESSION_PREFIX = "\x1esession:"  # starts the task key of the effects that store a session
 SESSION_HEAD = "head"  # the key of the effect that every stored session has
 NEVER_EXPIRES = -1  # as `ArchivedEffect.at_ms`; a time in the future would count as the age of the whole archive
+ERASED = -2  # as `ArchivedEffect.at_ms`: the record is deleted instead of stored
 
 
 def subtask_prefix(key: str) -> str:

@@ -55,6 +55,14 @@ def test_a_wait_outlasts_a_lost_majority_but_a_submission_reports_it():
         client.submit("a", shared=True)
 
 
+def test_only_a_wait_is_repeated_while_a_queen_waits_for_its_backup():
+    held = Failure(kind=FailureKind.NO_QUORUM, message=Coded(Code.BACKUP_NOT_READY, "it may still take effect"))
+    client = zenmesh.connect(Node(ROW, held, {**ROW, "state": "DONE", "result": 3}, held, ROW))
+    assert client.submit("a").result() == 3
+    with pytest.raises(zenmesh.NoQuorum):
+        client.submit("a")
+
+
 def test_a_message_has_four_items_and_an_id():
     item = {"kind": "message", "topic": "t", "value": 1, "swarm": "a", "cursor": "c"}
     messages = zenmesh.connect(Node({"items": [{**item, "id": "m1"}], "start": "", "cursor": "c"})).subscribe()

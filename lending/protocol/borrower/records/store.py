@@ -29,6 +29,7 @@ from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.common.task_events import Event, Plan, Question
 from lending.protocol.config import config_of
 from lending.protocol.effects.archive_io import (
+    ERASED,
     NEVER_EXPIRES,
     SESSION_HEAD,
     SESSION_PREFIX,
@@ -346,7 +347,7 @@ class TaskStore(Service):
 
     def effect(self, task_key: str, key: str) -> Effect | None:
         if (effect := self._effects.get(task_key, {}).get(key)) is not None or self._archive is None:
-            return effect
+            return None if effect is None or effect.is_erased else effect
         record = self._archive.effect(task_key, key)
         return None if record is None else cbor.decode_as(record, Effect)
 
@@ -356,7 +357,11 @@ class TaskStore(Service):
     def effect_sizes(self, task_key: str) -> dict[str, int]:
         """Return the approximate size in bytes of each effect and step of a task key, by the record's key."""
         archived = {} if self._archive is None else self._archive.effect_sizes(task_key)
-        return archived | {key: one.size for key, one in self._effects.get(task_key, {}).items()}
+        recent = self._effects.get(task_key, {})
+        sizes = archived | {key: one.size for key, one in recent.items()}
+        for key in [key for key, one in recent.items() if one.is_erased]:
+            del sizes[key]
+        return sizes
 
     def session_keys(self, prefix: str, after: str, limit: int) -> list[str]:
         """Return the first keys of stored sessions that start with `prefix` and sort after `after`."""
@@ -598,7 +603,10 @@ class TaskStore(Service):
             effects=tuple(
                 _effect_for_archive(effect, wall_ms)
                 for effect in self._unarchived_effects()
-                if effect.step or effect.task_key not in self._by_key or self._by_key[effect.task_key].ended
+                if effect.step
+                or effect.is_erased
+                or effect.task_key not in self._by_key
+                or self._by_key[effect.task_key].ended
             ),
             fetched=tuple(self._fetched),
             remove=searches,
@@ -686,7 +694,7 @@ def _shared_archive_message(percent: int) -> str:
 
 def _effect_for_archive(effect: Effect, wall_ms: int) -> ArchivedEffect:
     is_pending_removal = effect.task_key.startswith(SESSION_PREFIX) and not effect.done
-    at_ms = NEVER_EXPIRES if is_pending_removal else wall_ms
+    at_ms = NEVER_EXPIRES if is_pending_removal else ERASED if effect.is_erased else wall_ms
     return ArchivedEffect(effect.task_key, effect.key, at_ms, cbor.encode_struct(effect))
 
 

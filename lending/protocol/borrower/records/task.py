@@ -668,6 +668,11 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     answerer: Answerer | None = None  # who gave that answer, if that is known
 
     @property
+    def is_erased(self) -> bool:
+        """True if this record deletes a step."""
+        return self.step is None and self.key.startswith(STEP_PREFIX)
+
+    @property
     def size(self) -> int:
         """The approximate size of the record, in bytes."""
         return 200 + (len(self.step.result.value) if self.step else 0)

@@ -7,6 +7,7 @@ from lending.protocol.backups.messages import BackupLag, Lag
 from lending.protocol.backups.previous_release import Gap, LagRecords
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
+from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import TaskStop, TaskSubmit, TaskWait
 from mesh.protocol.commands import FailureKind, GetStatus, MemoryGet, MemoryPut
 from mesh.protocol.effects import RecordKind
@@ -24,11 +25,13 @@ from tests.support.backed import (
     is_eligible,
     listed,
     lose_copies,
+    swap_roles,
     take_over,
 )
 from tests.support.borrower import ask, pool, refused, sim_of, submit
 from tests.support.lenders import ended, shown
 from tests.support.simulated_agents import NOWHERE
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
 from wire import cbor
 from wire.frame import code_of
 from wire.time import SECOND
@@ -192,6 +195,40 @@ def test_a_former_queen_does_not_bring_back_the_messages_that_it_never_acknowled
     await_eligible(sim, "alpha")
     take_over(sim, SPARE, "alpha")
     assert messages(sim, task, "alpha") == ["first", "sent again"]
+
+
+def test_a_former_queen_does_not_bring_back_a_step_that_it_never_acknowledged():
+    worker = Worker(*backed())
+    sim = worker.sim
+    worker.put("kept", b"1")
+    lose_copies(sim)
+    worker.send("stale", b"2")
+    sim.world.run(SECOND // 2)
+    assert steps_at(sim, "alpha", worker.task) == ["kept", "stale"]
+    for name in ("alpha", "beta"):  # the lender must not repeat the step
+        sim.world.crash(sim[name])
+    lose(sim)
+    sim.world.start(sim["beta"])
+    await_queen(sim)
+    sim.world.start(sim["alpha"])
+    await_eligible(sim, "alpha")
+    sim.world.run(15 * SECOND)
+    take_over(sim, SPARE, "alpha")
+    assert steps_at(sim, "alpha", worker.task) == ["kept"]
+
+
+def steps_at(sim, name, task):
+    store = sim.node(name).services.find(TaskStore)
+    stored = store.get(task["id"])
+    return [step for step in ("kept", "stale") if stored.step_key(step) in store.effect_sizes(stored.key)]
+
+
+def test_a_former_queen_does_not_acknowledge_a_cancellation_of_a_task_that_continues_elsewhere():
+    sim, agents = backed()
+    agents.takes = 3600 * SECOND
+    task = submit(sim)
+    swap_roles(sim)
+    assert refused(sim, "alpha", TaskStop(task=task["id"])).message.code == "not_queen"
 
 
 def test_a_task_that_only_the_former_queen_has_never_runs():

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from consensus.tickets import parse_ticket
 from lending.protocol.backups.copier import Copier
-from lending.protocol.backups.lag import LagRecords
+from lending.protocol.backups.previous_release import InheritedGaps, LagRecords
 from lending.protocol.backups.receiver import Receiver
 from lending.protocol.commands.task_commands import Drain, GetAgents, MoveAgent
 from lending.protocol.effects.agent_io import (
@@ -165,7 +165,7 @@ def test_every_message_about_work_has_a_rule_for_its_sender() -> None:
     sim, _ = lenders()
     work = [one for one in sim.node("alpha").services if type(one).__module__.startswith("lending.")]
     work = [one for one in work if ".shared." not in type(one).__module__]  # see test_shared_senders.py
-    unguarded = Transfers | Copier | Receiver | LagRecords | Reporting | FederationStatus
+    unguarded = Transfers | Copier | Receiver | LagRecords | InheritedGaps | Reporting | FederationStatus
     assert {kind for one in work if not isinstance(one, unguarded) for kind in one.messages()} == set(SENDERS)
 
 
