@@ -44,7 +44,7 @@ def test_tasks_go_to_a_lender_only_after_the_user_has_chosen_it(tmp_path):
             assert node.trust("bob", remove=True) == []
             with pytest.raises(zenmesh.Rejected) as refusal:
                 node.submit("count", text="one")
-            assert refusal.value.code == "untrusted_lender"
+            assert refusal.value.error_code == "untrusted_lender"
         alice.stop()
         assert alice.cli("trust", "*").json == {"trusted": ["*"], "running": False}
         alice.run().wait_offered("count")
