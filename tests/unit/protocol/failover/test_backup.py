@@ -29,7 +29,7 @@ ACTIVE_WITHIN = 20 * SECOND
 
 def sim_with_backups(size: int, *ranks: int) -> tuple[SimFederation, str, list[str]]:
     """Return a governed federation, its last queen, and the machines of its backups."""
-    sim, gone = sim_of(size), NAMES[size - 1]
+    sim, gone = sim_of(size, version=9), NAMES[size - 1]
     spares = [sim.add_backup(gone, rank) for rank in ranks or (0,)]
     sim.name_backups(gone, *spares)
     sim.world.run(5 * SECOND)
@@ -115,7 +115,7 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
     outcome = put(sim, gone, "old")
     assert isinstance(outcome, Failure)
     assert failed_with(outcome, FailureKind.REJECTED, "backup took over", "term 1", "unreachable")
-    assert "recover --new-term" in outcome.message
+    assert "backup switch" in outcome.message
     assert sim.node(gone).lifecycle is Lifecycle.RECOVERING
     assert TraceKind.FENCED in [record.kind for record in sim[gone].trace]
     sim.world.crash(sim[spare])
@@ -249,9 +249,9 @@ def test_nobody_takes_over_without_a_quorum_or_from_a_queen_that_answers() -> No
 def test_queen_with_a_backup_refuses_writes_once_it_may_have_been_replaced() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     sim.world.partition([sim[gone]], [sim[name] for name in ("alpha", "beta", spare)])
-    assert isinstance(put(sim, gone, "soon"), Success), "nobody can have been so quick"
-    fence = sim.node(gone).context.config.profile.fence
-    sim.world.run(fence + SECOND)
+    fenced_at = sim.world.now + sim.node(gone).context.config.profile.fence
+    assert failed_with(put(sim, gone, "soon"), FailureKind.NO_QUORUM, "may still take effect"), "its backup lacks it"
+    sim.world.run_until(lambda: sim.world.now > fenced_at + SECOND)
     outcome = put(sim, gone, "late")
     assert isinstance(outcome, Failure)
     assert failed_with(outcome, FailureKind.REJECTED, "quorum for 5 s", "may have taken over")
