@@ -114,7 +114,8 @@ class HeldReplies:
         if kind not in (SERVICE_OPERATIONS[path] for path in AFTER_REPLACEMENT):
             for index, one in enumerate(out.effects):
                 if type(one) is Reply and one.request_id == out.request[0]:
-                    out.effects[index] = replace(one, outcome=_REPLACED)
+                    names_queen = isinstance(one.outcome, Failure) and "NotLeader" in one.outcome.message
+                    out.effects[index] = one if names_queen else replace(one, outcome=_REPLACED)
 
     def let_pass(self, out: Outbox) -> None:
         """Hold nothing, but keep track of the requests: one of them may be answered after a backup was added."""

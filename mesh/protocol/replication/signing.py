@@ -156,7 +156,7 @@ class Signing(Service):
         if not self.replaced():
             return f"NotLeader: this node is a backup; {queen}: send the request there"
         return (
-            f"NotLeader: a backup took over while this node, the queen of term {context.me.term}, was unreachable;"
+            f"NotLeader: a backup took over from this node, the queen of term {context.me.term};"
             f" {queen}, and this node is now its backup. To make this node the queen again, run `zenmesh backup"
             " switch` on the current queen"
         )

@@ -114,7 +114,7 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
     assert keys_at(sim, gone, "new"), "it follows its successor"
     outcome = put(sim, gone, "old")
     assert isinstance(outcome, Failure)
-    assert failed_with(outcome, FailureKind.REJECTED, "backup took over", "term 1", "unreachable")
+    assert failed_with(outcome, FailureKind.REJECTED, "backup took over", "term 1", "term 2")
     assert "backup switch" in outcome.message
     assert sim.node(gone).lifecycle is Lifecycle.RECOVERING
     assert TraceKind.FENCED in [record.kind for record in sim[gone].trace]
