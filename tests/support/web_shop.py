@@ -33,7 +33,8 @@ async def checkout(task):
     if not await task.ask_async("Pay?", answer_type=bool):
         return {"paid": 0}
     task.on_cancel("refund", payments, "refund", order)
-    paid = await task.step_async("charge", charge, order, once=True, happened=find_charge)
+    # Without a timeout, a retry would wait for a killed node to confirm that it is no longer charging.
+    paid = await task.step_async("charge", charge, order, once=True, happened=find_charge, timeout=15)
     if await task.ask_async("Subscribe?", answer_type=bool):
         await task.step_async("subscribe", payments, "subscribe", order, once=True)
     if order["is_sold_out"]:
