@@ -116,8 +116,9 @@ class TrustedLenders(Service):
         for member in context.chain.members():
             with suppress(StoreError):
                 tasks += self._store.search(Search(swarm=member.name), 1)
-        lenders = (PeerId(attempt.lender) for task in tasks for attempt in task.attempts)
-        return filter(None, map(context.swarm_behind, lenders))
+        # A task from before 0.3 has no attempts until the store has begun.
+        lenders = (peer for task in tasks for peer in (task.lender, *(one.lender for one in task.attempts)))
+        return filter(None, (context.swarm_behind(PeerId(peer)) for peer in lenders))
 
     def _entries(self) -> tuple[tuple[str, str], ...]:
         return () if self._saved is None else self._saved.entries
