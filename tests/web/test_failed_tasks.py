@@ -27,7 +27,7 @@ def billing(task):
 
 def trial(task):
     task.on_cancel("notify", print)
-    task.sleep(86400, name="trial")
+    task.sleep(86400 / task.input.get("parts", 1), name="trial")
 """
 SHARED = "us/1", "us/2"  # the others belong to the node
 NOTE = "<img src=x onerror=alert(1)> " + "please " * 50 + "the end"
@@ -97,4 +97,8 @@ def test_failures_are_found_explained_and_rerun(tmp_path, monkeypatch) -> None:
             expect(page.get_by_role("button", name="Rerun")).to_have_count(0)
             page.goto(f"{web.page}/#/tasks")
             expect(page.locator("tbody .badge").first).to_have_text("cleanup done")
+
+            page.goto(f"{web.page}/#/tasks/{node.submit('trial', {'parts': 0}).id}")
+            press("Undo steps", "Undo")
+            expect(page.get_by_text("This task has a cleanup.")).to_contain_text("handlers have run")
         assert (faults, refunds.read_text().split()) == ([], list(currencies))
