@@ -64,6 +64,7 @@ def test_conversation_continues_when_its_relay_dies_mid_turn(team: Team, tmp_pat
     alice, bob, first = team.alice, team.bob, team.relay
     repo = repository(tmp_path / "shop", {"cart.py": "TAX = 0\n"})
     typed(alice, "lend", "small", "--mode", "acp", "--to", "bob", "--", sys.executable, small_acp_agent.__file__)
+    typed(bob, "trust", "alice")
     bob.wait_offered("small")
     turn = submit(bob, "$ echo 'TAX = 19' > cart.py", "--type", "small", "--repo", repo, "--wait", "--apply")
     assert (repo / "cart.py").read_text() == "TAX = 19\n"
@@ -116,6 +117,7 @@ def test_a_move_outlives_a_restart_of_the_relay(team: Team, tmp_path: Path) -> N
     alice, bob = team.alice, team.bob
     carol = team.up("carol", 0, "--join", bob.invite(), "--listen", "/ip4/0.0.0.0/tcp/4160")
     carol.wait_ready(TURN_S)
+    typed(carol, "trust", "alice", "bob")
     wait_carried(carol, alice, None)
     (sent := tmp_path / "files").mkdir()
     (sent / "sent").write_text("hello")
