@@ -285,6 +285,8 @@ def test_a_backup_finishes_the_work_in_its_stored_copy(tmp_path: Path, release: 
         for home in spare, carol:
             home.run("--bootstrap", address)
         spare.wait_until(lambda status: status["role"] == "queen" and not status["read_only"], "a takeover", TURN_S)
+        (former,) = spare.status()["backups"]  # the older rules would let it take over again, so the queen awaits it
+        typed(spare, "backup", "rm", former, "--root-key", tmp_path / "bob" / "keys" / "root.key")
         with zenmesh.connect(spare.directory) as node:
             it = Thawed(release, tmp_path, reported, alice, spare, carol, node)
             for part in tasks, running_tasks, saved_progress, plans, steps, histories, sessions, checked_replays:
