@@ -79,6 +79,8 @@ def request_of(type_: str, arguments: Mapping[str, Any], node: Transport | None)
 
     If `node` is None, nothing is uploaded, and options that depend on the node, such as `repo`, raise NeedsNode.
     """
+    if node is None and (key := arguments.get("key")) is not None:  # the client would read back its files
+        return request_of(type_, {**arguments, "key": None}, None) | {"key": key}
     try:
         Client(_Interceptor(node), reconnect_s=0, on_warning=lambda warning: None).submit(type_, **arguments)
     except _Intercepted as intercepted:

@@ -89,7 +89,7 @@ def test_a_lost_attempt_still_delivers_its_once_only_result(worker: Worker) -> N
     says(sim, "beta", MessageType.STEP_PART, StepPart(name_of(first), 1, "other", False, bytes(32), 0, b"1"))
     assert len(parts_of(sim)) == 5
     worker.cancel()
-    worker.submit(input=b'"other"')
+    worker.submit()
     assert worker.get("pay", once=True) == IMAGE
 
 
