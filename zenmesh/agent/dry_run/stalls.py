@@ -6,10 +6,12 @@ tell, for example under an unknown event loop, so does a dry run.
 
 from __future__ import annotations
 
+import gc
 import sys
 import threading
 import traceback
 from collections.abc import Collection
+from types import FrameType
 from typing import Any
 
 from zenmesh.agent.common.waiting import Changes, end_wait
@@ -20,8 +22,7 @@ def is_stalled(ignored: Collection[int], trio_task: Any, horizon_s: float) -> bo
 
     The `ignored` threads count only while they are working for a thread pool.
     """
-    for thread, frame in sys._current_frames().items():
-        frames = [one for one, _ in traceback.walk_stack(frame)]
+    for thread, frames in _read_stacks().items():
         places = [(one.f_globals.get("__name__"), one.f_code.co_name) for one in frames]
         is_ignored = thread in ignored and ("concurrent.futures.thread", "run") not in places
         if is_ignored or thread == threading.get_ident() or places[0] == ("concurrent.futures.thread", "_worker"):
@@ -37,6 +38,19 @@ def is_stalled(ignored: Collection[int], trio_task: Any, horizon_s: float) -> bo
         if not is_waiting:
             return False
     return True
+
+
+def _read_stacks() -> dict[int, list[FrameType]]:
+    # In Python 3.11, creating a frame's object may collect garbage. A finalizer then lets the other thread leave that
+    # frame, and the interpreter crashes.
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        tops = sys._current_frames()
+        return {thread: [one for one, _ in traceback.walk_stack(top)] for thread, top in tops.items()}
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def _is_asyncio_waiting(loop: Any, horizon_s: float) -> bool:
