@@ -17,7 +17,7 @@ Row = tuple[str, str]  # a name and its description
 FIRST_SCREEN = {
     "Get started": ("demo", "up", "down", "invite", "status", "web", "doctor"),
     "Peers and governance": ("peers", "members", "propose", "proposals", "vote"),
-    "Tasks, agents and memory": ("lend", "agents", "trust", "task", "session", "plan", "memory"),
+    "Tasks, agents and memory": ("lend", "agents", "task", "session", "plan", "memory"),
     "Integrations": ("a2a", "mcp"),
     "Fault injection": ("chaos",),
     "Coding agents": ("chat", "review"),
@@ -28,6 +28,7 @@ SECTIONS = {
     "Peers and governance": (*FIRST_SCREEN["Peers and governance"], "decisions", "verify", "federation"),
     "Tasks, agents and memory": (
         *FIRST_SCREEN["Tasks, agents and memory"],
+        "trust",
         "request",
         "release",
         "leases",

@@ -146,7 +146,7 @@ def submit(
     is_shared: shared.ShareOption = None,
     no_rerun: shared.NoRerunOption = False,
 ) -> int:
-    """Submit a task to an idle agent of your own or of a trusted lender. Your own are preferred."""
+    """Submit a task to an idle agent. Your own agents are preferred over those of trusted lenders."""
     settings = user_settings(warn, ignored=no_settings or bool(project) or not (options["repo"] or continues))
     type_, options = with_defaults(settings, type_ or (), options, Derived.TURN if continues else None)
     if dry_run:

@@ -81,7 +81,7 @@ function own({ agents, pools = [] }, status) {
 function about({ about, works_on, hosted, trusted, swarm }) {
     return [
         trusted === false &&
-            h("p.muted.wrapped", {}, `Not trusted: used only if you select it. To change this: zenmesh trust ${swarm}`),
+            h("p.muted.wrapped", {}, `Not trusted: used only if selected, or after: zenmesh trust ${swarm}`),
         about && h("p.wrapped", {}, visible(about)),
         hosted && h("p.muted.wrapped", {}, `Hosted: ${swarm} keeps the steps and approvals of each request.`),
         works_on && h("p.muted.wrapped", {}, `Works on ${swarm}'s project. ${swarm} reviews each change.`),

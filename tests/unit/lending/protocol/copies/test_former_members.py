@@ -38,6 +38,7 @@ HANDLE_DEPARTED = {
     "deletions",
     "departed",
     "fleet-host",
+    "fleet-machines",
     "lending",
     "lent-bookings",
     "moves",
