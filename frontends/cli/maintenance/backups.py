@@ -61,10 +61,7 @@ def add(
         time.sleep(_LOOK_S)
     _report(own_row(home)[0], status, as_json)
     if _has_no_copy(status.get("backups", {}).get(asked.peer)) and not as_json:
-        say(
-            "\nThe backup has not received any work yet. Start it with `zenmesh up`, then check `zenmesh backup"
-            " list`."
-        )
+        say("The backup has not received any work yet. Start it with `zenmesh up`, then check `zenmesh backup list`.")
 
 
 def switch(
@@ -157,7 +154,8 @@ def _show(result: Result) -> None:
         rows = [[*row, copy_text(one["copy"])] for row, one in zip(rows, result["backups"], strict=True)]
     table(header, rows)
     if not any(one.get("eligible", True) for one in result["backups"]):
-        say("\nNo backup is eligible. If the queen fails now, the swarm will wait for it, or for a forced takeover.")
+        say("")
+        say("No backup is eligible. Without its queen, the swarm waits until an operator forces a takeover.")
 
 
 def copy_text(copy: Result) -> str:
