@@ -74,7 +74,7 @@ def switch(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a backup the queen, without losing anything. This node becomes a backup."""
+    """Make a backup the queen. Nothing is lost, and this node becomes a backup."""
     from bootstrap.identity.backups import find_backup
 
     successor = find_backup(own_row(home)[0], peer or "")
@@ -101,7 +101,7 @@ def remove(
 
 
 def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """List the queen's backups, whether they could take over, and their replication lag."""
+    """List the queen's backups, their eligibility and lag."""
     row, _ = own_row(home, credentials)
     _report(row, node_of(home, credentials).call("status"), as_json)
 
