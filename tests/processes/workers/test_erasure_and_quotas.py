@@ -97,12 +97,11 @@ def test_one_of_two_users_is_erased_from_every_home(model):
         (waiting := submit("ask", "bob", shared=True)).wait_for_question(timeout=PATIENCE_S)
         assert all(any(f"/{name}/" in file for file in files_with("ann")) for name in ("shop", "team", "third"))
 
-        for options in (), ("--shared",):
-            assert cli("task", "list", "--user", "ann", *options, *home).out.count("chat-") == 5
-            removed = cli("task", "rm", "--user", "ann", *options, *home)
-            assert "removed 5 tasks" in removed.out
-            assert "zenmesh session rm chat ann" in " ".join(removed.err.split())
-            cli("session", "rm", "chat", "ann", *options, *home)
+        assert cli("task", "list", "--user", "ann", *home).out.count("chat-") == 10
+        removed = cli("task", "rm", "--user", "ann", *home)
+        assert "removed 10 tasks" in removed.out
+        assert "zenmesh session rm chat ann" in " ".join(removed.err.split())
+        cli("session", "rm", "chat", "ann", *home)
         with suppress(WaitTimeout):  # the voters erase their files after the reply
             mesh.wait_for(lambda: not files_with("ann"), 30)
         assert files_with("ann") == []
