@@ -21,7 +21,7 @@ from chaos.simulator.world import World
 from crdt.batch import Header, parse, parse_header
 from crdt.ops import Author
 from crdt.sync.messages import Batches, Hello, Snapshot, VectorRow
-from mesh.protocol.commands import MemoryPut, MemoryRemove, Operation, Success
+from mesh.protocol.commands import FailureKind, MemoryPut, MemoryRemove, Operation, Success
 from mesh.protocol.effects import Effect, Persist, Publish, RecordKind, Reply, Send, Subscribe
 from mesh.protocol.messages import Heartbeat
 from mesh.protocol.replication.memory import COLLECTION
@@ -135,7 +135,8 @@ class Acknowledged(Checker):
             operation = self._asked.of(process).pop(effect.request_id, None)
             if operation is not None:
                 outcome = effect.at(process.host.clocks.monotonic(world.now))
-                self._answered(process, effect.request_id, operation, isinstance(outcome, Success))
+                if isinstance(outcome, Success) or outcome.kind is not FailureKind.NO_QUORUM:  # that may take effect
+                    self._answered(process, effect.request_id, operation, isinstance(outcome, Success))
                 if isinstance(outcome, Success) and {"term", "seq"} <= set(outcome.result):
                     term, seq = outcome.result["term"], outcome.result["seq"]
                     self._written[process.host.name, operation.key] = int(str(term)), int(str(seq))
