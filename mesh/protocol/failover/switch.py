@@ -8,7 +8,7 @@ works where the other voters could not confirm a takeover. A switch that is not 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from consensus.governance.state import ELIGIBLE_BACKUPS
@@ -19,7 +19,6 @@ from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.failover.eligibility import Eligibility, lists_eligible
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.replication.signing import Signing
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from zenmesh import results
@@ -35,10 +34,10 @@ class _Switch(NamedTuple):
 class PlannedSwitch(Service):
     """Handles the `backup/switch` operation on the queen."""
 
-    def __init__(self, context: Context, eligibility: Eligibility, signing: Signing) -> None:
+    def __init__(self, context: Context, eligibility: Eligibility, why_read_only: Callable[[Instant], str]) -> None:
         self._context = context
         self._eligibility = eligibility
-        self._signing = signing
+        self._why_read_only = why_read_only
         self._switch: _Switch | None = None
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -64,7 +63,7 @@ class PlannedSwitch(Service):
         backup = next((one for one in context.own_backups() if one.peer == successor), None)
         if self._switch is not None:
             return not_now(_WHAT, f"a switch to {self._switch.successor} is in progress")
-        if reason := self._signing.read_only_reason(now):
+        if reason := self._why_read_only(now):
             return not_now(_WHAT, reason)
         if reason := reach(context, now).refusal:
             return not_now(_WHAT, reason, FailureKind.NO_QUORUM)

@@ -155,7 +155,7 @@ def make_services(
         detector,
         BackupQueen(context, detector, driver),
         eligibility,
-        PlannedSwitch(context, eligibility, signing),
+        PlannedSwitch(context, eligibility, signing.read_only_reason),
         Memory(context, signing, writer),
         CarriedEntries(context, writer),
         EarlierMembers(context),
