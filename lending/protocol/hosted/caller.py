@@ -1,7 +1,7 @@
 """The caller's side of hosted agents: sends a queued task to one owner, and follows it until that owner is done.
 
 The owner is stored before the first request is sent. From then on, only that owner's refusal lets the task go
-elsewhere, however long the owner is unreachable. A task that its user cancels stays open, and ends with the outcome
+elsewhere, however long the owner is unreachable. A task that is cancelled stays open, and ends with the outcome
 that the owner reports. One that ends here first, such as an abandoned or overdue one, leaves a HOSTED_CANCEL record
 until the owner has confirmed the cancellation.
 """
@@ -385,8 +385,11 @@ class HostedCalls(Service):
     # cancellation
 
     def cancel(self, task: Task, error: str, now: Instant, out: Outbox) -> bool:
-        """Ask an open task's owner to cancel it. Return False if no owner has its request. Raises StoreError."""
-        if not (task.terms.owner or self._return_to_owner(task, now, out)):
+        """Ask an open task's owner to cancel it. Return False if this node is following no request for it."""
+        if not task.terms.owner:
+            with suppress(StoreError):
+                self._return_to_owner(task, now, out)
+        if not task.terms.owner or (call := self._calls.get(task.key)) is None:
             return False
         if task.terms.cancellation is None:
             task.terms = replace(task.terms, cancellation=(code_in(error), str(error)))
@@ -394,27 +397,28 @@ class HostedCalls(Service):
             self._mirror.close_questions(task, now, out)
             self._tasks.save(task, now, out)
             self._store.commit(now, out)
-            (call := self._calls[task.key]).is_cancelled = True
+            call.is_cancelled = True
             self._channel(call.owner).send(call, now)
         return True
 
-    def _return_to_owner(self, task: Task, now: Instant, out: Outbox) -> bool:
+    def _return_to_owner(self, task: Task, now: Instant, out: Outbox) -> None:
         """Give a queued retry to the owner that has its earlier steps, if there is one. Raises StoreError."""
         is_retry = (task.attempts or task.reuses_key) and task.may_be_hosted and not task.is_delayed
         choice = load_choice(self._store, task.key) if is_retry and not task.awaits_session else None
         if choice is None or (peer := self._channel(choice.owner).peer) is None or self._awaits_cancel(task):
-            return False
+            return
         self._attempts.hand_to_owner(task, choice.owner, peer, now, out)
         self._bind(task, choice, now, out)
         self._open(task.id, task.run, task.key, choice.owner, now)
-        return True
 
     def cancel_failed(self, task: Task, now: Instant, out: Outbox) -> bool:
         """Ask the owner to undo a failed request. Return False if it has none of its steps. Raises StoreError."""
-        choice = load_choice(self._store, task.key) if task.terms.owner else None
+        may_await_retry = task.attempts and not (task.copied or task.restored or task.dismissed)
+        choice = load_choice(self._store, task.key) if task.terms.owner or may_await_retry else None
         is_undone = any(one.code == Code.CLEANUP_STARTED for one in task.own_warnings)
         if choice is None or is_undone or task.code == Code.KEY_REUSED or self._channel(choice.owner).peer is None:
             return False
+        task.terms = replace(task.terms, owner=choice.owner)
         task.withdraw_warning(Code.CANCEL_TOO_LATE)
         self._send_cancel(task, now, out, undoes_failure=True)
         return True

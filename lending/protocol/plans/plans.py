@@ -268,7 +268,7 @@ class Plans(Service):
         for task, step in sorted(tasks, key=lambda pair: pair[0].state is TaskState.RUNNING):
             if task.cleans_up:  # the step was cancelled in an earlier run, and ends with its cleanup
                 continue
-            self._tasks.terminate(task, TaskState.CANCELLED, Coded(Code.PLAN_CANCELLED, why), now, out)
+            self._tasks.cancel(task, Coded(Code.PLAN_CANCELLED, why), now, out)
             self._note_end(step, task)
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:

@@ -294,10 +294,10 @@ class TaskOperations(Service):
                 why = f"task {task.id[:8]} has already ended: {task.state}"
                 raise Refused(FailureKind.REJECTED, Coded(Code.TASK_ENDED, why))
             task = self._answers.whole(self._answers.find(task.id))
-        elif operation.abandon and not task.cleans_up:
-            self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
         elif not task.cleans_up:  # a repeated cancellation by key finds the cleanup task
             self._tasks.cancel(task, "", now, out)
+            if operation.abandon:
+                self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
         self._answers.reply(request_id, self._answers.row(task, now), now, out)
 
     def _cleanup_of(self, task: Task) -> Task:

@@ -637,7 +637,7 @@ class Tasks(Service):
     # the end of a task
 
     def cancel(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
-        """Cancel a task for its user. A hosted request stays open until its owner confirms. Raises StoreError."""
+        """Cancel a task. A hosted request stays open until its owner reports the outcome."""
         if not task.ended and not (self.hosted is not None and self.hosted.cancel(task, error, now, out)):
             self.terminate(task, TaskState.CANCELLED, error, now, out)
 
@@ -699,4 +699,4 @@ class Tasks(Service):
         children = [child for child in self._store.all_active() if child.parent == task.id]
         # Queued tasks first, so none takes a freed agent.
         for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):
-            self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)
+            self.cancel(child, ORPHANED, now, out)

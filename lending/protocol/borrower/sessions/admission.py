@@ -10,7 +10,7 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.superseded import collect_superseded, write_superseded
 from lending.protocol.borrower.sessions.turns import SessionTurns
-from lending.protocol.commands.task_commands import IfBusy, TaskState
+from lending.protocol.commands.task_commands import IfBusy
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
@@ -51,7 +51,7 @@ def add_superseding(store: TaskStore, tasks: Tasks, new: Task, now: Instant, out
     cancelled = [task for task in tasks.sessions.open_tasks(new.session_key) if not task.cleans_up]
     turns = collect_superseded(store, cancelled)
     for task in reversed(cancelled):
-        tasks.terminate(task, TaskState.CANCELLED, why, now, out)
+        tasks.cancel(task, why, now, out)
     tasks.add(new, now, out)
     write_superseded(store, new, turns, now, out)
 
@@ -61,7 +61,8 @@ def is_final(task: Task) -> bool:
 
     A redelivered message would otherwise replace the message that replaced it, or resume steps that were undone.
     """
-    return bool(task.terms.session) and (task.code == Code.SUPERSEDED or bool(task.cleans_up))
+    code = task.terms.cancellation[0] if task.terms.cancellation else task.code  # a hosted turn may have failed first
+    return bool(task.terms.session) and (code == Code.SUPERSEDED or bool(task.cleans_up))
 
 
 def _holds_turn(store: TaskStore, turns: SessionTurns, task: Task | None, key: str) -> bool:

@@ -118,7 +118,7 @@ class SubtaskSteps:
                 return None if is_busy else answer(error=refused.failure.message[:512])
         elif subtask is not None and call.action == "cancel" and not is_cleaning_up:
             why = Coded(Code.CALL_CANCELLED, "the task that called it stopped waiting for its result")
-            self._tasks.terminate(subtask, TaskState.CANCELLED, why, now, out)
+            self._tasks.cancel(subtask, why, now, out)
         elif call.action == "wait" and subtask is not None and not subtask.ended and not self._is_waiting(subtask):
             self._wait(task, subtask, request, now, out)
             return None

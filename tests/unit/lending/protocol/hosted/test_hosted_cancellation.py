@@ -2,10 +2,17 @@
 
 import pytest
 
-from lending.protocol.commands.task_commands import CancelBatch, TaskItem, TaskStop, TaskSubmitMany, TaskWait
-from lending.protocol.effects.agent_io import RunEnded, StepAsked, StepResult
+from lending.protocol.commands.task_commands import (
+    CancelBatch,
+    TaskItem,
+    TaskList,
+    TaskStop,
+    TaskSubmitMany,
+    TaskWait,
+)
+from lending.protocol.effects.agent_io import Mode, RunEnded, StepAsked, StepResult, SubtaskRequest
 from tests.support.backed import SPARE, backed, take_over
-from tests.support.borrower import submit, wait
+from tests.support.borrower import pool, submit, wait
 from tests.support.claimed_releases import claim_releases
 from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, tell
@@ -85,6 +92,48 @@ def test_a_cancelled_batch_waits_for_the_owner_too():
     assert world.tasks()[0]["state"] == "CANCELLED"
 
 
+OUTCOMES = pytest.mark.parametrize(("takes_s", "state"), [(100, "CANCELLED"), (2, "DONE")])
+
+
+def settle(world: World, task) -> dict:
+    """Check that a request stays open while its owner is cut off, and return its row once the owner is back."""
+    world.run(5)
+    assert (world.show(task)["ended_ms"], outcome(world, task)[1]) == (None, ["cancel_unconfirmed"])
+    world.sim.restart("alpha")
+    world.sim.world.heal()
+    world.run(20)
+    return world.show(task)
+
+
+@OUTCOMES
+@pytest.mark.parametrize("code", ["parent_ended", "call_cancelled"])
+def test_a_subtask_that_its_parent_no_longer_needs_has_its_owners_outcome(code, takes_s, state):
+    world = World(beta=(hosted("pay"),), gamma=(pool(mode=Mode.LINES),))
+    parent, run = world.start(subtask_depth=1)
+    world.agents.takes = takes_s * SECOND
+    world.call(run, b'{"type":"pay"}')
+    (call,) = ask(world.sim, "alpha", TaskList(parent=parent["id"]))["tasks"]
+    world.cut()
+    if code == "parent_ended":
+        assert cancel(world, parent)["state"] == "CANCELLED"
+    else:
+        stop = SubtaskRequest("cancel", "")
+        tell(world.sim, "gamma", StepAsked(run=run.order.run, call=1 << 20, name="call", subtask=stop))
+    row = settle(world, call)
+    assert (row["state"], row["error_code"]) == (state, code if state == "CANCELLED" else None)
+
+
+@OUTCOMES
+def test_a_superseded_turn_has_its_owners_outcome(takes_s, state):
+    world = World()
+    first, _ = world.start(takes_s=takes_s, key="first", session="chat")
+    world.cut()
+    world.agents.takes = SECOND
+    second = submit(world.sim, key="second", session="chat", if_busy="cancel")
+    assert (settle(world, first)["state"], world.show(second)["state"]) == (state, "DONE")
+    assert submit(world.sim, key="first", session="chat", if_busy="cancel")["id"] == first["id"]
+
+
 def test_a_backup_continues_a_cancellation():
     sim, agents = backed(beta=(hosted(),))
     agents.takes = 1000 * SECOND
@@ -98,13 +147,23 @@ def test_a_backup_continues_a_cancellation():
     assert ask(sim, SPARE, TaskWait(task=task["id"], wait_s=60))["state"] == "CANCELLED"
 
 
-@pytest.mark.parametrize(("retries", "state"), [(0, "FAILED"), (1, "CANCELLED")], ids=["failed", "before a retry"])
-def test_the_owner_runs_the_handlers_of_a_failed_request(retries, state):
+@pytest.mark.parametrize(
+    ("fields", "abandon", "state"),
+    [
+        pytest.param({}, False, "FAILED", id="failed"),
+        pytest.param({"retries": 1}, False, "CANCELLED", id="before a retry"),
+        pytest.param({"retries": 1}, True, "CANCELLED", id="abandoned before a retry"),
+        pytest.param({"retries": 1, "deadline_s": 1}, False, "FAILED", id="overdue before a retry"),
+    ],
+)
+def test_the_owner_runs_the_handlers_of_a_failed_request(fields, abandon, state):
     world = World()
-    task, run = world.start(retries=retries)
+    task, run = world.start(**fields)
     fail_with_handlers(world, run)
+    if state == "FAILED":
+        wait(world.sim, task)
     assert cleanups(world) == 0
-    cancel(world, task)
+    cancel(world, task, abandon=abandon)
     world.run(10)
     assert (outcome(world, task), cleanups(world), len(world.agents.runs)) == ((state, ["cleanup_started"]), 1, 2)
 

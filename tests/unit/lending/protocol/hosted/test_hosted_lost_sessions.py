@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.sessions.records import Head, is_applied
 from lending.protocol.borrower.sessions.service import RemoveSession, ShowSession
-from lending.protocol.commands.task_commands import TaskList, TaskRemove, TaskStop
+from lending.protocol.commands.task_commands import TaskList, TaskRemove
 from lending.protocol.effects.agent_io import Awaited, RunEnded, StepQuestion
 from lending.protocol.hosted.messages import HostedReport, HostedRequest
 from mesh.protocol.effects import RecordKind
@@ -217,12 +217,10 @@ def test_a_removal_is_kept_for_its_owner_after_another_one_has_confirmed_it():
     chat = Chat(*sim_of({"beta": (hosted(),), "gamma": (hosted(cost_milli=1),)}))
     chat.end(b'"removed"')
     ask(chat.sim, "alpha", RemoveSession(**CHAT))
-    task = chat.queue("second", swarms=("gamma",), retries=1)
+    task = chat.queue("second", swarms=("gamma",), retries=1, deadline_s=1)
     chat.follow()
     chat.sim.world.run(SECOND // 2)
     chat.agents.of(chat.sim["gamma"])._end(chat.run, RunEnded(run=chat.run.order.run, error="it failed"))
-    chat.sim.world.run(SECOND // 2)
-    # Before its retry, so that the session has no owner.
-    ask(chat.sim, "alpha", TaskStop(task=task["id"], abandon=True))
+    assert wait(chat.sim, task)["error_code"] == "deadline_passed"  # before its retry, so the session has no owner
     chat.queue("third", swarms=("beta",))
     assert (chat.follow(), chat.get(SESSION_STATE)) == ("third", b"null")
