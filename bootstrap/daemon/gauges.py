@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
+from mesh.protocol.core.eligible_backups import eligible_backups
 from mesh.protocol.core.reachability import QuorumState, common_reach, failure_tolerance
-from mesh.protocol.failover.eligibility import eligible_backups
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
 from mesh.protocol.node.status import Status

@@ -7,8 +7,9 @@ from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
 from lending.protocol.backups.copier import Copier
 from lending.protocol.backups.copy import Copy
+from mesh.protocol.core.eligible_backups import Progress
 from mesh.protocol.failover.backup import BackupQueen
-from mesh.protocol.failover.eligibility import Eligibility, Progress
+from mesh.protocol.failover.eligibility import Eligibility
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant

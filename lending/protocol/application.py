@@ -35,7 +35,9 @@ def _make(
     archive: TaskArchive | None, shared_archive: SharedTaskArchive | None, context: Context, core: Core
 ) -> Application:
     direct = ViaLeader(context)
-    services, copier = work_services(context, core, archive, direct)
+    services, copier = work_services(
+        context, core.memory, core.writes_are_paused, core.eligibility, core.lease_end, archive, direct
+    )
     if shared_archive is not None:
         services = [*shared_services(context, core, direct, shared_archive, services), *services]
     own_agents = find_service(OwnAgents, services)

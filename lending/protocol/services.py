@@ -94,9 +94,9 @@ from lending.protocol.upgrade import RecordUpgrade, add_warning_codes, complete_
 from mesh.protocol.commands import MemoryPut, MemoryRemove
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.eligible_backups import AwaitedBackups
 from mesh.protocol.core.fleet_borrower import FLEET_PEER
 from mesh.protocol.core.service import OnCommand, Service
-from mesh.protocol.node.application import Core
 from wire.time import Instant
 
 Found = TypeVar("Found", bound=Service)
@@ -114,10 +114,16 @@ class BorrowerServices(NamedTuple):
 
 
 def work_services(
-    context: Context, core: Core, archive: TaskArchive | None, direct: Direct
+    context: Context,
+    memory: Mapping[type, OnCommand],
+    paused: Callable[[Instant], bool],
+    eligibility: AwaitedBackups,
+    lease_end: Callable[[Instant], Instant | None],
+    archive: TaskArchive | None,
+    direct: Direct,
 ) -> tuple[list[Service], Copier]:
     """Build all services for tasks and lending, and the one that holds back their output for the backups."""
-    memory, paused, files = core.memory, core.writes_are_paused, Transfers(context)
+    files = Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)
     quota = DiskQuota(context, parts)
@@ -165,7 +171,7 @@ def work_services(
     receiver = Receiver(context, copy, work.store, files, borrower.removals.remove_copies)
     deletions = Deletions(context, direct, parts, runs, quota, receiver.has_erased, borrower.removals.remove_too)
     operations = [MemoryPut, MemoryRemove, *memory, *(kind for one in borrower.services for kind in one.commands())]
-    copier = Copier(context, core, work, files, to_lenders, operations)
+    copier = Copier(context, eligibility, lease_end, work, files, to_lenders, operations)
     first, moving = (takeovers, copy, upgrade, files, ledger), (retries, moves, arrivals, draining)
     backups = gaps, receiver, LagRecords(context)
     return [*first, *lender, *reviews, *borrower.services, *moving, deletions, *backups], copier

@@ -9,7 +9,7 @@ service needs to know about this. `Eligibility` decides which backups are awaite
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -25,9 +25,8 @@ from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.eligible_backups import AwaitedBackups, Progress, why_no_takeover
 from mesh.protocol.core.service import Inbound, OnNotice, Service
-from mesh.protocol.failover.eligibility import Progress, why_no_takeover
-from mesh.protocol.node.application import Core
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
@@ -79,18 +78,19 @@ class Copier(Service):
     def __init__(
         self,
         context: Context,
-        core: Core,
+        eligibility: AwaitedBackups,
+        lease_end: Callable[[Instant], Instant | None],
         work: BorrowedWork,
         files: Files,
         held: ToLenders,
         operations: Collection[type],
     ) -> None:
         self._context = context
-        self._eligibility = core.eligibility
+        self._eligibility = eligibility
         self._work = work
         self._files = files
         self._held = held
-        self._replies = HeldReplies(operations, core.lease_end)
+        self._replies = HeldReplies(operations, lease_end)
         self._backups: dict[PeerId, _Backup] = {}
         self._position = 0  # 0 stands for everything before the first backup or the start of this process
         self._released = 0  # nothing beyond this position has been acknowledged

@@ -26,10 +26,10 @@ from consensus.membership import Member, MemberState
 from consensus.succession import CLOCKS_APART_MS, FAILOVER_FOR_MS
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.eligible_backups import eligible_backups, why_no_takeover
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.failover.detector import Detector, Health
-from mesh.protocol.failover.eligibility import eligible_backups, why_no_takeover
 from mesh.protocol.failover.failure_evidence import FailureEvidence
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox

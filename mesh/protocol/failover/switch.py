@@ -14,10 +14,11 @@ from typing import NamedTuple
 from consensus.governance.state import ELIGIBLE_BACKUPS
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, SwitchQueen, not_now
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.eligible_backups import lists_eligible
 from mesh.protocol.core.reachability import reach
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, Service
-from mesh.protocol.failover.eligibility import Eligibility, lists_eligible
+from mesh.protocol.failover.eligibility import Eligibility
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import SECOND, Instant

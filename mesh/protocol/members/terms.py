@@ -26,10 +26,10 @@ from consensus.membership import Member, MemberState
 from crdt.ops import Author
 from mesh.protocol.commands import Failure, FailureKind, Leave, Outcome, Renew, Resign, Success, not_now
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.eligible_backups import eligible_backups
 from mesh.protocol.core.reachability import is_large, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, Service
-from mesh.protocol.failover.eligibility import eligible_backups
 from mesh.protocol.members.authority import Authority
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import AntiEntropy
