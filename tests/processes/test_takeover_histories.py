@@ -90,7 +90,8 @@ class History:
             for queen, backup in (self.pair, self.pair[::-1]):
                 with suppress(ZenmeshError, OSError):
                     status = queen.status()
-                    is_ready = status["role"] == "queen" and status["consensus"]["protocol_version"] >= 9
+                    rules = status["consensus"]["protocol_version"]
+                    is_ready = status["term"] > backup.status()["term"] and rules >= 9
                     if is_ready and queen.metrics()["node_backups_eligible"] and len(self.tasks) >= enough:
                         return queen, backup
         raise AssertionError(f"no eligible backup\n{self.pair[0].log()}\n{self.pair[1].log()}")
@@ -98,6 +99,7 @@ class History:
     def fail_queen(self, fault):
         """Return True if the backup has taken over. It may not, if it has lost its eligibility just before."""
         queen, backup = self.await_eligible()
+        term = term_of(queen)
         if fault == "restart the backup, then kill":
             backup.kill()
             self.start(backup)
@@ -108,7 +110,7 @@ class History:
             self.lan.isolate(self.homes.index(queen))
         else:
             queen.kill()
-        has_taken_over = any(is_queen(backup) for _ in patiently(30, 0.2))
+        has_taken_over = any(term_of(backup) > term for _ in patiently(30, 0.2))
         if fault == "pause":
             queen.resume()
             self.paused = None
@@ -119,10 +121,10 @@ class History:
         return has_taken_over
 
 
-def is_queen(home):
+def term_of(home):
     with suppress(ZenmeshError, OSError):
-        return home.status()["role"] == "queen"
-    return False
+        return home.status()["term"]
+    return 0
 
 
 @pytest.mark.parametrize(
@@ -141,7 +143,9 @@ def test_no_history_loses_an_acknowledged_change_or_pays_twice(tmp_path, seed, t
             history.stop.set()
         users.result()
         for order, task in history.tasks.items():
-            ended = history.ask("task/wait", task=task, wait_s=25)
+            # A lease that the lost queen had just received occupies the agent until it expires.
+            rows = (history.ask("task/wait", task=task, wait_s=20) for _ in patiently(PATIENCE_S))
+            ended = next(row for row in rows if row["state"] not in ("QUEUED", "RUNNING"))
             assert (order, ended["state"]) == (order, "DONE" if order % 3 else "CANCELLED")
             assert history.ask("memory/get", key=f"order-{order}")["values"] == {"shop": order}
         assert Counter(map(int, ledger.read_text().split())) == {order: 1 for order in history.tasks if order % 3}
