@@ -23,6 +23,7 @@ from frontends.a2a.parts import read_parts
 from frontends.a2a.quota import TaskQuota
 from frontends.a2a.views import caller_questions, context_of
 from zenmesh import AsyncClient, AsyncTask, Rejected, UsageError
+from zenmesh.client.questions import first_question
 from zenmesh.client.task import ENDED
 from zenmesh.codes import Code
 from zenmesh.common.consent import DURABLE
@@ -174,11 +175,15 @@ class AgentTasks:
         except UsageError as error:
             if error.error_code != Code.NODE_TOO_OLD:
                 raise
-            found = question or self._shown.get(task, _NO_QUESTION)
+            found = question or self._shown.get(task) or await self._first_question(task)
             self._shown[task] = found
             if len(self._shown) > MAX_REMEMBERED:
                 del self._shown[next(iter(self._shown))]
         return found
+
+    async def _first_question(self, task: str) -> str:
+        events = (await self.node.call("task/events", {"task": task, "typed": True}))["events"]
+        return first_question(events, await (await self.node.task(task)).tree()) or _NO_QUESTION
 
     async def _look_up(self, **which: Any) -> AsyncTask | None:
         try:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh.client.session import Session, without_none
 from zenmesh.common.waiting import Deadline
 
 if TYPE_CHECKING:
-    from zenmesh.results import OpenQuestion
+    from zenmesh.results import OpenQuestion, TaskEvent, TaskTree
 
 NO_VALUE: Any = ...  # the default of `value`, because None is a valid answer
 _PAGE = 200
@@ -33,6 +33,18 @@ def _read_pages(session: Session, fields: dict[str, object]) -> Iterator[OpenQue
         if page["next"] is None:
             return
         fields["after"] = page["next"]
+
+
+def first_question(events: Sequence[TaskEvent], tree: TaskTree) -> str | None:
+    """Return the ID of a task's first question, or None if that is uncertain. Read `events` before `tree`.
+
+    A 0.11 leader of the shared tasks would apply an answer without an ID to any open question, so it needs this ID.
+    """
+    first = next((event["id"] for event in events if event["kind"] == "question"), None)
+    is_closed = any(event["kind"] == "answered" and event["id"] == first for event in events)
+    # Only the tree has the questions of earlier runs.
+    is_alone = not tree["truncated"] and sum(entry["kind"] == "question" for entry in tree["entries"]) == 1
+    return first if is_closed or is_alone else None
 
 
 def wait_for_question(session: Session, timeout: float | None, shared: bool | None) -> OpenQuestion:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, overload
 
 from zenmesh.client.cancelling import CONFIRM_S, await_confirmation, too_late
 from zenmesh.client.finding import read_input, retry
-from zenmesh.client.questions import NO_VALUE, open_questions
+from zenmesh.client.questions import NO_VALUE, first_question, open_questions
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.stream import Stream
 from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
@@ -289,13 +289,24 @@ class Task:
         fields |= {} if value is NO_VALUE else value_fields("value", value, "answer")
         meant = self._default_question() if id is None else id
         try:
-            turn = self._steer("task/answer", fields | without_none(id=meant))
+            turn = self._send_answer(fields, meant)
         except UsageError as error:
             if id is not None or error.error_code != Code.KEY_REUSED:
                 raise
-            return self._steer("task/answer", fields)  # it repeats the key's answer to an earlier question
+            return self._send_answer(fields, None)  # it repeats the key's answer to an earlier question
         self._shown = [one for one in self._shown if one != meant]
         return turn
+
+    def _send_answer(self, fields: dict[str, object], id_: str | None) -> Task:
+        try:
+            return self._steer("task/answer", fields | without_none(id=id_))
+        except UsageError as error:
+            if id_ is not None or error.error_code != Code.NODE_TOO_OLD:
+                raise
+            events = self._session.retry("task/events", {"task": self.id, "typed": True})["events"]
+            if (first := first_question(events, self.tree())) is None:
+                raise
+            return self._send_answer(fields, first)
 
     def _default_question(self) -> str | None:
         """Return the ID of the question for an answer that names none. None leaves the choice to the node."""

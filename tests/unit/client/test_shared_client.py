@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 
 import pytest
 
@@ -19,6 +20,7 @@ from zenmesh.codes import Code, Coded
 ROW = {"id": "ab", "state": "QUEUED", "warnings": []}
 UNAVAILABLE = Failure(kind=FailureKind.NO_QUORUM, message=Coded(Code.SHARED_UNAVAILABLE, "no majority"))
 UNKNOWN = Failure(kind=FailureKind.USAGE, message=Coded(Code.UNKNOWN_TASK, "not found"))
+TOO_OLD = Failure(kind=FailureKind.USAGE, message=Coded(Code.NODE_TOO_OLD, "too old"))
 
 
 class Node:
@@ -96,3 +98,30 @@ async def test_an_unknown_id_is_looked_up_in_the_fleet_but_not_for_a_submission(
     assert (await api.answer("POST", "/v1/task/show", b'{"task": "ab"}')).status == 200
     assert control.asked[-1] == Shared(TaskShow(task="ab"), not_found=UNKNOWN)
     assert (await api.answer("POST", "/v1/task/submit", b'{"type": "a", "after": ["ab"]}')).status == 400
+
+
+@pytest.mark.parametrize(
+    ("events", "questions", "meant"),
+    [
+        pytest.param("question:1", 1, "1", id="the first"),
+        pytest.param("question:1 answered:1 question:2", 2, "1", id="a repetition"),
+        pytest.param("question:1 question:2", 2, None, id="two at once"),
+        pytest.param("question:2", 2, None, id="after an earlier run's"),
+    ],
+)
+def test_a_leader_of_the_previous_release_is_sent_the_first_questions_id(events, questions, meant):
+    answered = []
+
+    class Follower(Node):
+        def request(self, method, target, body=b""):
+            shown = [dict(zip(("kind", "id"), one.split(":"), strict=True)) for one in events.split()]
+            result = {**ROW, "events": shown, "entries": [{"kind": "question"}] * questions, "truncated": False}
+            self.outcomes = [UNKNOWN if target.endswith("conversation/show") else result]
+            if target.endswith("task/answer"):
+                answered.append(id_ := json.loads(body).get("id"))
+                self.outcomes = [result if id_ else TOO_OLD]
+            return super().request(method, target, body)
+
+    with nullcontext() if meant else pytest.raises(zenmesh.UsageError, match="too old"):
+        zenmesh.connect(Follower()).task("ab").answer(value=True)
+    assert answered == ([None, meant] if meant else [None])
