@@ -175,7 +175,11 @@ class Removals(Service):
 
     def _removable(self, beginning: str) -> str:
         try:
-            return _ended(self._answers.find(beginning)).id
+            task = _ended(self._answers.find(beginning))
+            for one in self._store.all_active() if task.subtasks else ():
+                if one.parent == task.id:  # a request whose owner has not confirmed its cancellation
+                    _ended(one)
+            return task.id
         except CorruptLog:
             if len(beginning) < 32:
                 raise

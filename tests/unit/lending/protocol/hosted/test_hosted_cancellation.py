@@ -2,17 +2,20 @@
 
 import pytest
 
+from lending.protocol.commands.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
 from lending.protocol.commands.task_commands import (
     CancelBatch,
     TaskItem,
     TaskList,
+    TaskOptions,
+    TaskRemove,
     TaskStop,
     TaskSubmitMany,
     TaskWait,
 )
 from lending.protocol.effects.agent_io import Mode, RunEnded, StepAsked, StepResult, SubtaskRequest
 from tests.support.backed import SPARE, backed, take_over
-from tests.support.borrower import pool, submit, wait
+from tests.support.borrower import pool, refused, submit, wait
 from tests.support.claimed_releases import claim_releases
 from tests.support.hosting import World, hosted
 from tests.support.lenders import ask, tell
@@ -116,6 +119,7 @@ def test_a_subtask_that_its_parent_no_longer_needs_has_its_owners_outcome(code, 
     world.cut()
     if code == "parent_ended":
         assert cancel(world, parent)["state"] == "CANCELLED"
+        assert call["id"][:8] in refused(world.sim, "alpha", TaskRemove(tasks=(parent["id"],))).message
     else:
         stop = SubtaskRequest("cancel", "")
         tell(world.sim, "gamma", StepAsked(run=run.order.run, call=1 << 20, name="call", subtask=stop))
@@ -132,6 +136,19 @@ def test_a_superseded_turn_has_its_owners_outcome(takes_s, state):
     second = submit(world.sim, key="second", session="chat", if_busy="cancel")
     assert (settle(world, first)["state"], world.show(second)["state"]) == (state, "DONE")
     assert submit(world.sim, key="first", session="chat", if_busy="cancel")["id"] == first["id"]
+
+
+@OUTCOMES
+def test_a_step_of_a_cancelled_plan_has_its_owners_outcome(takes_s, state):
+    world = World()
+    world.agents.takes = takes_s * SECOND
+    steps = (PlanStep(name="pay", text="7", options=TaskOptions(type="indexer")),)
+    (step,) = ask(world.sim, "alpha", RunPlan(name="p", steps=steps))["steps"]
+    world.run(1)
+    world.cut()
+    assert ask(world.sim, "alpha", CancelPlan(name="p"))["state"] == "RUNNING"
+    assert settle(world, {"id": step["task"]})["state"] == state
+    assert ask(world.sim, "alpha", ShowPlan(name="p"))["state"] == state
 
 
 def test_a_backup_continues_a_cancellation():
