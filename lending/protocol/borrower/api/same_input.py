@@ -20,6 +20,7 @@ from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import HOSTED_CHOICE, Task
 from lending.protocol.borrower.records.task_settings import MAX_SUBTASKS
 from lending.protocol.effects.archive_io import STEP_PREFIX, Search, subtask_prefix
+from wire import cbor
 from wire.ids import sha256
 from wire.types import MIB
 
@@ -82,6 +83,19 @@ def reuse_work(store: TaskStore, known: Task, task: Task) -> str:
 def has_once_records(store: TaskStore, key: str) -> bool:
     """Return True if an ordinary agent has started a once-only action for this key. Raises StoreError."""
     return any(name != HOSTED_CHOICE and not name.startswith(STEP_PREFIX) for name in store.effect_sizes(key))
+
+
+def identify_work(task: Task) -> bytes:
+    """Return a hash of what `reuse_work` compares. Unlike that, it depends on the input's exact text."""
+    files = task.terms.files_digest or task.files
+    return sha256(cbor.encode([task.digest, files, task.terms.user, task.terms.session]))[:8]
+
+
+def has_acted_for_other_work(store: TaskStore, task: Task) -> bool:
+    """Return True if an evicted task with other work has left once-only records for the key. Raises StoreError."""
+    names = (name for name in store.effect_sizes(task.key) if not name.startswith(STEP_PREFIX))
+    known = {effect.work for name in names if (effect := store.effect(task.key, name)) and effect.work}
+    return bool(known) and identify_work(task) not in known
 
 
 def may_have_acted(store: TaskStore, task: Task) -> bool:

@@ -14,7 +14,7 @@ from consensus.governance.actions import Priority
 from lending.protocol.borrower.api.derivation import charge_to, derive, derive_replacement
 from lending.protocol.borrower.api.plan_step_inputs import changed_inputs, step_key
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
-from lending.protocol.borrower.api.same_input import may_have_acted, reuse_work
+from lending.protocol.borrower.api.same_input import has_acted_for_other_work, may_have_acted, reuse_work
 from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from lending.protocol.borrower.notices import Attached, CheckSubmitted
 from lending.protocol.borrower.records.comparison import Comparison
@@ -73,6 +73,11 @@ _FAULTS = 20  # the maximum number of a plan's errors that are reported
 _FAILED_TURNS = 100  # the maximum number of consecutive failed turns to search for a successful one
 
 _REPEATABLE = (TaskState.FAILED, TaskState.CANCELLED)
+_EVICTED = Coded(
+    Code.KEY_REUSED,
+    "a task that is no longer archived had the same key but a different request, and started a once-only action."
+    " Repeat its request exactly, or use another key to submit a new task",
+)
 _CHOOSES = re.compile(rb"\s*/(model|effort) +([A-Za-z0-9][!-~]{0,127})\s*")  # a command of coding agents
 
 
@@ -331,6 +336,9 @@ class Submission(Service):
                 is_strict = options.strict_key or bool(task.terms.session or known.terms.session)
                 if is_strict or not is_step:
                     self._check_correction(known, differs, may_replace=may_rerun and not is_strict)
+            may_be_evicted = known is None and not (is_step or self._store.is_shared or task.key == task.id)
+            if may_be_evicted and has_acted_for_other_work(self._store, task):
+                raise Refused(FailureKind.REJECTED, _EVICTED)
             if known is None or may_rerun:
                 self._check_not_queens(task)
                 task.reuses_key = known is not None

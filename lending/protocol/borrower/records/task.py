@@ -666,6 +666,7 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     step: StoredStep | None = None  # the result, if this is a step (see `steps/durable_steps.py`)
     question: str = ""  # the start of the question that the step answers
     answerer: Answerer | None = None  # who gave that answer, if that is known
+    work: bytes = b""  # of a once-only action, which can outlive its task: see `same_input.identify_work`
 
     @property
     def is_erased(self) -> bool:

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from lending.protocol.borrower.api.same_input import identify_work
 from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Holder, Task
@@ -77,7 +78,7 @@ class Grants:
         if effect is None:
             task.lost = 0  # the task is making progress, so it did not cause its lost attempts
             effect = Effect(task_key=task.key, key=request.key, run=request.run, number=request.number, holder=asking)
-            self._grant(effect, asking, now, out)
+            self._grant(replace(effect, work=identify_work(task)), asking, now, out)
             before = ""
         elif effect.done:
             before = Before.DONE

@@ -31,6 +31,7 @@ from tests.support.outcomes import mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
+from zenmesh.codes import code_in
 
 
 def listed(sim: SimFederation, **filters: object) -> list[str]:
@@ -135,6 +136,18 @@ def test_effects_are_archived_with_their_key_until_it_is_removed() -> None:
             ask(sim, "alpha", TaskRemove(all=True))
         restart(sim)
     assert [run.granted[0][1:] for run in agents.runs] == [(True, ""), (False, "done"), (True, "")]
+
+
+def test_the_effects_of_an_evicted_task_serve_only_the_same_request() -> None:
+    sim, agents = sim_with_room_for(1)
+    agents.effects, agents.work = ("pay",), lambda run: json.dumps("x" * 30_000).encode()
+    submit(sim, key="refund", input=b"7", wait_s=30)
+    sim.world.run_until(lambda: not listed(sim))
+    assert (
+        code_in(refused(sim, "alpha", TaskSubmit(type="indexer", key="refund", input=b"700")).message) == "key_reused"
+    )
+    submit(sim, key="refund", input=b"7", wait_s=30)
+    assert [run.granted[0][1:] for run in agents.runs] == [(True, ""), (False, "done")]
 
 
 def test_removing_a_failed_task_keeps_its_effects_for_a_retry() -> None:
