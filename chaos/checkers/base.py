@@ -49,6 +49,14 @@ class PerProcess(Generic[T]):
         return known[1]
 
 
+def current_queen(world: World, host: Host) -> Host:
+    """Return the host that now has the work of `host`: its successor if it was replaced as queen."""
+    member = world.ledger.chain.member(host.home.swarm)
+    if member is None or not world.scenario.backups or all(term.peer != host.peer for term in member.terms.values()):
+        return host
+    return world.host_of(member.peer) or host
+
+
 class Checker:
     """Base class for invariant checkers. Override the hooks that you need, and yield a message for each violation."""
 

@@ -106,14 +106,6 @@ def was_replaced(world: World, host: Host) -> bool:
     return bool(world.scenario.backups) and any(member is not None and member.term > 1 for member in members)
 
 
-def current_queen(world: World, host: Host) -> Host:
-    """Return the host that now has the work of `host`: its successor if it was replaced as queen."""
-    member = world.ledger.chain.member(host.home.swarm)
-    if member is None or not world.scenario.backups or all(term.peer != host.peer for term in member.terms.values()):
-        return host
-    return world.host_of(member.peer) or host
-
-
 class Succession(Checker):
     """Checks that failovers finish in time.
 

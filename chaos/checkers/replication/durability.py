@@ -13,9 +13,7 @@ from typing import TypeVar
 import cbor2
 from msgspec import Struct
 
-from chaos.checkers.base import Checker, PerProcess
-from chaos.checkers.federation.succession import current_queen
-from chaos.checkers.tasks.lending import is_sound
+from chaos.checkers.base import Checker, PerProcess, current_queen
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from crdt.batch import Header, parse, parse_header
@@ -150,7 +148,8 @@ class Acknowledged(Checker):
 
     def _cut_off(self, world: World, owner: Host, key: str) -> bool:
         """Return True if an operator's new term has discarded the write. A backup's takeover never may."""
-        if world.scenario.backups and is_sound(world, owner):
+        nodes = (host for host in world.hosts.values() if host.home.swarm == owner.home.swarm)
+        if world.scenario.backups and all(host.honest and not host.rotten for host in nodes):
             return False
         term, seq = self._written.get((owner.name, key), (0, 0))
         close = world.ledger.chain.close_of(owner.home.swarm, term)

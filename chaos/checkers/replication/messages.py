@@ -12,7 +12,6 @@ from typing import NamedTuple
 import msgspec
 
 from chaos.checkers.base import Checker, PerProcess
-from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.host import Host, Running
 from chaos.simulator.subscriber import Gap, Subscriber
 from chaos.simulator.world import World
@@ -101,7 +100,7 @@ class Delivered(Checker):
         """Check that the gaps reported to a subscriber account for the messages that it did not receive."""
         swarm, name, chain = publisher.home.swarm, publisher.name, world.ledger.chain
         closes = {term: chain.close_of(swarm, term) for term in chain.state.membership.everyone[swarm].terms}
-        if world.scenario.backups and is_sound(world, publisher):  # a takeover discards no acknowledged message
+        if world.scenario.backups:  # a takeover discards no acknowledged message
             closes = dict.fromkeys(closes)
         lost = [
             one

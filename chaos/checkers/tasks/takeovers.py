@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from chaos.checkers.base import Checker, PerProcess
-from chaos.checkers.federation.succession import current_queen
+from chaos.checkers.base import Checker, PerProcess, current_queen
 from chaos.checkers.replication.convergence import forked
 from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.federation import TERM

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from chaos.checkers.base import Checker, PerProcess
-from chaos.checkers.federation.succession import current_queen
+from chaos.checkers.base import Checker, PerProcess, current_queen
 from chaos.checkers.tasks.demands import honest_borrower
 from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.host import Host, Running

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from chaos.checkers.base import Checker
-from chaos.checkers.federation.succession import current_queen
+from chaos.checkers.base import Checker, current_queen
 from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.customers import row_in
 from chaos.simulator.fleet_world import member_node
