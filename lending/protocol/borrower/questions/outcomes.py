@@ -7,12 +7,15 @@ lender cannot address them, and they do not count towards its limits.
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 from msgspec import Struct
 
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Task
 from lending.protocol.effects.agent_io import StepResult
+from lending.protocol.effects.archive_io import STEP_PREFIX
 from lending.protocol.messages.step_messages import StoredStep
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
@@ -20,6 +23,7 @@ from wire.ids import sha256
 from wire.time import Instant
 
 _LAST = "last"  # instead of a question's ID
+_RECORD_KEY = re.compile(re.escape(STEP_PREFIX) + "[0-9a-f]+/[0-9a-f]{32}")  # see `_record_key`
 
 
 class Outcome(Struct, frozen=True, array_like=True, kw_only=True):
@@ -50,6 +54,12 @@ class QuestionOutcomes:
         self._write(task, f"question:{outcome.id}", msgspec.json.encode(outcome), now, out)
         if is_for_user:
             self._write(task, f"question:{_LAST}", outcome.id.encode(), now, out)
+
+    def has_asked_for_other_input(self, task: Task) -> bool:
+        """Return True if the task corrects the input of an earlier one, which had asked a question."""
+        keys = self._store.effect_sizes(task.key) if task.reuses_key else ()
+        own = task.input_prefix.removesuffix(":")
+        return any(_RECORD_KEY.fullmatch(key) and not key.startswith(own) for key in keys)
 
     def last_shown(self, task: Task) -> str:
         """Return the ID of the question that was last shown to the task's remote client, or ""."""

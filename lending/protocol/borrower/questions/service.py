@@ -395,7 +395,11 @@ class DurableQuestions(Service):
         if len(found) > 1:
             why = f"task {task.id[:8]} has {len(found)} open questions: choose one with --question (in Python: id)"
             raise Refused(FailureKind.USAGE, f"{why}. To list them, run `zenmesh task questions {task.id[:8]}`")
-        if found and id_ is None and self._find_outcome(task, None) is not None:
+        if (
+            found
+            and id_ is None
+            and (self._find_outcome(task, None) or self._outcomes.has_asked_for_other_input(task))
+        ):
             asked = escaped(shortened(" ".join(found[0].text.split()), SUMMARY))
             why = f"this answer may be meant for an earlier question of task {task.id[:8]}, which now asks {asked!r}"
             raise Refused(

@@ -109,3 +109,13 @@ def test_a_late_answer_is_not_taken_for_a_repetition_of_an_earlier_one(worker: W
     open_question(worker, "second", timeout_ms=1000)
     worker.sim.world.run(2 * SECOND)
     assert refused(worker.sim, "alpha", answer(worker, text="yes")).message.endswith("its last one has timed out")
+
+
+def test_an_answer_without_an_id_never_approves_corrected_input(worker: Worker) -> None:
+    open_question(worker, "first")
+    worker.cancel()
+    worker.submit(input=b"700")
+    id_ = open_question(worker, "first")
+    assert f"--question {id_}" in refused(worker.sim, "alpha", answer(worker, text="yes")).message
+    ask(worker.sim, "alpha", answer(worker, id=id_, text="no"))
+    assert worker.get("first") == b"false"
