@@ -1,5 +1,7 @@
 """Cancelling a failed task runs its `on_cancel` handlers, unless a retry has continued with its steps."""
 
+import pytest
+
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.commands.task_commands import TaskRemove, TaskStop
 from tests.support.borrower import ask, pool, refused, show, sim_of
@@ -42,9 +44,15 @@ def test_a_retried_task_is_refused_even_after_its_retry_was_removed() -> None:
     assert "has been run again" in refused(worker.sim, "alpha", stop).message
 
 
-def test_the_handlers_of_a_failed_subtask_run_too() -> None:
-    caller = Worker(*sim_of({"beta": (pool(),), "gamma": (pool("other"),)}), subtask_depth=1)
+@pytest.mark.parametrize("is_retry", [False, True], ids=["first run", "retry"])
+@pytest.mark.parametrize("has_failed", [False, True], ids=["running", "failed"])
+def test_the_handlers_of_a_failed_subtask_run_too(is_retry: bool, has_failed: bool) -> None:
+    caller = Worker(*sim_of({"beta": (pool(count=2),), "gamma": (pool("other"),)}), subtask_depth=1)
     end(worker_of(caller, subtask := start_with_handlers(caller)), error="the service is down")
-    end(caller, error="the call has failed")
-    ask(caller.sim, "alpha", TaskStop(task=caller.task["id"]))
+    if is_retry:
+        end(caller, error="the call has failed")
+        caller.submit(subtask_depth=1)
+    if has_failed:
+        end(caller, error="the task has failed")
+    caller.cancel()
     assert show(caller.sim, {"id": subtask})["cleanup_state"] == "pending"
