@@ -16,7 +16,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from lending.protocol.backups.borrowed import BorrowedWork
-from lending.protocol.backups.holding import ToLenders
+from lending.protocol.backups.holding import HeldArchiveWrite, ToLenders
 from lending.protocol.backups.messages import LogHeads, WorkCopied, own_log_heads
 from lending.protocol.backups.receiver import reaches_other_voters
 from lending.protocol.backups.replies import HeldReplies
@@ -91,10 +91,11 @@ class Copier(Service):
         self._files = files
         self._held = held
         self._replies = HeldReplies(operations, lease_end)
+        self._archiving = HeldArchiveWrite()
         self._backups: dict[PeerId, _Backup] = {}
         self._position = 0  # 0 stands for everything before the first backup or the start of this process
         self._released = 0  # nothing beyond this position has been acknowledged
-        self._log_seq = 0  # of the last batch that `_position` counts
+        self._log_hash = b""  # of the last batch that `_position` counts
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.WORK_COPIED: Inbound(WorkCopied, self._on_copied)}
@@ -112,6 +113,7 @@ class Copier(Service):
                 self._replies.hold(self._position, now, out)
                 self._replies.fail(_INTERRUPTED, out)
             self._held.release(self._position, now, out)  # a replaced queen discards them
+            self._archiving.release(self._position, out)
             self._replies.release(self._position, now, now, out)
         for peer in [peer for peer in self._backups if peer not in named]:
             self._end_stream(self._backups.pop(peer))
@@ -151,10 +153,10 @@ class Copier(Service):
         if has_written or is_speaking or any(self._is_due(one, now) for one, _ in streams):
             self._work.store.commit(now, out)  # a position, and a parcel, must include all changes so far
         records, head = self._work.written(out), self._context.replica.head(self._context.me.author)
-        has_new_batch = head is not None and head.seq != self._log_seq
+        has_new_batch = head is not None and head.hash != self._log_hash
         if records or has_new_batch:
             self._position += len(records) + has_new_batch
-            self._log_seq = head.seq if head else 0
+            self._log_hash = head.hash if head else b""
             for backup in self._backups.values():
                 backup.behind_since = now if backup.behind_since is None else backup.behind_since
         for backup, stream in streams:
@@ -163,6 +165,7 @@ class Copier(Service):
                 self._send(backup, stream, now, out)
         self._held.hold_messages(self._position, now)
         self._replies.hold(self._position, now, out)
+        self._archiving.hold(self._position, now, out)
         self._release(now, out)
 
     # sending
@@ -218,18 +221,24 @@ class Copier(Service):
     def _release(self, now: Instant, out: Outbox) -> None:
         for peer, backup in self._backups.items():
             self._eligibility.report(peer, self._progress(peer, backup, now), now, out)
-        if self._held.is_empty and not self._replies:
+        if not self._is_holding:
             return
         awaited = self._awaited(now)
         safe = min((backup.confirmed for backup in awaited), default=self._position)
         self._released = max(self._released, safe)
         self._held.release(safe, now, out)
+        must_reply = self._work.store.is_removing and self._eligibility.failure(now) is not None
+        self._archiving.release(self._position if must_reply else safe, out)
         are_healthy = all(backup.is_following and not backup.has_stalled for backup in awaited)
         self._replies.release(safe, now - PATIENCE if are_healthy else now, now, out)
         if self._replies and (failure := self._eligibility.failure(now)) is not None:
             self._replies.fail(failure, out)
-        if (self._replies or not self._held.is_empty) and self._context.timers.when("held") is None:
+        if self._is_holding and self._context.timers.when("held") is None:
             self._context.timers.set("held", now + LOOK_AGAIN, _wake)
+
+    @property
+    def _is_holding(self) -> bool:
+        return bool(self._replies) or not self._held.is_empty or self._archiving.waiting_since is not None
 
     def _awaited(self, now: Instant) -> list[_Backup]:
         return [self._backups[peer] for peer in self._eligibility.awaited(now) if peer in self._backups]
@@ -245,7 +254,8 @@ class Copier(Service):
 
     def _is_stalling(self, backup: _Backup, behind_since: Instant, now: Instant) -> bool:
         """An absent backup for which nothing waits is not stalling: it has all that was acknowledged."""
-        waits = [since for since in (self._held.waiting_since, self._replies.waiting_since) if since is not None]
+        held = self._held, self._replies, self._archiving
+        waits = [one.waiting_since for one in held if one.waiting_since is not None]
         if not waits:
             return False
         if backup.stream is not None and (served := backup.stream.parts.served) != backup.served:

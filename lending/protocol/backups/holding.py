@@ -1,4 +1,4 @@
-"""Delays a queen's messages until the backups have stored all earlier journal records.
+"""Delays a queen's messages and archive writes until the backups have stored all earlier journal records.
 
 This extends the "persist before send" rule to replication: a record counts as persisted once the backups have it. All
 outgoing messages wait in a single queue and keep their order, so a lender only notices higher latency.
@@ -11,8 +11,10 @@ from collections.abc import Callable
 
 import msgspec
 
+from lending.protocol.effects.archive_io import WriteArchive
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Wrapped
+from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.time import Instant
@@ -78,3 +80,28 @@ class ToLenders(Wrapped):
             peer, kind, body = self._messages.popleft()[2]
             if self._may_send(peer, kind):
                 super().send(peer, kind, body, now, out)
+
+
+class HeldArchiveWrite:
+    """Keeps tasks and steps in the journal until the backups have them.
+
+    A snapshot replaces a backup's open tasks at once, but whatever is archived follows in later parcels. If a task
+    were archived before the backup knew that it had ended, a takeover between those parcels would lose it.
+    """
+
+    def __init__(self) -> None:
+        self.waiting_since: Instant | None = None
+        self._write: tuple[int, Instruct] | None = None  # with its position; the store writes one at a time
+
+    def hold(self, position: int, now: Instant, out: Outbox) -> None:
+        """Take the write out of this step, and hold it until the change at `position` is replicated."""
+        for one in out.effects:
+            if type(one) is Instruct and type(one.order) is WriteArchive and (one.order.tasks or one.order.effects):
+                out.effects.remove(one)
+                self._write, self.waiting_since = (position, one), now
+                return
+
+    def release(self, position: int, out: Outbox) -> None:
+        if self._write is not None and self._write[0] <= position:
+            out.add(self._write[1])
+            self._write = self.waiting_since = None

@@ -580,6 +580,10 @@ class TaskStore(Service):
             self._removals.append((searches, erase, done))
             self._write(now, out)
 
+    @property
+    def is_removing(self) -> bool:
+        return bool(self._removals) or self._removed is not None
+
     def _archive_within(self) -> Instant:
         waits = self._states[TaskState.RUNNING] >= MANY_RUNNING and len(self._unarchived) < MANY_ENDED
         return ARCHIVE_TOGETHER if waits else ARCHIVE_WITHIN

@@ -8,7 +8,7 @@ from lending.protocol.backups.previous_release import Gap, LagRecords
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.commands.task_commands import TaskStop, TaskSubmit, TaskWait
+from lending.protocol.commands.task_commands import TaskRemove, TaskStop, TaskSubmit, TaskWait
 from mesh.protocol.commands import FailureKind, GetStatus, MemoryGet, MemoryPut
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived
@@ -152,6 +152,43 @@ def test_a_backup_that_restarts_just_before_its_queen_fails_takes_over():
     sim.world.run_until(lambda: copy_of(sim)["state"] == "copying")
     take_over(sim)
     assert (ended(sim, task, SPARE)["warnings"], answers(agents)) == ([], [GRANTED])
+
+
+def test_a_backup_that_takes_over_after_the_first_parcel_has_the_task_that_ended_while_it_was_away():
+    sim, agents = backed()
+    agents.takes = 2 * SECOND
+    task = submit(sim)
+    sim.world.run_until(lambda: agents.runs)
+    sim.world.run(SECOND * 19 // 10)
+    sim.world.crash(sim[SPARE])
+    sim.world.run(SECOND * 9 // 10)  # long enough to archive the task, but not to drop the backup
+    lose(sim, MessageType.WORK_COPIED)
+    sim.world.start(sim[SPARE])
+    sim.world.run_until(lambda: copy_of(sim)["state"] == "copying")
+    sim.world.run(SECOND // 5)
+    take_over(sim)
+    assert (listed(sim, SPARE), len(agents.runs)) == ([(task["id"], "DONE")], 1)
+
+
+def test_a_removal_does_not_hang_at_a_queen_that_is_cut_off():
+    sim, _, task = with_delayed_payment()
+    cut_off(sim, "alpha")
+    refused(sim, "alpha", TaskStop(task=task["id"]))
+    assert refused(sim, "alpha", TaskRemove(tasks=(task["id"],))).message.code == "backup_not_ready"
+
+
+def test_a_write_that_a_signed_failover_would_cut_off_waits_until_the_backup_is_no_longer_eligible():
+    sim, _ = backed()
+    sim.world.crash(sim["alpha"])
+    lose(sim, MessageType.TX_SUBMIT)
+    sim.world.run_until(lambda: sim.node(SPARE).context.closing_at is not None)
+    sim.world.start(sim["alpha"])
+    sim.world.run_until(lambda: not ask(sim, "alpha", GetStatus())["read_only"])
+    spare, copied = sim[SPARE], sim.world.tamper
+    sim.world.tamper = lambda host, peer, effect: copied(host, peer, effect) if host is spare else effect.message
+    assert is_eligible(sim)
+    ask(sim, "alpha", MemoryPut(key="k", value=b"7"))
+    assert (ask(sim, SPARE, MemoryGet(key="k"))["values"], is_eligible(sim)) == ({"alpha": 7}, False)
 
 
 def test_a_backup_without_the_ended_tasks_does_not_take_over():
