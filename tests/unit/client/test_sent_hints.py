@@ -38,7 +38,7 @@ class Node:
 
 def test_key_in_a_batch_is_the_one_that_the_previous_release_computes():
     list(zenmesh.Client(node := Node()).map("update", [Change(name="Anna")], key="batch"))
-    hints = '{"unset":["email","limit","id"]}'
+    hints = '{"unset":["email","limit","id"],"generated":["id"]}'
     key = "bf007feb38a707499cfac7ff1fbac6ae-0"
     assert node.requests[0]["items"] == [{"input": CHANGE_DATA, "hints": hints, "key": key}]
 

@@ -1,4 +1,4 @@
-"""Hints: what a value's JSON form cannot express. They are sent beside it, as text that nodes do not read.
+"""Hints: what a value's JSON form cannot express. They are sent beside it, as text.
 
 A hint mirrors its JSON value. It is an object with these optional members:
 
@@ -8,6 +8,8 @@ A hint mirrors its JSON value. It is an object with these optional members:
     zone     the name of the `ZoneInfo` of a datetime or a time
     type     the name of the type, if no annotation declares it. Only a step's result has it
     keys     likewise, the name of the type of a dictionary's keys
+
+An input's `generated` lists the unset keys whose scalar value is no constant default. A repeated key ignores those.
 
 A custom serializer may leave a part without a key of its own. These members describe such parts:
 

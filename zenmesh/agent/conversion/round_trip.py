@@ -300,7 +300,7 @@ class _Comparison:
             keys = data if isinstance(data, dict) else ()
             parts += [(key, key, item, loaded_extra.get(key, ABSENT)) for key, item in extra.items() if key in keys]
             assigned = None if assigned is None else assigned | extra.keys()  # an assignment does not record them
-        hint: Hint = {"unset": [], "fields": {}, "unset_names": [], "set_names": [], "named": {}}
+        hint: Hint = {"unset": [], "generated": [], "fields": {}, "unset_names": [], "set_names": [], "named": {}}
         is_masked = loaded is ABSENT or self._use is Use.RESULT  # a serializer may hide a field on purpose
         if loaded is ABSENT and data is not ABSENT and any(key is None for _, key, _, _ in parts):
             with suppress(Exception):  # its validators need not accept what its serializer has written
@@ -311,6 +311,8 @@ class _Comparison:
             if key is None and is_masked and not _is_equal(part, loaded_part := getattr(loaded, name, ABSENT)):
                 hint["unset_names"] += [name] * (is_unset and (assigned_later is None or name in assigned_later))
                 continue
+            if is_unset and self._use is Use.SENT and _is_generated(type(value), name, part, item_at(data, key)):
+                hint["generated"].append(key)
             if is_unset and isinstance(part, Enum) and _is_equal(part.value, loaded_part):
                 part = loaded_part  # pydantic does not apply `use_enum_values` to a default
             if inner := self._compare(part, item_at(data, key), loaded_part, (*path, name)):
@@ -467,6 +469,12 @@ def _is_same_scalar(value: Any, loaded: Any) -> bool:
     is_number = type(value) in (int, float) and type(loaded) in (int, float)
     is_subclass = isinstance(value, type(loaded)) and not isinstance(value, (Enum, bool))
     return (is_number or is_subclass) and _is_equal(value, loaded)
+
+
+def _is_generated(model: Any, name: str, value: object, data: object) -> bool:
+    """Return True if an unset field is a JSON scalar that comes from a default factory or a validator."""
+    field = getattr(model, "__pydantic_fields__", {}).get(name)
+    return isinstance(data, (str, int, float)) and not (field and _is_equal(value, field.default))
 
 
 def _is_equal(value: Any, loaded: Any) -> bool:

@@ -33,6 +33,7 @@ class _Hint:
     """The members of a hint that locate the unset fields. See `zenmesh/agent/conversion/hints.py`."""
 
     unset: frozenset[str] = frozenset()
+    generated: frozenset[str] = frozenset()
     fields: dict[str, _Hint] = field(default_factory=dict)
     items: tuple[_Hint, ...] = ()
 
@@ -134,13 +135,22 @@ def _read_hints(text: str | None) -> _Hint:
 
 
 def _is_same(one: object, hint: _Hint, other: object, other_hint: _Hint) -> bool:
-    """Compare two values, except for the fields that neither sender has set."""
+    """Compare two values, except for the fields that neither sender has set.
+
+    Constant defaults are compared if both values have them, because they may be all that tells two models apart.
+    """
     if type(one) is not type(other) or not isinstance(one, dict | list) or hint == other_hint == _NO_HINT:
         return _ENCODER.encode(one) == _ENCODER.encode(other)
     ours, theirs = _parts(one, hint), _parts(other, other_hint)
+    generated = {
+        place
+        for place in hint.generated | other_hint.generated
+        if _is_unset(place, ours, hint) and _is_unset(place, theirs, other_hint)
+    }
     return all(
-        (_is_unset(place, ours, hint) and _is_unset(place, theirs, other_hint))
-        or (place in ours and place in theirs and _is_same(*ours[place], *theirs[place]))
+        place in generated or _is_same(*ours[place], *theirs[place])
+        if place in ours and place in theirs
+        else _is_unset(place, ours, hint) and _is_unset(place, theirs, other_hint)
         for place in ours.keys() | theirs.keys()
     )
 

@@ -25,6 +25,10 @@ class Item(BaseModel):
     id: UUID = Field(default_factory=uuid4)
 
 
+class LargeItem(Item):
+    usd: int = 700
+
+
 class Refund(BaseModel):
     first: Item = Field(default_factory=Item)
     more: list[Item] = []
@@ -66,13 +70,15 @@ def test_only_fields_that_neither_request_has_set_are_ignored():
         (Refund(more=many), Refund(more=[Item(usd=usd) for usd in range(30)]), True),
         (Refund(more=many), Refund(more=many[::-1]), False),
         (Item(usd=700), Item(), False),
+        (LargeItem(), Item(), False),
+        ({}, Item(), True),
         (Item(), Item(id=uuid4()), False),
         (Refund(), changed, False),
         (Refund(), appended, False),
         ({"usd": 7}, {"usd": 7, "note": None}, False),
         ({"usd": 1}, {"usd": True}, False),
     ]
-    for key, (first, second, is_same) in zip("abcdefghijk", pairs, strict=True):
+    for key, (first, second, is_same) in zip("abcdefghijklm", pairs, strict=True):
         task = submit(sim, key=key, **sent(first))
         if is_same:
             assert submit(sim, key=key, **sent(second))["id"] == task["id"], key
