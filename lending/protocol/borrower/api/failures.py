@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from lending.protocol.borrower.api.same_input import MAX_SEARCHED
 from lending.protocol.borrower.records.store import DAY_MS, KEEP_FILES_MS, TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.commands.task_commands import TaskState
-from lending.protocol.effects.archive_io import Search
+from lending.protocol.effects.archive_io import Search, subtask_prefix
 from wire.time import Instant
+from zenmesh.agent_contract import HAS_HANDLERS
 from zenmesh.codes import Code
 
 UNSUCCESSFUL = (TaskState.FAILED, TaskState.CANCELLED)
@@ -22,6 +24,22 @@ def rerun_of(store: TaskStore, task: Task) -> Task | None:
     """Return the newest task that reruns an unsuccessful task, if any. Raises StoreError."""
     newest = store.with_key(task.key) if task.state in UNSUCCESSFUL else None
     return None if newest is None or newest.id == task.id else newest
+
+
+def failed_subtasks(store: TaskStore, task: Task) -> list[Task]:
+    """Return the failed subtasks of all the tasks with this key, unless they were run again. Raises StoreError."""
+    if not (task.subtasks or task.reuses_key):
+        return []
+    found = store.search(Search(key_prefix=subtask_prefix(task.key), state=TaskState.FAILED), MAX_SEARCHED)
+    return [one for one in found if one.parent and rerun_of(store, one) is None]  # a started task has no parent
+
+
+def has_steps_to_undo(store: TaskStore, task: Task) -> bool:
+    """Return True if a task has failed, and it or a failed subtask has `on_cancel` handlers. Raises StoreError."""
+    return task.state is TaskState.FAILED and (
+        store.effect(task.key, task.step_key(HAS_HANDLERS)) is not None
+        or any(has_steps_to_undo(store, one) for one in failed_subtasks(store, task))
+    )
 
 
 def why_no_input(store: TaskStore, task: Task, now: Instant) -> str:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from consensus.governance.actions import Priority
 from lending.protocol.borrower.api.derivation import charge_to, derive, derive_replacement
+from lending.protocol.borrower.api.failures import has_steps_to_undo
 from lending.protocol.borrower.api.plan_step_inputs import changed_inputs, step_key
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.api.same_input import has_acted_for_other_work, may_have_acted, reuse_work
@@ -364,9 +365,13 @@ class Submission(Service):
         """Raise Refused unless other work may take the key of `known`. It would receive its once-only results."""
         why = f"task {known.id[:8]} has the same key but {differs}"
         if may_replace:
-            if not may_have_acted(self._store, known):
+            if may_have_acted(self._store, known):
+                why += ", and may have started a once-only action. To resume it, repeat its original request"
+            elif has_steps_to_undo(self._store, known):  # the new task would not inherit the handlers
+                command = f"zenmesh task {'retry' if known.cleans_up else 'cancel'} {known.id[:8]}"
+                why += f", and has on_cancel handlers. To correct it, first undo its steps with `{command}`"
+            else:
                 return
-            why += ", and may have started a once-only action. To resume it, repeat its original request"
         raise Refused(FailureKind.REJECTED, Coded(Code.KEY_REUSED, f"{why}. To submit a new task, use another key"))
 
     def _check_not_queens(self, task: Task) -> None:

@@ -21,9 +21,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.derivation import derive_rerun
-from lending.protocol.borrower.api.failures import rerun_of, why_no_input
+from lending.protocol.borrower.api.failures import failed_subtasks, rerun_of, why_no_input
 from lending.protocol.borrower.api.replies import Refused
-from lending.protocol.borrower.api.same_input import MAX_SEARCHED
 from lending.protocol.borrower.notices import HandlersRegistered, RunStopped, TaskEnded
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import STOP_MS, Task
@@ -32,7 +31,6 @@ from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
 from lending.protocol.borrower.steps.starts import start_of_cleanup
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.effects.agent_io import StepResult
-from lending.protocol.effects.archive_io import Search, subtask_prefix
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
@@ -83,7 +81,7 @@ class Cleanups(Service):
         if task.cleans_up or task.copied or task.restored or task.code == Code.QUEEN_REPLACED:
             return
         try:
-            if (failed := self._failed_subtasks(task)) and rerun_of(self._store, task) is None:
+            if (failed := failed_subtasks(self._store, task)) and rerun_of(self._store, task) is None:
                 for one in failed:
                     with suppress(Refused):  # cancelling the subtask itself shows the reason
                         self._cancel_failed(one, now, out)
@@ -107,7 +105,7 @@ class Cleanups(Service):
             raise Refused(
                 FailureKind.REJECTED, f"task {short} was retried as task {rerun.id[:8]}: cancel that instead"
             )
-        has_handlers, failed = self._steps.get(task, HAS_HANDLERS) is not None, self._failed_subtasks(task)
+        has_handlers, failed = self._steps.get(task, HAS_HANDLERS) is not None, failed_subtasks(self._store, task)
         if (has_handlers or failed or task.terms.owner) and (why := self._obstacle(task, now)):
             raise Refused(FailureKind.REJECTED, f"cannot undo the steps of task {short}: {why}")
         started = [self._cancel_failed(one, now, out) for one in failed]
@@ -116,13 +114,6 @@ class Cleanups(Service):
         elif whole is not None and self._tasks.hosted is not None:
             started.append(self._tasks.hosted.cancel_failed(whole, now, out))
         return has_handlers or any(started)
-
-    def _failed_subtasks(self, task: Task) -> list[Task]:
-        """Return the failed subtasks that have not been run again. A task that it has started is no subtask."""
-        if not (task.subtasks or task.reuses_key):
-            return []
-        found = self._store.search(Search(key_prefix=subtask_prefix(task.key), state=TaskState.FAILED), MAX_SEARCHED)
-        return [one for one in found if one.parent and rerun_of(self._store, one) is None]
 
     def _obstacle(self, failed: Task, now: Instant) -> str:
         if failed.copied and self._context.backup() is not None:

@@ -3,8 +3,8 @@
 import pytest
 
 from lending.protocol.borrower.api.reruns import TaskRetry
-from lending.protocol.commands.task_commands import TaskRemove, TaskStop
-from tests.support.borrower import ask, pool, refused, show, sim_of
+from lending.protocol.commands.task_commands import TaskRemove, TaskStop, TaskSubmit
+from tests.support.borrower import ask, pool, refused, show, sim_of, submit
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
 from tests.unit.lending.protocol.borrower.steps.test_replay_support import end, start
 from tests.unit.lending.protocol.borrower.steps.test_undone_calls import start_with_handlers, worker_of
@@ -28,6 +28,15 @@ def test_the_handlers_run_once() -> None:
     end(worker_of(worker, stop.task, is_cleanup=True), value=b"null")
     assert refused(worker.sim, "alpha", stop).message.code == "task_ended"
     assert (show(worker.sim, worker.task)["cleanup_state"], len(worker.agents.runs)) == ("done", 2)
+
+
+def test_input_can_be_corrected_only_after_the_handlers_have_run() -> None:
+    worker, stop = failed()
+    correction = TaskSubmit(type="indexer", key="order", input=b"700")
+    assert f"task cancel {stop.task[:8]}" in refused(worker.sim, "alpha", correction).message
+    ask(worker.sim, "alpha", stop)
+    end(worker_of(worker, stop.task, is_cleanup=True), value=b"null")
+    assert not submit(worker.sim, key="order", input=b"700")["ended_ms"]
 
 
 def test_a_task_without_handlers_has_already_ended() -> None:
@@ -54,5 +63,7 @@ def test_the_handlers_of_a_failed_subtask_run_too(is_retry: bool, has_failed: bo
         caller.submit(subtask_depth=1)
     if has_failed:
         end(caller, error="the task has failed")
+        correction = TaskSubmit(type="indexer", key="order", input=b"700")
+        assert "on_cancel handlers" in refused(caller.sim, "alpha", correction).message
     caller.cancel()
     assert show(caller.sim, {"id": subtask})["cleanup_state"] == "pending"
