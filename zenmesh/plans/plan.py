@@ -10,9 +10,10 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from zenmesh.client.cancelling import await_confirmation
 from zenmesh.client.restrictions import restrictions
 from zenmesh.client.session import Session, without_none
-from zenmesh.client.task import Task, left_out_in
+from zenmesh.client.task import ENDED, Task, left_out_in
 from zenmesh.codes import prefixed
 from zenmesh.common.waiting import Deadline, blocking, call_back
 from zenmesh.errors import Rejected, UsageError
@@ -60,8 +61,16 @@ class Plan:
         return self.info
 
     def cancel(self) -> PlanInfo:
-        """Cancel all unfinished steps and return the updated `info`. Raises `Rejected` if there are none."""
-        return self._update(self._session.call("plan/cancel", {"name": self.name}))
+        """Cancel all unfinished steps and return the updated `info`. Raises `Rejected` if there are none.
+
+        Like `Task.cancel`, this waits for the owners of hosted agents to confirm, and may raise `WaitTimeout`.
+        """
+        info = self._update(self._session.call("plan/cancel", {"name": self.name}))
+        if info["state"] != "RUNNING":
+            return info
+        for step in (one for one in info["steps"] if one["state"] not in ENDED):
+            await_confirmation(self._session, self._session.retry("task/show", {"task": step["task"], "peek": True}))
+        return self.refresh()
 
     def task(self, step: str) -> Task:
         """Return the task of the step with the given name. Raises `UsageError` if there is no such step."""
