@@ -79,7 +79,7 @@ def _lent(model: ScriptedModel, repo: Path, directory: Path, launch: Launch, wit
 
     directory.mkdir()
     with Federation(directory, launch) as federation:
-        alice, bob = federation.form("alice", "bob")
+        alice, bob = federation.form("alice", "bob", trusts_all=launch is subprocess.Popen)
         lend(alice, model, "coder", "--preset", "claude", "--to", "bob", path=npm.coding_agents())
         await_rest(alice, bob)
         with Terminal(bob, repo, "chat", within=within) as chat:

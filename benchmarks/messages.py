@@ -46,7 +46,7 @@ def run() -> Iterator[Figure]:
         if release := chosen_release(COMMITS[PREVIOUS]):
             launch = earlier.build(Path(directory, "release"), release).launch
             with Federation(Path(directory, "release"), launch) as old:
-                yield from _memory(homes, old.govern(*NAMES), release)
+                yield from _memory(homes, old.govern(*NAMES, trusts_all=False), release)
         else:
             yield from _latency("a watch sees a write", _watch_delays(homes, SAMPLES))
         agree(homes)

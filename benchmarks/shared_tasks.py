@@ -49,7 +49,7 @@ def form_fleet(federation: Federation, agents: int = 2, nap_s: float = 0) -> lis
     federation.directory.mkdir(exist_ok=True)
     write_secret(secret := federation.directory / "secret", new_secret())
     pools = dict.fromkeys("abc", echo_pool(agents, nap_s))
-    return federation.form(*pools, agents=pools, secret_file=str(secret))
+    return federation.form(*pools, agents=pools, trusts_all=False, secret_file=str(secret))
 
 
 def fill(home: Home, count: int) -> None:

@@ -25,11 +25,11 @@ asyncio.run(main())
 """
 
 
-def start_old_node(federation, old):
+def create_old_home(federation, old):
     home = federation.home("alpha", old.launch)
     old.zenmesh("init", "--swarm", "alpha", "--project", "demo", "--home", str(home.directory))
     old.zenmesh("federation", "create", "--name", "test", "--home", str(home.directory))
-    return home.lend(type="cat", command=["cat"]).run()
+    return home
 
 
 def run_program(launch, *arguments):
@@ -41,7 +41,7 @@ def run_program(launch, *arguments):
 @pytest.mark.parametrize(("version", "shown"), [("0.10", "0.10.0"), ("0.2", "0.5 or older")])
 def test_an_older_node_is_refused_but_can_be_stopped(tmp_path, release, version, shown):
     with Federation(tmp_path) as federation:
-        home = start_old_node(federation, release(COMMITS[version]))
+        home = create_old_home(federation, release(COMMITS[version])).run()
         refused = next(ran for _ in patiently(60) if (ran := home.cli("status", check=False)).code == 2)
         error = refused.json["error"]
         assert error["error_code"] == "node_too_old"
@@ -52,8 +52,8 @@ def test_an_older_node_is_refused_but_can_be_stopped(tmp_path, release, version,
 
 def test_the_previous_release_serves_this_client(tmp_path, release):
     with Federation(tmp_path) as federation:
-        home = start_old_node(federation, release(COMMITS[PREVIOUS]))
-        home.wait_ready()
+        home = create_old_home(federation, release(COMMITS[PREVIOUS]))
+        home.lend(type="cat", command=["cat"]).run().wait_ready()
         run_program(subprocess.Popen, home.directory)
         with zenmesh.connect(home.directory) as node:
             assert node.status()["version"].startswith(PREVIOUS)

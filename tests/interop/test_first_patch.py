@@ -60,7 +60,7 @@ def head(user, directory):
     return user.run(f"git -C {directory} rev-parse --short=12 HEAD").out.strip()
 
 
-def test_five_commands_lend_and_three_borrow(users, model):
+def test_five_commands_lend_and_four_borrow(users, model):
     alice, bob = users
     told = alice.type("sh zenmesh/install.sh", online=True).out
     assert f"commit {head(alice, 'zenmesh')}\n" in told
@@ -77,7 +77,7 @@ def test_five_commands_lend_and_three_borrow(users, model):
     submit = 'zenmesh task submit --type coder --repo shop --text "make the failing test pass" --wait --apply'
     assert bob.type(submit).out == "It adds them now.\n"
     assert "return sum(prices)" in (bob.files / "shop" / "cart.py").read_text()
-    assert (len(alice.typed), len(bob.typed)) == (5, 3)
+    assert (len(alice.typed), len(bob.typed)) == (5, 4)
     assert "downloading" not in alice.run("zenmesh lend coder --preset claude --install").err
 
 

@@ -317,11 +317,12 @@ class Federation:
         *names: str,
         mdns: bool = False,
         agents: Mapping[str, Mapping[str, object]] | None = None,
+        trusts_all: bool = True,
         **settings: object,
     ) -> list[Home]:
         """Start a federation of these swarms, and wait until all are OPERATIONAL and agree. The first is the creator.
-        `agents` maps a swarm's name to the fields of its pool."""
-        homes = [self.home(name).init().configure(**settings) for name in names]
+        `agents` maps a swarm's name to the fields of its pool. A node of 0.11 or older needs `trusts_all=False`."""
+        homes = [self.home(name).init(trusts_all=trusts_all).configure(**settings) for name in names]
         for home in homes:
             if agents and home.name in agents:
                 home.lend(**agents[home.name])
@@ -340,9 +341,9 @@ class Federation:
         agree(homes)
         return homes
 
-    def govern(self, *names: str, **voting: object) -> list[Home]:
+    def govern(self, *names: str, trusts_all: bool = True, **voting: object) -> list[Home]:
         """Like `form`, but wait until each node has a vote. `voting` sets how they vote."""
-        homes = self.form(*names, voting=voting)
+        homes = self.form(*names, trusts_all=trusts_all, voting=voting)
         for home in homes:
             home.wait_until(all_vote, "all members with a vote")
         return homes
