@@ -15,6 +15,7 @@ from itertools import count
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lending.protocol.borrower.api.failures import has_steps_to_undo
 from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.api.same_input import may_have_acted, reuse_work
 from lending.protocol.borrower.mailbox.service import Mailboxes
@@ -202,7 +203,8 @@ class Hosting(Service):
             raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, "the owner has used this key: use another one"))
         is_refused = (caller, request.id) in self._refused  # a new queen may repeat what the old one has cancelled
         if known is not None and work is not None and (differs := reuse_work(self._store, known, _as_task(work))):
-            if is_refused or work.session or not _corrects(request, known) or may_have_acted(self._store, known):
+            may_correct = _corrects(request, known) and not (is_refused or work.session)
+            if not may_correct or may_have_acted(self._store, known) or has_steps_to_undo(self._store, known):
                 self._never_start(caller, request)  # a delayed copy could otherwise correct a later failure
                 why = f"this key was used for a request with {differs}: use a new key"
                 raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, why))

@@ -185,6 +185,15 @@ def test_the_owner_runs_the_handlers_of_a_failed_request(fields, abandon, state)
     assert (outcome(world, task), cleanups(world), len(world.agents.runs)) == ((state, ["cleanup_started"]), 1, 2)
 
 
+def test_a_correction_does_not_replace_a_failed_request_that_has_handlers():
+    world = World()
+    task, run = world.start(key="k")
+    fail_with_handlers(world, run)
+    wait(world.sim, task)
+    correction = wait(world.sim, submit(world.sim, key="k", input=b"700"))
+    assert (correction["error_code"], len(world.agents.runs)) == ("key_reused", 1)
+
+
 def test_an_owner_of_the_previous_release_is_reported_not_to_run_them(monkeypatch):
     claim_releases(monkeypatch).update(beta="zenmesh/0.11.0")
     world = World()
