@@ -266,7 +266,7 @@ def _question(task: Result) -> str:
     if question["kind"] == "plan":
         return f"task {short} has a plan awaiting your approval: `zenmesh task show {short}`"
     brief = shortened(" ".join(question["text"].split()), BRIEF)
-    named = f" --question {question['id']}" * ("schema" in question)
+    named = f" --question {question['id']}" if "schema" in question else ""
     return f'task {short} asks "{brief}": `zenmesh task answer {short}{named}`'
 
 

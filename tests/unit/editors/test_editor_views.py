@@ -314,7 +314,7 @@ def test_models_and_efforts_follow_the_lender():
 
 
 def test_an_editor_names_the_policy_that_forbids_all_coding_agents(monkeypatch):
-    monkeypatch.setattr("frontends.coding.acp.options.coding_offers", lambda *_: [])
+    monkeypatch.setattr("frontends.coding.acp.options.coding_offers", lambda *_, **__: [])
     options = Options({})
     options.look(SimpleNamespace(agents=lambda: {"allowed_types": ["indexer"]}))
     assert mentions(options.problem(), "policy", "only indexer")
