@@ -11,6 +11,7 @@ import pytest
 
 import zenmesh
 from bootstrap.home.socket_path import find_socket
+from chaos.live.settings import lent_to_all
 from tests.support.api_client import Client
 from tests.support.commands import conforms
 from tests.support.directories import download
@@ -48,7 +49,7 @@ def homes(tmp_path_factory):
     ]
     with Federation(tmp_path_factory.mktemp("files")) as federation:
         bob, alice = federation.form("bob", "alice", agents={"bob": pools[2]})
-        alice.configure(agents=pools).call("agents/reload")
+        alice.configure(agents=list(map(lent_to_all, pools))).call("agents/reload")
         bob.wait_until(lambda _: len(bob.call("agents")["offers"]) == len(pools), "all offers")
         alice.wait_offered("mover")
         yield {"bob": bob, "alice": alice}
