@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from lending.protocol.backups.copy import Copy
 from lending.protocol.directory.known_pools import KnownPools
 from lending.protocol.directory.own_agents import OwnAgents
 from lending.protocol.effects.archive_io import TaskArchive
@@ -38,6 +39,7 @@ def _make(
     services, copier = work_services(
         context, core.memory, core.writes_are_paused, core.eligibility, core.lease_end, archive, direct
     )
+    find_service(Copy, services).was_disk_damaged = core.log.was_disk_damaged
     if shared_archive is not None:
         services = [*shared_services(context, core, direct, shared_archive, services), *services]
     own_agents = find_service(OwnAgents, services)

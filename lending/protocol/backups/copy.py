@@ -9,7 +9,7 @@ written, so a crash in the middle of a snapshot leaves the previous generation i
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
@@ -21,10 +21,10 @@ from lending.protocol.borrower.records.live import SavedOutput
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect
 from lending.protocol.borrower.records.upgrade import decode_task
-from lending.protocol.effects.archive_io import STEP_PREFIX
+from lending.protocol.effects.archive_io import STEP_PREFIX, ArchiveWritten, Search
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import Service
+from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
@@ -42,7 +42,8 @@ class Extent(bytes, Enum):
     """How much of the swarm's work a copy covers."""
 
     FULL = b"full"  # it was complete at some time. The chain says whether it still is
-    PARTIAL = b"partial"  # the first copy is unfinished
+    ARCHIVED = b"archived"  # like FULL, and some of its tasks are only in this node's archive
+    PARTIAL = b"partial"  # the first copy is unfinished, or the disk has lost part of the copy
     OWN = b"own"  # it is this node's own work, from before it was replaced as queen
 
 
@@ -97,11 +98,34 @@ class Copy(Service):
     def __init__(self, context: Context, store: TaskStore, files: Files) -> None:
         self._context = context
         context.lacks_copy = True
+        self.was_disk_damaged = False
         self._store = store
+        self._full = Extent.FULL  # or ARCHIVED, while the archive has tasks
         self._now = _Generation(0)
         self._next = self._now  # the newest generation, complete or not
         store.copied_keys = lambda: [key for task in self._now.tasks.values() for key in task.keys if key]
         files.keep_found(self.name, lambda now: self.roots())
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {ArchiveWritten: self._on_archived}
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        """Wait for a new copy if the disk has lost part of this one. The chain may still list it as eligible."""
+        with suppress(StoreError):
+            self._full = Extent.ARCHIVED if list(self._store.archived(Search(), 1)) else Extent.FULL
+        has_lost_archive = self._now.extent == Extent.ARCHIVED and self._full is not Extent.ARCHIVED
+        if (has_lost_archive or self.was_disk_damaged) and not (self.is_empty or self._context.lacks_copy):
+            self._set_extent(Extent.PARTIAL, out)
+
+    def _on_archived(self, written: ArchiveWritten, now: Instant, out: Outbox) -> None:
+        if not written.error:
+            self._full = Extent.ARCHIVED if any(written.totals.tasks.values()) else Extent.FULL
+            if self._now.extent in (Extent.FULL, Extent.ARCHIVED):
+                self._set_extent(self._full, out)
+
+    def _set_extent(self, extent: Extent, out: Outbox) -> None:
+        if self._now.extent != extent:
+            self._write(self._now.number, [(EXTENT, extent.value)], out)
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.COPIED:
@@ -139,11 +163,11 @@ class Copy(Service):
         if self._now.extent == Extent.OWN:
             self._forget_own_steps(parcel.snapshot or (), now, out)
         self._write(self._now.number, self._open_work(parcel.records, without, now, out), out)
-        extent = Extent.PARTIAL if parcel.is_partial and self._context.lacks_copy else Extent.FULL
+        extent = Extent.PARTIAL if parcel.is_partial and self._context.lacks_copy else self._full
         if parcel.snapshot is not None:
             self.replace(parcel.snapshot, without, extent, now, out)
-        elif self._now.extent != extent:
-            self._write(self._now.number, [(EXTENT, extent.value)], out)
+        else:
+            self._set_extent(extent, out)
 
     def _forget_own_steps(self, snapshot: Iterable[Record], now: Instant, out: Outbox) -> None:
         """Erase the steps, answers and messages of the tasks that were open at the takeover that replaced this node.
