@@ -96,10 +96,7 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
             return f"in sync with {seen.linked} of {others} other member(s)" if others else "the only member so far"
         case Lifecycle.RECOVERING:
             if seen.fenced:
-                return (
-                    "another node has taken over as this swarm's queen: run `zenmesh status` and follow the advice"
-                    " under `read-only`"
-                )
+                return "another node has taken over as this swarm's queen: see `zenmesh backup list`"
             if seen.missing:
                 return _too_few_voters(seen)
             return "catching up with the other members"
