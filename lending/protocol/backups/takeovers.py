@@ -1,7 +1,7 @@
 """How each node handles borrowed work when a swarm's queen is replaced.
 
 - The new queen loads its replica of the work. As at startup, its services then ask the lenders about each run.
-- The old queen keeps a copy, and cancels its tasks without notifying any lender.
+- The old queen keeps a copy, and ends its tasks without notifying any lender.
 - A lender resends to the new queen whatever the old queen has not acknowledged.
 
 A lender that has not yet received the block with the takeover would report the run as unknown, and a backup would
@@ -31,8 +31,14 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
 from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
 
 ASK_AGAIN = seconds(0.5)
+SET_ASIDE = Coded(
+    Code.QUEEN_REPLACED,
+    "another node took over as queen, and may lack this task or its latest steps: run `zenmesh task show` on both"
+    " nodes before you submit it again",
+)
 
 
 class Takeovers(Service):
@@ -109,8 +115,10 @@ class Takeovers(Service):
             store.commit(now, out)
             ended = [task.id for task in store.unarchived()]
             self._copy.replace(self._work.snapshot() if tasks else (), ended, Extent.OWN, now, out)
+        # A backup will receive each task's outcome. Any other node must not claim that the task was called off.
+        state, why = (TaskState.CANCELLED, REPLACED) if self._context.backup() else (TaskState.FAILED, SET_ASIDE)
         for task in sorted(tasks, key=lambda task: -task.number):  # subtasks first, or they would end as orphans
-            self._tasks.terminate(task, TaskState.CANCELLED, REPLACED, now, out)
+            self._tasks.terminate(task, state, why, now, out)
 
     # links
 

@@ -225,7 +225,7 @@ class Handshake(Service):
             link.greeted = False  # send HELLO again: a joiner ignores one that comes too early
         if hello.height > context.chain.height:
             self.request_chain(link, out)
-        elif link.swarm is None and hello.height < context.chain.height and context.chain.belonged(link.peer):
+        elif link.swarm is None and hello.height < context.chain.height and self._was_queen(link.peer):
             self.greet(link, now, out)  # the peer sees our height, and fetches the blocks that exclude it
             return
         elif link.swarm is None and self._may_return(hello):
@@ -251,6 +251,10 @@ class Handshake(Service):
         context.dialer.refused(peer, reason)
         self.refuse(link, TOO_OLD, reason, out)
         return True
+
+    def _was_queen(self, peer: PeerId) -> bool:
+        """A replaced queen counts too: it would keep accepting and running tasks unless it received that block."""
+        return self._context.chain.belonged(peer) or peer in self._context.successors()
 
     def _may_return(self, hello: Hello) -> bool:
         """Return True if the peer claims to be a member's queen, in a term that the chain has not reached yet."""
@@ -301,7 +305,7 @@ class Handshake(Service):
 
         Anyone else is ignored without a penalty: it may have joined in a block that this node has not received yet.
         """
-        if link.swarm is not None or link.has_root_key or self._context.chain.belonged(link.peer):
+        if link.swarm is not None or link.has_root_key or self._was_queen(link.peer):
             self._answer(link, request, now, out)
 
     def _answer(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
@@ -323,16 +327,19 @@ class Handshake(Service):
         """Send as many blocks as fit into one message, and return their size in bytes."""
         blocks = self._context.chain.blocks(from_height, CHAIN_BYTES)
         if swarm := self._departed_swarm(link):
-            del blocks[count_until_departure(self._context.chain, swarm, max(from_height, 1), len(blocks)) :]
+            count = count_until_departure(self._context.chain, swarm, link.peer, max(from_height, 1), len(blocks))
+            del blocks[count:]
         return self._send_records(link, [HistoryRecord(block, certificate) for block, certificate in blocks], out)
 
     def _departed_swarm(self, link: Link) -> SwarmId | None:
-        """Return the peer's swarm if it has left or was expelled. An expired machine of a fleet may still return."""
+        """Return the peer's swarm if either was removed. An expired machine of a fleet may still return."""
         membership = self._context.chain.state.membership
         former = () if link.swarm or link.has_root_key else membership.everyone.values()
-        return next(
-            (one.swarm for one in former if one.peer == link.peer and not membership.has_expired(one.swarm)), None
-        )
+        for one in former:
+            may_return = one.peer == link.peer and membership.has_expired(one.swarm)
+            if not may_return and any(term.peer == link.peer for term in one.terms.values()):
+                return one.swarm
+        return None
 
     def _send_records(self, link: Link, records: list[HistoryRecord], out: Outbox) -> int:
         blocks = tuple(BlockRecord(*record) for record in records)

@@ -161,6 +161,8 @@ class Reruns(Service):
         """Build the task that reruns `failed`, without queueing it. Raises Refused and StoreError."""
         if failed.copied and self._context.backup() is not None:  # the queen would not learn of the retry
             raise Refused(FailureKind.REJECTED, "this node is a backup: retry the task on the queen's node")
+        if self._context.me.peer in self._context.successors():
+            raise Refused(FailureKind.REJECTED, "another node took over as queen: retry the task on that node")
         if failed.restored and not self._store.is_shared:  # the records of its later once-only actions are lost
             why = "it was restored from an archive of the home, and may have already run: check, and submit it again"
             raise Refused(FailureKind.REJECTED, why)

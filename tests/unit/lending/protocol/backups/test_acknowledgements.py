@@ -9,7 +9,7 @@ from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.commands.task_commands import TaskRemove, TaskStop, TaskSubmit, TaskWait
-from mesh.protocol.commands import FailureKind, GetStatus, MemoryGet, MemoryPut
+from mesh.protocol.commands import FailureKind, GetStatus, MemoryGet, MemoryPut, Propose
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.outbox import pack
@@ -133,6 +133,27 @@ def test_a_backup_that_has_missed_a_grant_takes_over_only_by_force_and_does_not_
     assert not sim.node(SPARE).context.queen
     force_takeover(sim)
     assert (ended(sim, task, SPARE)["error_code"], answers(agents)) == ("restored", [GRANTED])
+
+
+def test_a_queen_that_returns_after_a_forced_takeover_stops_and_keeps_what_only_it_has():
+    sim, agents = backed()
+    sim.world.crash(sim[SPARE])
+    done = submit(sim, wait_s=30)
+    worker = Worker(sim, agents)
+    worker.put("kept", b"1")
+    sim.world.crash(sim["alpha"])
+    sim.world.start(sim[SPARE])
+    force_takeover(sim)
+    ask(sim, "beta", Propose(subject="CUSTOM", action="buy", details={}, deadline_s=20, wait=False))
+    sim.world.run(2 * SECOND)
+    sim.world.start(sim["alpha"])
+    sim.world.run(15 * SECOND)
+    assert refused(sim, "alpha", TaskSubmit(type="indexer")).message.code == "not_queen"
+    assert refused(sim, "alpha", TaskRetry(tasks=(worker.task["id"],))).message.code == "not_queen"
+    assert sorted(listed(sim, "alpha")) == sorted([(done["id"], "DONE"), (worker.task["id"], "FAILED")])
+    assert shown(sim, worker.task)["error_code"] == "queen_replaced"
+    assert steps_at(sim, "alpha", worker.task) == ["kept"]
+    assert sim.node("alpha").context.chain.height < sim.node("beta").context.chain.height, "later blocks are private"
 
 
 def test_a_backup_that_has_caught_up_takes_over_with_what_ended_meanwhile():
