@@ -64,7 +64,7 @@ def change_trust(home: Home, swarms: Sequence[str], *, remove: bool = False) -> 
             current = [members.name(one) for one in status.get("trusted", listed)]
             for swarm in swarms:
                 name = members.name(swarm)
-                if remove and name not in current:
+                if remove and name not in (*current, *listed):
                     raise UsageError(_not_listed(name, current, is_running=members.known))
                 if not remove and members.known and name not in (*members.others, members.own, ANY_SWARM):
                     raise UsageError(f"the federation has no member named {name}{near_miss(name, members.others)}")

@@ -329,7 +329,8 @@ class ReceivedOffers:
     def _may_choose(self, want: Requirements, peer: PeerId) -> bool:
         """Return True if the user has chosen this lender, either for this task or by trusting it."""
         is_explicit = bool(want.swarms or want.swarm or want.lease)
-        return self._is_named(want, peer) and (is_explicit or self.trusts(self._context.swarm_of(peer)))
+        is_own = peer == self._context.me.peer  # `swarm_of` does not know a non-member
+        return self._is_named(want, peer) and (is_explicit or is_own or self.trusts(self._context.swarm_of(peer)))
 
     def is_chosen(self, task: Task, swarm: SwarmId | None) -> bool:
         """Return True if the task names this swarm, or names none and the swarm is trusted. Blocks are separate."""

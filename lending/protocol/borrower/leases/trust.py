@@ -18,7 +18,7 @@ from lending.protocol.config import config_of
 from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import Outcome, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.names import swarm_named, unique_name
+from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
@@ -95,7 +95,9 @@ class TrustedLenders(Service):
         self._resolve()
 
     def status(self, now: Instant) -> Mapping[str, object]:
-        return {"trusted": sorted({self._name_of(entry) for _, entry in self._entries()})}
+        # Clients compare these with the members' names, so a name that a later member has reused is omitted.
+        entries = (entry for _, entry in self._entries() if not ambiguity(self._context.chain, entry))
+        return {"trusted": sorted(set(map(self._name_of, entries)))}
 
     def trusts(self, swarm: SwarmId | None) -> bool:
         return self._swarms is None or swarm in self._swarms or self._context.is_in_fleet(swarm)

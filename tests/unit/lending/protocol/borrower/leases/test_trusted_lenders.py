@@ -16,7 +16,7 @@ from lending.protocol.commands.task_commands import (
 from lending.protocol.effects.agent_io import PoolsChanged
 from lending.protocol.effects.call_io import ForTask
 from lending.protocol.messages.task_messages import LeaseRequest
-from mesh.protocol.commands import GetStatus
+from mesh.protocol.commands import GetStatus, Leave
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.members.fleet.notices import SecretChanged
 from tests.support.backed import SPARE, backed, take_over
@@ -24,8 +24,10 @@ from tests.support.borrower import name_of, refused
 from tests.support.lenders import Tap, ask, ended, forge, lenders, pool, restart, shown, submit, tell
 from tests.support.outcomes import mentions
 from tests.support.shared_fleet import SECRET, shared_fleet
+from tests.support.small_swarms import Swarm
 from wire.time import SECOND
 from wire.types import REGISTRY, MessageType
+from zenmesh.common.policy import trusted_members
 
 FOR_EVERY_MEMBER = "AGENT_OFFERS", "MOVE_OFFERS", "BACKUP_LAG"
 
@@ -72,6 +74,21 @@ def test_queued_task_follows_the_current_list_and_a_running_one_finishes():
     assert len(agents.runs) == 1
     trust(sim, "beta")
     assert ended(sim, queued)["state"] == "DONE"
+
+
+def test_swarm_that_has_left_uses_its_own_agents_and_its_namesake_is_not_trusted():
+    sim, _ = lenders(gamma=pool())
+    trust(sim, "beta", "gamma")
+    trust(sim, name="gamma")
+    ask(sim, "gamma", Leave())
+    sim.world.run(5 * SECOND)
+    assert ended(sim, submit(sim, "gamma"), "gamma")["state"] == "DONE"
+    sim.world.crash(sim["gamma"])
+    sim.add(Swarm("gamma", b"another key"), "/ip4/10.0.0.9/tcp/4150")
+    sim.join("gamma", sim.ticket("alpha"))
+    sim.world.run(10 * SECOND)
+    assert "only by gamma" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
+    assert {row["swarm"] for row in trusted_members(ask(sim, "alpha", GetStatus()))} == {"alpha", "beta"}
 
 
 @pytest.mark.long
