@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache
+from pathlib import Path
 from types import FrameType
 
 _LIBRARY_DIRECTORIES = ("site-packages", "dist-packages")
@@ -32,7 +34,19 @@ def _is_library(name: str) -> bool:
     if package == "zenmesh" or package in sys.stdlib_module_names:
         return True
     file = getattr(sys.modules.get(name) or sys.modules.get(package), "__file__", None) or ""
-    return any(directory in file for directory in _LIBRARY_DIRECTORIES)
+    if any(directory in file for directory in _LIBRARY_DIRECTORIES):
+        return True
+    # `pip install --target` records a library's files next to them, in a directory with any name.
+    roots = (one.parent for one in (Path(file), *Path(file).parents) if one.name.partition(".")[0] == package)
+    return any(Path(file).relative_to(root).as_posix() in _list_installed(root) for root in roots)
+
+
+@cache
+def _list_installed(directory: Path) -> set[str]:
+    with suppress(OSError):
+        records = (one.read_text(errors="replace") for one in directory.glob("*.dist-info/RECORD"))
+        return {line.partition(",")[0] for record in records for line in record.splitlines()}
+    return set()
 
 
 def own_frames() -> Iterator[FrameType]:

@@ -27,6 +27,8 @@ _OWN_PACKAGES = ("zenmesh", "agents", "pydantic_ai", "langgraph", "langchain_cor
 
 def may_store(error: Exception, name: str, value: object, message: str) -> bool:
     """Return True if an attribute of `error` was set by the program or by zenmesh, or reveals nothing private."""
+    if type(value).__name__ == "RunErrorDetails":  # the Agents SDK attaches the run's context and instructions
+        return False
     if name.startswith("zenmesh_") or name == "__notes__" or _is_own_attribute(type(error), name):
         return True
     if name in _RESPONSE and isinstance(value, str | bytes | dict | list) and vars(error).keys() & _STATUS:
@@ -36,6 +38,13 @@ def may_store(error: Exception, name: str, value: object, message: str) -> bool:
     if isinstance(value, str) and len(value) <= _MAX_CODE and _CODE.fullmatch(name):
         return True
     return is_shown(value, message)
+
+
+def omit_cookies(error: Exception, state: dict[str, object]) -> dict[str, object]:
+    """Return the attributes of `error`, without the cookies in a library's copy of the response headers."""
+    if type(headers := state.get("headers")) is not dict or is_own_module(type(error).__module__):
+        return state
+    return {**state, "headers": {name: text for name, text in headers.items() if str(name).lower() != "set-cookie"}}
 
 
 def is_shown(value: object, message: str) -> bool:

@@ -5,11 +5,14 @@ Each receives a function `fail`, which stops the task and raises.
 
 from __future__ import annotations
 
+import dis
 import sys
 from collections.abc import Callable
+from itertools import pairwise
+from types import FunctionType
 from typing import Any, NoReturn
 
-from zenmesh.agent.common.program import is_own_module
+from zenmesh.agent.common.program import is_own_module, own_frames
 
 Fail = Callable[[str], NoReturn]  # receives the attribute's name
 
@@ -24,6 +27,20 @@ _OPERATORS = (
 def _find_reader() -> str:
     """Return the module whose code has called the caller."""
     return str(sys._getframe(2).f_globals.get("__name__"))
+
+
+def find_identity_test(class_name: str) -> str:
+    """Return the name of a function that tests `… is CLASS`, which no subclass can satisfy, or "".
+
+    This searches the program's running functions, and the global functions that they name.
+    """
+    for frame in own_frames():
+        named = (one for one in map(frame.f_globals.get, frame.f_code.co_names) if type(one) is FunctionType)
+        for code in (frame.f_code, *(one.__code__ for one in named if is_own_module(one.__module__))):
+            pairs = pairwise(dis.get_instructions(code) if class_name in code.co_names + code.co_freevars else ())
+            if any(operand.argval == class_name and test.opname == "IS_OP" for operand, test in pairs):
+                return code.co_name
+    return ""
 
 
 class LostAttribute:

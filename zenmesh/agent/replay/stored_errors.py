@@ -25,8 +25,8 @@ from zenmesh.agent.replay.error_attributes import (
     read_state,
     write_attribute,
 )
-from zenmesh.agent.replay.library_errors import is_shown, may_store
-from zenmesh.agent.replay.lost_values import guard_exception, guard_validation_error
+from zenmesh.agent.replay.library_errors import is_shown, may_store, omit_cookies
+from zenmesh.agent.replay.lost_values import find_identity_test, guard_exception, guard_validation_error
 
 _MAX_BYTES = 256 << 10  # of JSON. Past this, the largest attributes are lost
 _MAX_TEXT = 16 << 10  # characters
@@ -38,6 +38,10 @@ _OF_VALIDATION = ["errors", "json"]  # listed as lost if an input is, so that a 
 
 OnLost = Callable[[BaseException], None]
 Stored = dict[str, Any]
+
+
+class _Distinguishable(Exception):
+    """The program would take another path for the copy of an exception than for the original."""
 
 
 def describe_error(error: BaseException, outside: BaseException | None = None) -> Stored:
@@ -63,7 +67,8 @@ def rebuild_error(stored: Stored, step: str, on_lost: OnLost) -> Exception:
     try:
         return _Rebuilder(step, on_lost).rebuild(stored)
     except Exception as problem:
-        failure = Failed(f"the stored exception of step {step!r} cannot be restored: {problem!r}", retry=False)
+        why = f"the stored exception of step {step!r} cannot be restored: {problem!r}"
+        failure = Failed(str(problem) if isinstance(problem, _Distinguishable) else why, retry=False)
         on_lost(failure)
         return failure
 
@@ -120,7 +125,7 @@ class _Describer:
         else:
             state["args"] = error.args
         message = text_of(error)
-        for name, value in state.items():
+        for name, value in omit_cookies(error, state).items():
             try:
                 data = self._encode(value, partial(may_store, error, name, value, message))
                 stored.setdefault("state", {})[name] = data
@@ -216,6 +221,11 @@ class _Rebuilder:
             namespace["__repr__"] = lambda error: stored["text"]
         namespace |= {"__module__": module, "__qualname__": qualified_name, STORED: stored}
         namespace["__str__"] = lambda error: stored["text"]
+        if place := find_identity_test(qualified_name.rpartition(".")[2]):
+            raise _Distinguishable(
+                f"{place}() tests for the class {qualified_name} with `is`, but the replay of step {self._step!r}"
+                " raises a subclass of it. Use `isinstance` or `==` instead"
+            )
         metaclass: Any = type(classes[0])
         if name_class(classes[0]) == stored["classes"][0]:  # for `type(error) == X` and `handlers[type(error)]`
             equality = {"__eq__": lambda one, other: other is one or other is classes[0]}

@@ -8,11 +8,13 @@ import io
 import json
 import pickle
 import subprocess
+import sys
 import traceback
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
+from types import ModuleType
 from typing import Annotated
 from urllib.error import HTTPError
 from zoneinfo import ZoneInfo
@@ -255,6 +257,17 @@ class BadSettings(json.JSONDecodeError):
         self.section = "billing"
 
 
+@dataclass
+class RunErrorDetails:
+    context: Settings
+
+
+def fail_in_a_framework(**attributes: object) -> Exception:
+    error = type("RunFailed", (Exception,), {"__module__": "zenmesh.agent"})()  # its errors are stored like theirs
+    vars(error).update(attributes)
+    return error
+
+
 def fail_in_a_library(status: int | None = None, **attributes: object) -> Exception:
     error = ConnectionError("it failed")
     vars(error).update(attributes, **({"status_code": status} if status else {}))
@@ -272,6 +285,7 @@ PRIVATE = [
     (fail_in_a_library(params=("hunter2",), pgcode="23505"), ["pgcode"], "params"),
     (fail_in_a_library(body={"password": "hunter2"}), [], "body"),
     (fail_in_a_library(429, body={"error": "slow"}, sent="hunter2"), ["status_code", "body"], "sent"),
+    (fail_in_a_framework(run_data=RunErrorDetails(Settings("hunter2")), turn=[3]), ["turn"], "run_data"),
 ]
 
 
@@ -309,3 +323,45 @@ def test_the_input_of_a_validation_error_is_stored_only_if_its_message_shows_it(
     assert copy.errors(include_input=False) == error.errors(include_input=False)
     assert (copy.json(include_input=False), failures) == (error.json(include_input=False), [])
     assert [raised(read, copy)] == failures[-1:]
+
+
+def test_a_frameworks_copy_of_the_response_headers_has_no_cookies() -> None:
+    error = fail_in_a_framework(headers={"Set-Cookie": "hunter2", "retry-after": "3"})
+    assert replayed(error).headers == {"retry-after": "3"}
+
+
+@pytest.mark.parametrize("file", ["vendor.py", "vendor/__init__.py", "mine.py"])
+def test_a_library_is_recognized_in_any_directory_that_pip_installed_it_in(file, tmp_path, monkeypatch) -> None:
+    name = tmp_path.name
+    (record := tmp_path / "vendor-1.dist-info" / "RECORD").parent.mkdir()
+    record.write_text(f"{name}.py,,\n{name}/__init__.py,,\n" * (file != "mine.py"))
+    monkeypatch.setitem(sys.modules, name, module := ModuleType(name))
+    module.__file__ = str(tmp_path / file.replace("vendor", name).replace("mine", name))
+    error = type("Refused", (Exception,), {"__module__": name})()
+    error.params = ["hunter2"]
+    assert ("hunter2" in json.dumps(describe_error(error))) == (file == "mine.py")
+
+
+def is_bad_json(error: Exception) -> bool:
+    return type(error) is json.JSONDecodeError
+
+
+def parse_and_compare(task: Task) -> object:
+    try:
+        task.step("parse", json.loads, "{secret")
+    except ValueError as error:
+        task.ask("Continue?")
+        return type(error) is not json.JSONDecodeError
+
+
+async def parse_and_classify(task: Task) -> object:
+    try:
+        await task.step_async("parse", json.loads, "{secret")
+    except ValueError as error:
+        await task.ask_async("Continue?")
+        return is_bad_json(error)
+
+
+@pytest.mark.parametrize("worker", [parse_and_compare, parse_and_classify])
+def test_a_replay_fails_if_the_program_would_tell_the_copy_from_its_class(worker) -> None:
+    assert "Use `isinstance`" in str(run_worker(worker, answers=["yes"], allow=Failed).error)
