@@ -15,7 +15,7 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lending.protocol.borrower.api.same_input import has_once_records
+from lending.protocol.borrower.api.same_input import MAX_SEARCHED, has_once_records
 from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.notices import TaskEnded
@@ -28,6 +28,7 @@ from lending.protocol.borrower.sessions.superseded import read_superseded, size_
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.costs.spending import Allowance
+from lending.protocol.effects.archive_io import Search
 from lending.protocol.hosted.attempts import HostedAttempts
 from lending.protocol.hosted.channel import Call, Channel
 from lending.protocol.hosted.choices import Choice, load_choice, save_choice
@@ -416,7 +417,9 @@ class HostedCalls(Service):
         may_await_retry = task.attempts and not (task.copied or task.restored or task.dismissed)
         choice = load_choice(self._store, task.key) if task.terms.owner or may_await_retry else None
         is_undone = any(one.code == Code.CLEANUP_STARTED for one in task.own_warnings)
-        if choice is None or is_undone or task.code == Code.KEY_REUSED or self._channel(choice.owner).peer is None:
+        if choice is None or is_undone or self._channel(choice.owner).peer is None:
+            return False
+        if task.code == Code.KEY_REUSED and not _has_failed_request(self._store, task.key):
             return False
         task.terms = replace(task.terms, owner=choice.owner)
         task.withdraw_warning(Code.CANCEL_TOO_LATE)
@@ -667,6 +670,12 @@ class HostedCalls(Service):
 def _identify_work(task: Task) -> bytes:
     """Return a hash of what the owner compares when a request repeats a key."""
     return sha256(cbor.encode([task.digest, task.terms.user, task.terms.session]))[:16]
+
+
+def _has_failed_request(store: TaskStore, key: str) -> bool:
+    """Return True if the key's last request has failed, ignoring refused corrections. Raises StoreError."""
+    states = (task.state for task in store.search(Search(key=key), MAX_SEARCHED) if task.code != Code.KEY_REUSED)
+    return next(states, None) is TaskState.FAILED
 
 
 def _may_have_acted(task: Task) -> bool:

@@ -201,3 +201,29 @@ def test_an_owner_of_the_previous_release_is_reported_not_to_run_them(monkeypatc
     cancel(world, task := wait(world.sim, submit(world.sim)))
     world.run(1)
     assert outcome(world, task) == ("FAILED", ["cancel_too_late"])
+
+
+def test_a_refused_correction_does_not_hide_the_handlers_of_a_failed_request():
+    world = World()
+    world.agents.effects = ("reserve",)
+    task, run = world.start(key="k", input=b"7")
+    fail_with_handlers(world, run)
+    wait(world.sim, task)
+    for _ in range(2):
+        task = wait(world.sim, submit(world.sim, key="k", input=b"700"))
+        assert task["error_code"] == "key_reused"
+    cancel(world, task)
+    world.run(10)
+    assert (outcome(world, task), cleanups(world)) == (("FAILED", ["cleanup_started"]), 1)
+
+
+def test_cancelling_a_refused_request_spares_another_with_its_key():
+    world = World()
+    task, run = world.start(key="k", input=b"7")
+    fail_with_handlers(world, run)
+    wait(world.sim, task)
+    ask(world.sim, "alpha", TaskRemove(all=True))
+    task = wait(world.sim, submit(world.sim, key="k", input=b"700"))
+    assert task["error_code"] == "key_reused"
+    assert "already ended" in refused(world.sim, "alpha", TaskStop(task=task["id"])).message
+    assert cleanups(world) == 0
