@@ -102,7 +102,9 @@ def remove(session: Session, scopes: Sequence[Mapping[str, object]]) -> Removed:
     """Remove the tasks that match any of these `task/rm` requests. The last goes first, because it may be shared."""
     total, *others = (session.call("task/rm", fields) for fields in reversed(scopes))
     for other in others:
-        total |= {name: total[name] + other[name] for name in ("removed", "bytes", "lenders", "warnings")}
+        total |= {name: total[name] + other[name] for name in ("removed", "bytes")}
+        for name in ("lenders", "warnings"):
+            total[name] = total[name] + [one for one in other[name] if one not in total[name]]
     return cast("Removed", total)
 
 
