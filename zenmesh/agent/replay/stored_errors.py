@@ -245,16 +245,15 @@ class _Rebuilder:
 
 def create_validation_error(kind: Any, title: str, lines: list[Stored], text: str) -> Any:
     """Return a pydantic `ValidationError` with these `errors()`. It hides the inputs if its message `text` did."""
-    details = []
+    details, core = [], sys.modules["pydantic_core"]  # `kind` may be a subclass that guards `errors()`
     for line in lines:
         detail: Stored = {"input": None, **{key: line[key] for key in ("type", "loc", "input", "ctx") if key in line}}
         try:
-            is_builtin = kind.from_exception_data(title, [detail]).errors()[0]["msg"] == line["msg"]
+            is_builtin = core.ValidationError.from_exception_data(title, [detail]).errors()[0]["msg"] == line["msg"]
         except (KeyError, TypeError):
             is_builtin = False
         if not is_builtin:
-            custom = sys.modules["pydantic_core"].PydanticCustomError
-            detail["type"] = custom(line["type"], line["msg"], detail.pop("ctx", None))
+            detail["type"] = core.PydanticCustomError(line["type"], line["msg"], detail.pop("ctx", None))
         details.append(detail)
     return kind.from_exception_data(title, details, hide_input="input_value=" not in text)
 

@@ -325,6 +325,11 @@ def test_the_input_of_a_validation_error_is_stored_only_if_its_message_shows_it(
     assert [raised(read, copy)] == failures[-1:]
 
 
+def test_a_validation_error_with_several_hidden_inputs_is_replayed() -> None:
+    copy = replayed(error := raised(Login, token="hunter2"))
+    assert (str(copy), copy.errors(include_input=False)) == (str(error), error.errors(include_input=False))
+
+
 def test_a_frameworks_copy_of_the_response_headers_has_no_cookies() -> None:
     error = fail_in_a_framework(headers={"Set-Cookie": "hunter2", "retry-after": "3"})
     assert replayed(error).headers == {"retry-after": "3"}
