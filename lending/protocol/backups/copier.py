@@ -61,6 +61,7 @@ class _Backup:
     not_after_ms: int
     behind_since: Instant | None  # at or before the time of the first change that the backup is missing
     progress_at: Instant  # when it last received something
+    unlinked_at: Instant
     confirmed: int = -1  # it has everything up to this position
     stream: Stream | None = None
     sent: _Sent = field(default_factory=_Sent)  # the latest parcel of the stream
@@ -118,7 +119,7 @@ class Copier(Service):
         for peer in [peer for peer in self._backups if peer not in named]:
             self._end_stream(self._backups.pop(peer))
         for peer, not_after_ms in named.items():
-            backup = self._backups.setdefault(peer, _Backup(not_after_ms, now, now))
+            backup = self._backups.setdefault(peer, _Backup(not_after_ms, now, now, now))
             if not self._is_valid(backup, now):  # its stream has skipped records, and it may have been renewed
                 self._end_stream(backup)
             backup.not_after_ms = not_after_ms
@@ -134,6 +135,7 @@ class Copier(Service):
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         if (backup := self._backups.get(link.peer)) is not None:
             self._end_stream(backup)
+            backup.unlinked_at = now
 
     def stop(self, now: Instant, out: Outbox) -> None:
         """Fail the requests that the backups have not confirmed, so that no client is left waiting."""
@@ -294,6 +296,13 @@ class Copier(Service):
         return row
 
     def warnings(self, now: Instant) -> Iterator[str]:
+        awaited = self._awaited(now)  # an absent backup stays eligible until a change waits for it
+        if awaited and all(one.stream is None and now > one.unlinked_at + WARN_AFTER for one in awaited):
+            yield Coded(
+                Code.BACKUP_NOT_READY,
+                "every eligible backup is unreachable, so none could take over now: start one, and see `zenmesh"
+                " backup list`",
+            )
         for peer, backup in self._backups.items():
             link = self._context.links.get(peer)
             if link and now > link.since + WARN_AFTER and self._row(backup, now)["state"] == "connecting":

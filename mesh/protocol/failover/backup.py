@@ -43,7 +43,7 @@ from zenmesh.codes import Code, Coded
 _LOG_WAIT = 3  # probe periods that a backup waits for the end of its queen's log, if an accuser has it
 _FORCE = (
     "If the queen is permanently lost, stop a backup and run `zenmesh recover --new-term --root-key FILE` on its"
-    " machine. That loses every change that the backup has not received"
+    " machine. That loses every change that the backup has not received, so a once-only action may run again"
 )
 
 

@@ -1,4 +1,4 @@
-"""An eligible backup whose disk has lost part of its copy does not take over until it has a new one."""
+"""A backup that the chain lists as eligible, but that has lost part of its copy or is down."""
 
 import pytest
 
@@ -11,6 +11,10 @@ from tests.support.outcomes import mentions
 from wire.time import SECOND
 
 pytestmark = pytest.mark.long
+
+
+def warnings(sim, name):
+    return " ".join(ask(sim, name, GetStatus())["warnings"])
 
 
 def lose_archive(host):
@@ -45,7 +49,7 @@ def test_a_damaged_backup_takes_over_only_after_a_new_copy(harm):
     sim.restart(SPARE)
     sim.world.run(30 * SECOND)
     assert (is_eligible(sim), sim.node(SPARE).context.queen) == (True, False)
-    assert mentions(" ".join(ask(sim, SPARE, GetStatus())["warnings"]), "waits for its queen", "recover --new-term")
+    assert mentions(warnings(sim, SPARE), "waits for its queen", "recover --new-term")
 
     sim.world.start(sim["alpha"])
     sim.world.run(15 * SECOND)
@@ -58,3 +62,15 @@ def test_a_backup_with_an_intact_archive_takes_over_after_a_restart():
     sim.world.start(sim[SPARE])
     await_queen(sim)
     assert (submit(sim, SPARE, key="order", wait_s=30)["id"], len(agents.runs)) == (task["id"], 1)
+
+
+def test_an_idle_queen_warns_while_its_eligible_backup_stays_down():
+    sim, _ = backed()
+    sim.world.crash(sim[SPARE])
+    sim.world.run(30 * SECOND)
+    assert warnings(sim, "alpha") == ""
+    sim.world.run(45 * SECOND)
+    assert is_eligible(sim)
+    assert mentions(warnings(sim, "alpha"), "every eligible backup is unreachable")
+    sim.world.start(sim[SPARE])
+    sim.world.run_until(lambda: not warnings(sim, "alpha"))
