@@ -15,7 +15,7 @@ from lending.protocol.commands.task_commands import (
 )
 from lending.protocol.effects.agent_io import PoolsChanged
 from lending.protocol.effects.call_io import ForTask
-from lending.protocol.messages.task_messages import LeaseRequest
+from lending.protocol.messages.task_messages import LeaseRefusal, LeaseRequest
 from mesh.protocol.commands import GetStatus, Leave
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.members.fleet.notices import SecretChanged
@@ -93,18 +93,30 @@ def test_swarm_that_has_left_uses_its_own_agents_and_its_namesake_is_not_trusted
 
 @pytest.mark.long
 def test_member_that_offers_and_requests_everything_never_receives_work():
-    own = pool(type="own", lend_to=(), has_default_borrowers=True)
-    sim, agents = backed(alpha=(own,), beta=(pool(),), gamma=(pool(count=8), pool(type="refund", hosted=True)))
+    own = [pool(type=name, lend_to=(), has_default_borrowers=True, hosted=name == "desk") for name in ("own", "desk")]
+    offered = pool(count=8), pool(type="refund", hosted=True)
+    sim, agents = backed(alpha=(*own,), beta=(pool(lend_to=("alpha",)),), gamma=offered, **{SPARE: (*own,)})
     sim.trusted[SPARE] = ()
     tell(sim, SPARE, TrustConfigured(()))
     trust(sim, "beta")
     agents.takes, tap, options = 10 * SECOND, Tap(sim), TaskOptions(type="indexer")
-    forge(sim, "gamma", "alpha", MessageType.LEASE_REQUEST, LeaseRequest(bytes(16), "own", 1, 60))
     first, queued = submit(sim, subtask_depth=1), submit(sim)
 
     def subtask(**fields):
         return ForTask(run=name_of(agents.runs[0]), operation=TaskSubmit(**fields))
 
+    def request_every_pool(queen):
+        """Gamma asks directly, in a subtask and in a plan. It also sends the requests that its node would not."""
+        submit(sim, "gamma", subtask_depth=1)
+        parent = name_of(next(run for run in reversed(agents.runs) if run.host == "gamma"))
+        for host, swarm, type_ in (queen, "alpha", "own"), (queen, "alpha", "desk"), ("beta", "beta", "indexer"):
+            task, name = TaskSubmit(type=type_, swarm=swarm), f"{type_}-{queen}"
+            step = PlanStep(name="a", text="a", options=TaskOptions(type=type_, swarm=swarm))
+            for operation in task, ForTask(run=parent, operation=task), RunPlan(name=name, steps=(step,)):
+                assert f"{swarm} offers no agents" in refused(sim, "gamma", operation).message
+            forge(sim, "gamma", host, MessageType.LEASE_REQUEST, LeaseRequest(name.encode().ljust(16), type_, 1, 60))
+
+    request_every_pool("alpha")
     child = ask(sim, "alpha", subtask(type="indexer"))
     assert "does not trust gamma" in refused(sim, "alpha", subtask(type="indexer", swarm="gamma")).message
     for operation in subtask(type="refund"), RequestAgents(type="refund"), BookAgents(type="refund"):
@@ -121,10 +133,14 @@ def test_member_that_offers_and_requests_everything_never_receives_work():
     take_over(sim)
     sim.world.run(5 * SECOND)
     ask(sim, "beta", Drain(undo=True))
+    request_every_pool(SPARE)
+    served = [ask(sim, SPARE, TaskSubmit(type=one.type)) for one in own]
     sim.world.run(120 * SECOND)
     assert [shown(sim, task, SPARE)["swarm"] for task in (first, queued)] == ["beta", "beta"]
     assert shown(sim, child, SPARE)["swarm"] != "gamma"
     assert ask(sim, SPARE, ShowPlan(name="p"))["state"] == "DONE"
+    assert [shown(sim, task, SPARE)["state"] for task in served] == ["DONE", "DONE"]
+    assert len(tap.to("gamma", MessageType.LEASE_REFUSAL, LeaseRefusal)) >= 6
     assert work_sent_to(tap, "gamma") == {MessageType.LEASE_REFUSAL}
     assert MessageType.TASK in work_sent_to(tap, "beta")
 
