@@ -58,13 +58,18 @@ def change_trust(home: Home, swarms: Sequence[str], *, remove: bool = False) -> 
 
     members, option = Members(home), str(home.path)
     status = ask(option, "status") if members.known else {}
+    if swarms and not remove and "trusted" in status:
+        # An entry that was removed at another queen counts again only after it has left this node's file.
+        inactive = {*map(members.name, home.config().trusted)} - {*map(members.name, status["trusted"])}
+        if again := [swarm for swarm in swarms if members.name(swarm) in inactive]:
+            change_trust(home, again, remove=True)
     if swarms:
         with editing(home.config_file) as file:
             listed = list(file.checked().trusted)
             current = [members.name(one) for one in status.get("trusted", listed)]
             for swarm in swarms:
                 name = members.name(swarm)
-                if remove and name not in (*current, *listed):
+                if remove and name not in (*current, *map(members.name, listed)):
                     raise UsageError(_not_listed(name, current, is_running=members.known))
                 if not remove and members.known and name not in (*members.others, members.own, ANY_SWARM):
                     raise UsageError(f"the federation has no member named {name}{near_miss(name, members.others)}")

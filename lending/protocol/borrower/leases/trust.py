@@ -43,6 +43,7 @@ class _Saved(Struct, frozen=True, array_like=True):
     """The body of a TRUSTED_LENDERS record. It replaces any earlier one."""
 
     entries: tuple[tuple[str, str], ...]  # the node that configured the entry; a name, an ID or `EVERY_MEMBER`
+    removed: tuple[tuple[str, str], ...] = ()  # at another queen, so they no longer count in that node's config.toml
 
 
 @operation("trust/remove")
@@ -109,7 +110,7 @@ class TrustedLenders(Service):
     def _remove(self, asked: RemoveTrust, now: Instant, out: Outbox) -> Outcome:
         inherited, name = self._inherited(), self._name_of(asked.swarm)
         kept = [(node, entry) for node, entry in inherited if self._name_of(entry) != name]
-        self._save(kept, out)
+        self._save(kept, out, [row for row in inherited if row not in kept])
         return Success(result=results.TrustRemoved(removed=kept != inherited))
 
     def _past_lenders(self) -> Iterator[SwarmId]:
@@ -128,8 +129,11 @@ class TrustedLenders(Service):
     def _inherited(self) -> list[tuple[str, str]]:
         return [row for row in self._entries() if row[0] != self._context.me.peer]
 
-    def _save(self, inherited: list[tuple[str, str]], out: Outbox) -> None:
-        saved = _Saved((*inherited, *((self._context.me.peer, entry) for entry in self._configured)))
+    def _save(self, inherited: list[tuple[str, str]], out: Outbox, dropped: Iterable[tuple[str, str]] = ()) -> None:
+        me, earlier = self._context.me.peer, () if self._saved is None else self._saved.removed
+        own = [(me, entry) for entry in self._configured]
+        removed = tuple(row for row in (*earlier, *dropped) if row[0] != me or row in own)
+        saved = _Saved((*inherited, *(row for row in own if row not in removed)), removed)
         if saved != self._saved:
             self._saved = saved
             self.save_snapshot(out)

@@ -19,7 +19,7 @@ from lending.protocol.messages.task_messages import LeaseRefusal, LeaseRequest
 from mesh.protocol.commands import GetStatus, Leave
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.members.fleet.notices import SecretChanged
-from tests.support.backed import SPARE, backed, take_over
+from tests.support.backed import SPARE, await_eligible, backed, swap_roles, take_over
 from tests.support.borrower import name_of, refused
 from tests.support.lenders import Tap, ask, ended, forge, lenders, pool, restart, shown, submit, tell
 from tests.support.outcomes import mentions
@@ -152,13 +152,20 @@ def test_successor_inherits_the_list_until_an_entry_is_removed():
     trust(sim, "beta", "gamma")
     trust(sim, "beta")
     sim.world.run(SECOND)
-    take_over(sim)
+    swap_roles(sim)
     assert RecordKind.TRUSTED_LENDERS not in dict(sim[SPARE].records)  # 0.11 would report it as damage
     restart(sim, SPARE)
     assert trusted(sim, SPARE) == ["beta"]
     assert ask(sim, SPARE, RemoveTrust(swarm="beta")) == {"removed": True}
     restart(sim, SPARE)
     assert trusted(sim, SPARE) == []
+    await_eligible(sim, "alpha")
+    take_over(sim, SPARE, "alpha")
+    trust(sim, "beta", "gamma")  # its config.toml still lists beta
+    assert trusted(sim) == ["gamma"]
+    trust(sim)
+    trust(sim, "beta")
+    assert trusted(sim) == ["beta"]
 
 
 @pytest.mark.parametrize("is_hosted", [False, True])
