@@ -47,5 +47,9 @@ def test_tasks_go_to_a_lender_only_after_the_user_has_chosen_it(tmp_path):
             assert refusal.value.error_code == "untrusted_lender"
         alice.stop()
         assert alice.cli("trust", "*").json == {"trusted": ["*"], "running": False}
+        typed(alice, "trust", "carol")
+        assert "every member is trusted" in typed(alice, "trust", "--remove", "carol", check=False).err
+        assert alice.cli("trust", "--remove", "*", "carol").json["trusted"] == []
+        typed(alice, "trust", "*")
         alice.run().wait_offered("count")
         assert typed(alice, *SUBMIT).out == "3\n"

@@ -69,7 +69,8 @@ def change_trust(home: Home, swarms: Sequence[str], *, remove: bool = False) -> 
             current = [members.name(one) for one in status.get("trusted", listed)]
             for swarm in swarms:
                 name = members.name(swarm)
-                if remove and name not in (*current, *map(members.name, listed)):
+                stays_trusted = name in current and ANY_SWARM in current and ANY_SWARM not in swarms
+                if remove and (stays_trusted or name not in (*current, *map(members.name, listed))):
                     raise UsageError(_not_listed(name, current, is_running=members.known))
                 if not remove and members.known and name not in (*members.others, members.own, ANY_SWARM):
                     raise UsageError(f"the federation has no member named {name}{near_miss(name, members.others)}")
