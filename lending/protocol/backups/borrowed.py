@@ -33,7 +33,7 @@ class BorrowedWork:
 
     def snapshot(self) -> list[Record]:
         records = [record for service in self.services for record in service.records()]
-        effects = [one for task in self.store.all_active() for one in self.store.archived_effects(task)]
+        effects = [one for task in self.store.in_memory() for one in self.store.archived_effects(task)]
         return [(int(kind), body) for kind, body in (*effects, *records)]
 
     def written(self, out: Outbox) -> list[Record]:

@@ -9,7 +9,7 @@ written, so a crash in the middle of a snapshot leaves the previous generation i
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
@@ -19,7 +19,7 @@ from msgspec import Struct
 from lending.protocol.backups.messages import Parcel, Record
 from lending.protocol.borrower.records.live import SavedOutput
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.borrower.records.task import Effect
+from lending.protocol.borrower.records.task import Effect, Task
 from lending.protocol.borrower.records.upgrade import decode_task
 from lending.protocol.effects.archive_io import STEP_PREFIX, ArchiveWritten, Search
 from lending.protocol.transfers.files import Files
@@ -31,7 +31,6 @@ from mesh.protocol.outbox import Outbox
 from wire import cbor
 from wire.errors import StoreError
 from wire.time import Instant
-from zenmesh.codes import Code
 
 COMPLETE = 0  # a pseudo record kind that marks the end of a snapshot
 DROPPED = RecordKind.ARCHIVED  # a pseudo record kind: the task with this ID has ended or was removed
@@ -44,7 +43,7 @@ class Extent(bytes, Enum):
     FULL = b"full"  # it was complete at some time. The chain says whether it still is
     ARCHIVED = b"archived"  # like FULL, and some of its tasks are only in this node's archive
     PARTIAL = b"partial"  # the first copy is unfinished, or the disk has lost part of the copy
-    OWN = b"own"  # it is this node's own work, from before it was replaced as queen
+    OUTDATED = b"own"  # it is from before the latest takeover, and may be this node's own work
 
 
 class Copied(Struct, frozen=True, array_like=True):
@@ -117,6 +116,11 @@ class Copy(Service):
         if (has_lost_archive or self.was_disk_damaged) and not (self.is_empty or self._context.lacks_copy):
             self._set_extent(Extent.PARTIAL, out)
 
+    def mark_outdated(self, out: Outbox) -> None:
+        """Wait for a new copy after a takeover. This one may have unacknowledged steps that the new queen lacks."""
+        if not self.is_empty:
+            self._set_extent(Extent.OUTDATED, out)
+
     def _on_archived(self, written: ArchiveWritten, now: Instant, out: Outbox) -> None:
         if not written.error:
             self._full = Extent.ARCHIVED if any(written.totals.tasks.values()) else Extent.FULL
@@ -158,10 +162,13 @@ class Copy(Service):
         """Store a snapshot in place of all earlier records."""
         self.keep([*self._open_work(records, without, now, out), (EXTENT, extent.value)], out)
 
-    def store(self, parcel: Parcel, without: Collection[str], now: Instant, out: Outbox) -> None:
-        """Store a parcel from the queen. Records that belong to the tasks in `without` are skipped."""
-        if self._now.extent == Extent.OWN:
-            self._forget_own_steps(parcel.snapshot or (), now, out)
+    def store(self, parcel: Parcel, without: Collection[str], wanted: set[str], now: Instant, out: Outbox) -> None:
+        """Store a parcel from the queen. Records that belong to the tasks in `without` are skipped.
+
+        `wanted` has the IDs of the ended tasks that this node has requested. Those that have arrived are removed.
+        """
+        if self._context.lacks_copy:
+            self._forget_steps(self._keys_to_resend(parcel, wanted), now, out)
         self._write(self._now.number, self._open_work(parcel.records, without, now, out), out)
         extent = Extent.PARTIAL if parcel.is_partial and self._context.lacks_copy else self._full
         if parcel.snapshot is not None:
@@ -169,21 +176,24 @@ class Copy(Service):
         else:
             self._set_extent(extent, out)
 
-    def _forget_own_steps(self, snapshot: Iterable[Record], now: Instant, out: Outbox) -> None:
-        """Erase the steps, answers and messages of the tasks that were open at the takeover that replaced this node.
+    def _keys_to_resend(self, parcel: Parcel, wanted: set[str]) -> list[str]:
+        """Return the task keys whose steps the queen sends in full, starting with this parcel, or does not have."""
+        keys: list[str] = []
+        for task in _tasks_in(parcel.records) if wanted else ():
+            keys += [task.key] if task.id in wanted else []
+            wanted.discard(task.id)
+        if self._now.extent == Extent.OUTDATED:
+            # The new queen may know only an earlier task with a reused key, and would not send that one's steps.
+            keys += (task.key for task in _tasks_in(self.work()) if not task.reuses_key)
+            keys += (task.key for task in _tasks_in(parcel.snapshot or ()))
+        return keys
 
-        The last of them may be unacknowledged, and another takeover must not bring those back. The new queen sends
-        the ones that count, because its version of each task differs from this node's.
-        """
-        still_open = {decode_task(body).id: None for kind, body in snapshot if kind == RecordKind.TASK}
-        for id_ in {**self._now.tasks, **still_open}:
+    def _forget_steps(self, task_keys: Iterable[str], now: Instant, out: Outbox) -> None:
+        """Erase steps, answers and messages. The last ones of an earlier queen may never have been acknowledged."""
+        for task_key in task_keys:
             with suppress(StoreError):
-                if (task := self._store.get(id_)) is None:
-                    continue
-                # The new queen may know only an earlier task with this key, and would not send that one's steps.
-                if id_ in still_open or (task.code == Code.QUEEN_REPLACED and not task.reuses_key):
-                    for key in [key for key in self._store.effect_sizes(task.key) if key.startswith(STEP_PREFIX)]:
-                        self._store.keep_effect(Effect(task_key=task.key, key=key, run="", number=0), now, out)
+                for key in [key for key in self._store.effect_sizes(task_key) if key.startswith(STEP_PREFIX)]:
+                    self._store.keep_effect(Effect(task_key=task_key, key=key, run="", number=0), now, out)
 
     def keep(self, records: Iterable[Record], out: Outbox) -> None:
         """Replace the stored copy with exactly these records, written as a new generation of COPIED records."""
@@ -236,5 +246,12 @@ class Copy(Service):
                     self._now = generation
                 else:
                     generation.put(copied.kind, copied.body)
-                self._context.lacks_copy = not self._now.number or self._now.extent in (Extent.PARTIAL, Extent.OWN)
+                self._context.lacks_copy = not self._now.number or self._now.extent in (
+                    Extent.PARTIAL,
+                    Extent.OUTDATED,
+                )
                 return
+
+
+def _tasks_in(records: Iterable[Record]) -> Iterator[Task]:
+    return (decode_task(body) for kind, body in records if kind == RecordKind.TASK)

@@ -22,6 +22,7 @@ from lending.protocol.messages.task_messages import DeleteCopies
 from lending.protocol.transfers.files import Files
 from lending.protocol.transfers.service import NOT_OFFERED
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.eligible_backups import lists_eligible
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.core.timers import Call
@@ -53,6 +54,7 @@ class _Incoming:
     fetching: int = 0
     here: set[bytes] = field(default_factory=set)  # the open tasks' directories that are already stored
     missing: set[bytes] = field(default_factory=set)  # the directories that the queen itself does not have
+    wanted: set[str] = field(default_factory=set)  # the tasks requested for an unfinished copy, until they arrive
 
 
 def reaches_other_voters(context: Context) -> bool:
@@ -85,6 +87,7 @@ class Receiver(Service):
         self._removed: set[str] = set()  # the parcel in flight may still contain these tasks
         self._is_quoted = False  # True if records may contain text from a removed task until the next snapshot
         self._erased = b""  # the last completed deletion request
+        self._term = 0  # the swarm's, as last seen in the chain
         files.keep_found("parcel", lambda now: [root for one in self._incoming.values() for root in one.roots])
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -96,8 +99,22 @@ class Receiver(Service):
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._report_voters(now, out)
 
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._follow_term(out)
+
     def chain_grew(self, now: Instant, out: Outbox) -> None:
+        self._follow_term(out)
         self._report_voters(now, out)
+
+    def _follow_term(self, out: Outbox) -> None:
+        """Start over in each new term. If a node is queen again, its stream may have begun before this block."""
+        context, member = self._context, self._context.chain.member(self._context.me.swarm)
+        before, self._term = self._term, 0 if member is None else member.term
+        if 0 < before < self._term and context.backup() is not None and lists_eligible(context):
+            self._copy.mark_outdated(out)
+            for incoming in self._incoming.values():
+                _answer(incoming.sender, WorkCopied(incoming.stream, incoming.number, unknown=True), out)
+            self._incoming.clear()
 
     def _report_voters(self, now: Instant, out: Outbox) -> None:
         """Tell the queen if this backup has become able or unable to take over, by repeating the last answer."""
@@ -188,14 +205,16 @@ class Receiver(Service):
         parcel, roots, removed = incoming.parcel, incoming.roots, self._removed
         assert parcel is not None, "expected a pending parcel after fetching its directories"
         incoming.parcel, incoming.roots, self._removed = None, [], set()
-        self._copy.store(parcel, removed, now, out)
+        self._copy.store(parcel, removed, incoming.wanted, now, out)
         if parcel.snapshot is not None and self._is_quoted:
             self._is_quoted = False
             out.notify(CompactionDue())
         if roots or incoming.here:
             incoming.here = incoming.here.union(roots) & self._copy.roots()
         sessions = tuple(index for index, one in enumerate(parcel.sessions) if lacks_session(self._store, *one))
-        self._confirm(incoming, tuple(id_ for id_, sum_ in parcel.listed if self._lacks(id_, sum_)), out, sessions)
+        wanted = tuple(id_ for id_, sum_ in parcel.listed if self._lacks(id_, sum_))
+        incoming.wanted.update(wanted if self._context.lacks_copy else ())
+        self._confirm(incoming, wanted, out, sessions)
 
     def _lacks(self, id_: str, sum_: int) -> bool:
         with suppress(StoreError):

@@ -3,7 +3,7 @@
 The first parcel contains a snapshot of the borrower's services. Later parcels contain the records written since then,
 and a new snapshot whenever those records exceed the size of the last snapshot. The parcels also carry a paginated
 list of the archived tasks, any ended tasks that the backup requests, and the archived steps of those tasks and of the
-open tasks. Sessions are listed and requested like tasks. Only one part of a parcel is in flight at a time.
+snapshot's. Sessions are listed and requested like tasks. Only one part of a parcel is in flight at a time.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Stream:
         self._has_announced = False  # the backup expects sessions
         self._wanted: list[str] = []
         self._steps: deque[Iterator[bytes]] = deque()  # the archived steps that are still to be sent, per task
-        self._is_new = True  # the backup may lack steps of the open tasks
+        self._is_new = True  # the backup may lack steps of the tasks in the snapshot
         self._was_partial = False  # as the latest parcel has stated
 
     @property
@@ -161,7 +161,7 @@ class Stream:
             self._has_announced |= bool(announcement)
             busy = dict.fromkeys(task.session_key for task in self._store.all_active() if task.terms.session)
             self._steps += (session_records(self._store, key) for key in busy)
-            self._steps += (self._store.archived_steps(task.key) for task in self._store.all_active())
+            self._steps += (self._store.archived_steps(task.key) for task in self._store.in_memory())
         self._was_partial = self._is_partial
         listed = () if self._wanted else self._next_page()
         ended = self._ended_tasks()

@@ -114,7 +114,7 @@ class Takeovers(Service):
         if self._copy.is_empty:  # an operator may force this node to take over before its successor has sent a copy
             store.commit(now, out)
             ended = [task.id for task in store.unarchived()]
-            self._copy.replace(self._work.snapshot() if tasks else (), ended, Extent.OWN, now, out)
+            self._copy.replace(self._work.snapshot() if tasks else (), ended, Extent.OUTDATED, now, out)
         # A backup will receive each task's outcome. Any other node must not claim that the task was called off.
         state, why = (TaskState.CANCELLED, REPLACED) if self._context.backup() else (TaskState.FAILED, SET_ASIDE)
         for task in sorted(tasks, key=lambda task: -task.number):  # subtasks first, or they would end as orphans

@@ -291,6 +291,10 @@ class TaskStore(Service):
         """Give new tasks higher numbers than `last`, even if the tasks up to it were removed."""
         self._number = max(self._number, last)
 
+    def in_memory(self) -> list[Task]:
+        """Return the tasks that `records` includes: the active ones, and the ended ones until they are archived."""
+        return list(self._tasks.values())
+
     def all_active(self) -> list[Task]:
         return [task for task in self._tasks.values() if not task.ended]
 
