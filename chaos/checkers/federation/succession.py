@@ -76,26 +76,6 @@ def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
     return list(found.values())
 
 
-class Origins:
-    """Records which queen was in charge when each piece of work began.
-
-    It serves the checkers that follow a node's journal, where the last records of a replaced queen may never have
-    been acknowledged.
-    """
-
-    def __init__(self) -> None:
-        self._first: dict[str, tuple[str, int]] = {}
-
-    def spans_takeover(self, world: World, process: Running, key: str) -> bool:
-        """Return True if the swarm has had a takeover that may have affected the work identified by `key`.
-
-        The work is unaffected if it began under the current queen.
-        """
-        queen = process.host.name, process.node.context.me.term
-        is_first_queen = self._first.setdefault(key, queen) == queen and process.node.context.queen
-        return was_replaced(world, process.host) and not (is_first_queen and world.speaks(process.host))
-
-
 def was_replaced(world: World, host: Host) -> bool:
     """Return True if the swarm of `host` has had a takeover.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
 
 from chaos.checkers.base import Checker
 from chaos.checkers.tasks.demands import honest_borrower
@@ -61,23 +60,20 @@ class Confined(Checker):
 class Budgeted(Checker):
     """Checks that a task's actual token usage, summed over all agents, stays within the task's budget.
 
-    Each run of the task may overshoot the budget by the cost of one agent step. A task is not checked if a backup
-    took over as queen without the latest count of the task's spent and reserved tokens.
+    Each run of the task may overshoot the budget by the cost of one agent step.
     """
 
     name = "budgeted"
 
     def __init__(self) -> None:
         self._limits: dict[str, int] = {}  # by task
-        self._counts: dict[str, dict[tuple[str, int], list[object]]] = {}  # by task, then by host and term
+        self._queens: dict[str, set[str]] = {}  # by task: the hosts that have counted its tokens
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.TASK and world.scenario.coders and process.host.honest:
             task = cbor.decode_as(record.body, Task)
             if task.max_tokens is not None and not task.copied and task.code != Code.QUEEN_REPLACED:
-                writer = process.host.name, process.node.context.me.term
-                counts = self._counts.setdefault(task.id, {}).setdefault(writer, [])
-                counts.append((task.run, task.usage.total, task.reserved, task.ended))
+                self._queens.setdefault(task.id, set()).add(process.host.name)
                 self._limits[task.id] = task.max_tokens
                 yield from self._judge(world, task.id)
 
@@ -88,10 +84,8 @@ class Budgeted(Checker):
     def _judge(self, world: World, task: str) -> Iterator[str]:
         if any(host.byzantine for host in world.hosts.values()):
             return  # a hostile lender can report less than its agent has spent
-        counts = self._counts[task]
-        if any(earlier[-1] != later[0] for earlier, later in pairwise(counts.values())):
-            return
-        if len(counts) > 1 and not all(is_sound(world, world.hosts[name]) for name, _ in counts):
+        queens = self._queens[task]
+        if len(queens) > 1 and not all(is_sound(world, world.hosts[name]) for name in queens):
             return
         runs = [spent for host in world.hosts.values() for spent in host.workspaces.spent.get(task, ()) if spent]
         if sum(runs) >= (limit := self._limits[task]) + STEP_TOKENS * max(1, len(runs)):

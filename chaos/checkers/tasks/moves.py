@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from chaos.checkers.base import Checker
-from chaos.checkers.federation.succession import was_replaced
 from chaos.checkers.tasks.lending import honest
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
@@ -35,6 +34,7 @@ class Moved(Checker):
     def __init__(self) -> None:
         self._written: dict[bytes, Handoff] = {}  # by move ID
         self._given: dict[str, Handoff] = {}  # by run: its last handoff
+        self._last: dict[tuple[str, bytes], Handoff] = {}  # the same by name and swarm, so across takeovers
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.MOVE:
@@ -43,10 +43,9 @@ class Moved(Checker):
     def _gives(self, world: World, process: Running, handoff: Handoff) -> Iterator[str]:
         if handoff.move in self._written:
             return
-        run, before = handoff.run, self._given.get(handoff.run)
-        borrower = world.host_of(borrower_of(run))
-        if borrower is not None and was_replaced(world, borrower):
-            before = None  # a conversation may have moved under the name of another queen in between
+        run, borrower = handoff.run, world.host_of(borrower_of(handoff.run))
+        key = (run, b"") if borrower is None else (run.partition("@")[0], borrower.home.swarm)
+        before = self._last.get(key)
         if process.workers.at_work(run):
             yield f"the node handed off {run} while still running it"
         if before is not None and (before.destination != process.host.peer or handoff.epoch <= before.epoch):
@@ -54,7 +53,7 @@ class Moved(Checker):
                 f"the node handed off {run} at epoch {handoff.epoch}, but {before.to} owns it as of epoch"
                 f" {before.epoch}"
             )
-        self._written[handoff.move] = self._given[run] = handoff
+        self._written[handoff.move] = self._given[run] = self._last[key] = handoff
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:

@@ -1,18 +1,18 @@
 """Property A9: no acknowledged turn of a conversation is lost, and no checkpoint is replaced by an older one.
 
-A turn is acknowledged once its borrower has recorded it as done. A conversation is not checked if one of its hosts is
-Byzantine, if a host's disk was lost or corrupted, or if a backup has replaced the borrower's queen.
+A turn is acknowledged once its borrower and the borrower's eligible backups have recorded it as done. A conversation
+is not checked if one of its hosts is Byzantine, or if a host's disk was lost or corrupted.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
 from chaos.checkers.base import Checker
-from chaos.checkers.federation.succession import Origins
+from chaos.checkers.tasks.journals import Journals
 from chaos.checkers.tasks.lending import honest
 from chaos.coding.workloads.output import CODER, EDITS, HISTORY, Lines, host_of
 from chaos.simulator.host import Running
@@ -33,9 +33,7 @@ class Continued(Checker):
     name = "continued"
 
     def __init__(self) -> None:
-        self._origins = Origins()
-        self._tasks: dict[str, Task] = {}  # by id: the last persisted version
-        self._done: dict[str, list[str]] = defaultdict(list)  # by conversation: its acknowledged turns
+        self._journals = Journals()
         self._parties: dict[str, set[PeerId]] = defaultdict(set)  # by conversation
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
@@ -47,28 +45,29 @@ class Continued(Checker):
             case RecordKind.TURN:
                 self._parties[cbor.decode_as(record.body, Turn).conversation.id].add(process.host.peer)
             case RecordKind.TASK if (task := cbor.decode_as(record.body, Task)).type == CODER.type:
-                if task.copied or self._origins.spans_takeover(world, process, task.conversation or task.id):
+                if (journal := self._journals.of(process, task)) is None:
                     return
                 parties = self._parties[task.conversation or task.id]
                 parties |= {process.host.peer, *(PeerId(attempt.lender) for attempt in task.attempts)}
                 if all(honest(host) for peer in parties for host in world.instances(peer)):
-                    yield from (f"turn {task.id[:8]} {what}" for what in self._judge(world, task))
-                self._tasks[task.id] = task
+                    yield from (f"turn {task.id[:8]} {what}" for what in self._judge(world, task, journal.tasks))
+                journal.add(process, task)
 
-    def _judge(self, world: World, task: Task) -> Iterator[str]:
-        before, done = self._tasks.get(task.id), self._done[task.conversation or task.id]
+    def _judge(self, world: World, task: Task, known: Mapping[str, Task]) -> Iterator[str]:
+        before = known.get(task.id)
+        turns = (one for one in known.values() if (one.conversation or one.id) == (task.conversation or task.id))
+        earlier = [one.id for one in turns if one.state is TaskState.DONE and one.number < task.number]
         saved = _parts(world, task.checkpoint)
         if task.state is TaskState.DONE:
-            done += [] if task.id in done else [task.id]
+            earlier.append(task.id)
             saved["answer"] = tuple(msgspec.json.decode(task.value or b"[]"))
             saved.setdefault(EDITS, ())
         elif before is not None and _is_older(saved, _parts(world, before.checkpoint)):
             yield "reverted to an older checkpoint"
-        if task.attempt == 1 and (before is None or not before.attempt) and task.continues in self._tasks:
-            last = _parts(world, self._tasks[task.continues].checkpoint)
+        if task.attempt == 1 and (before is None or not before.attempt) and task.continues in known:
+            last = _parts(world, known[task.continues].checkpoint)
             if _is_older(_parts(world, task.began_with), last):
                 yield f"started without the latest checkpoint of turn {task.continues[:8]}"
-        earlier = [turn for turn in done if turn == task.id or self._tasks[turn].number < task.number]
         for part, lines in saved.items():
             if missing := [turn for turn in earlier if turn not in lines]:
                 yield f"is missing the acknowledged turn {missing[0][:8]} in its {part}"

@@ -1,7 +1,7 @@
 """A question to another project is paid for only once, however often the asking turn is retried or moved.
 
-Only one task may answer each question. A borrower is exempt if its swarm is Byzantine, has a lost or corrupted disk,
-or has had a takeover.
+Only one task may answer each question. A borrower is exempt if its swarm is Byzantine, or has a lost or corrupted
+disk.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from chaos.checkers.base import Checker
-from chaos.checkers.federation.succession import was_replaced
 from chaos.checkers.tasks.demands import honest_borrower
 from chaos.checkers.tasks.lending import is_sound
 from chaos.coding.workloads.project_calls import QUESTION
@@ -38,7 +37,7 @@ class PaidOnce(Checker):
                 if borrower is None or not (is_sound(world, borrower) and process.host.honest):
                     return
                 first = self._answering.setdefault(order.input, order.task)
-                if first != order.task and not was_replaced(world, borrower):
+                if first != order.task:
                     yield (
                         f"task {order.task[:8]} answers {order.input.decode()}, which was already paid for in task"
                         f" {first[:8]}"

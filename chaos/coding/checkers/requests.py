@@ -1,7 +1,7 @@
 """Property A14: the requester and the owner of a change request eventually agree on its state and its cost.
 
-The requester is never charged for more tokens than the owner's agents have spent. Swarms that are Byzantine, have a
-lost or corrupted disk, or have had a takeover are exempt.
+The requester is never charged for more tokens than the owner's agents have spent. Swarms that are Byzantine, or have
+a lost or corrupted disk, are exempt.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from chaos.checkers.base import Checker
-from chaos.checkers.federation.succession import was_replaced
 from chaos.checkers.replication.convergence import forked
 from chaos.checkers.tasks.lending import is_sound
 from chaos.simulator.host import Host, Running
@@ -34,7 +33,7 @@ class RequestsAgree(Checker):
             return
         task = cbor.decode_as(record.body, Task)
         owners = world.instances(PeerId(task.lender)) if task.change.is_request and task.lender else []
-        if owners and all(_is_reliable(world, host) for host in (process.host, *owners)):
+        if owners and all(is_sound(world, host) for host in (process.host, *owners)):
             spent = sum(sum(host.workspaces.spent.get(task.id, ())) for host in world.hosts.values())
             if task.usage.total > spent:
                 yield f"request {task.id[:8]} was charged {task.usage.total} tokens, but its agent spent {spent}"
@@ -48,7 +47,7 @@ def disagreements(world: World, core: Sequence[Host]) -> list[str]:
     if not world.scenario.owners:
         return []
     banned, found = forked(core), []
-    hosts = [one for one in core if _is_reliable(world, one) and world.speaks(one) and one.home.swarm not in banned]
+    hosts = [one for one in core if is_sound(world, one) and world.speaks(one) and one.home.swarm not in banned]
     services = {host.peer: host.process.node.services for host in hosts if host.process is not None}
     for owner in services.values():
         for received in owner.find(ReceivedRequests).all():
@@ -72,8 +71,3 @@ def disagreements(world: World, core: Sequence[Host]) -> list[str]:
                     f"request {short} cost {ours['usage']} for its requester, but {theirs['usage']} for its owner"
                 )
     return found
-
-
-def _is_reliable(world: World, host: Host) -> bool:
-    swarm = (one for one in world.hosts.values() if one.home.swarm == host.home.swarm)
-    return is_sound(world, host) and not any(was_replaced(world, one) for one in swarm)

@@ -16,8 +16,8 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from chaos.checkers.base import Checker
-from chaos.checkers.federation.succession import Origins, was_replaced
 from chaos.checkers.replication.convergence import forked
+from chaos.checkers.tasks.journals import Journal, Journals
 from chaos.checkers.tasks.lending import honest, is_sound
 from chaos.coding.workloads.reviews import reviews_of
 from chaos.simulator.host import Host, Running
@@ -57,8 +57,7 @@ class Reviewed(Checker):
         self._reviews: dict[tuple[PeerId, str], Review] = {}  # by owner and task, as last written
         self._parted: set[tuple[PeerId, PeerId]] = set()  # an owner has deleted the changes of this borrower
         self._revised: dict[bytes, bytes] = {}  # by review: the review of its revision
-        self._origins = Origins()
-        self._ended: dict[str, Task] = {}
+        self._ended = Journals()  # the first record in which each task had ended
         self._given: dict[str, list[str]] = {}  # the turns whose outcomes each task got
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
@@ -80,9 +79,9 @@ class Reviewed(Checker):
                 f"review {review.id.hex()[:8]} {what}" for what in self._of_owner(world, process.host, review)
             )
         elif record.kind is RecordKind.TASK and (task := cbor.decode_as(record.body, Task)).raw:
-            if task.copied or self._origins.spans_takeover(world, process, task.id):
+            if (ended := self._ended.of(process, task)) is None or not is_sound(world, process.host):
                 return
-            yield from (f"task {task.id[:8]} {what}" for what in self._of_borrower(world, process, task))
+            yield from (f"task {task.id[:8]} {what}" for what in self._of_borrower(world, process, task, ended))
 
     def _of_owner(self, world: World, host: Host, review: Review) -> Iterator[str]:
         before = self._reviews.get((host.peer, review.draft.task), review)
@@ -98,10 +97,12 @@ class Reviewed(Checker):
                 yield "is a second revision of the same change"
             before = review
         requesters = world.instances(review.draft.borrower)
-        replaced = any(was_replaced(world, one) for one in requesters)
-        if before.id != review.id and (replaced or not all(map(honest, requesters))):
-            before = review  # a twin or a new queen resubmitted a task whose result was already acknowledged
-        before = replace(before, draft=replace(before.draft, borrower=review.draft.borrower)) if replaced else before
+        if before.id != review.id and not all(is_sound(world, one) for one in requesters):
+            before = review  # a twin resubmitted a task whose result was already acknowledged
+        if (first := world.host_of(before.draft.borrower)) and any(
+            one.home.swarm == first.home.swarm for one in requesters
+        ):  # a new queen inherits the review
+            before = replace(before, draft=replace(before.draft, borrower=review.draft.borrower))
         erased = (host.peer, review.draft.borrower) in self._parted and review.draft.changes is None
         if before.id != review.id or (before.draft != review.draft and not erased):
             yield "is a second change for the same task"
@@ -109,8 +110,6 @@ class Reviewed(Checker):
             yield f"changed from {before.state} to {review.state}"
         if self._is_unasked(review.id, review.state):
             yield f"is {review.state} without a decision by its owner"
-        if replaced:
-            self._given.pop(review.draft.task, None)  # the new queen may have given it other outcomes
         yield from self._builds(host, review)
         yield from self._branches(host, review)
 
@@ -135,8 +134,10 @@ class Reviewed(Checker):
         elif made and review.state not in (ReviewState.ACCEPTING, ReviewState.ACCEPTED):
             yield f"is {review.state}, but has a branch"
 
-    def _of_borrower(self, world: World, process: Running, task: Task) -> Iterator[str]:
-        first = self._ended.setdefault(task.id, task) if task.ended else task
+    def _of_borrower(self, world: World, process: Running, task: Task, ended: Journal) -> Iterator[str]:
+        if task.ended and task.id not in ended.tasks:
+            ended.add(process, task)
+        first = ended.tasks[task.id] if task.ended else task
         is_revised = task.review is not None and bool(task.review.comments)
         if first.state is not task.state or (_outcome(first) != _outcome(task) and not is_revised):
             yield "has a second result"
@@ -196,10 +197,9 @@ def undecided(world: World, core: Sequence[Host]) -> list[str]:
             ):
                 task = borrower.process.node.services.find(TaskStore).get(review.draft.task)
                 speak = all(world.speaks(one) and one.home.swarm not in banned for one in (owner, borrower))
-                if was_replaced(world, borrower):  # the new queen may have run the task again
-                    speak &= is_sound(world, borrower) and bool(task and task.review and task.review.id == review.id)
                 if (
                     speak
+                    and is_sound(world, borrower)
                     and task
                     and task.review
                     and not (task.review.shown_state is review.state or _has_lapsed(task))

@@ -6,7 +6,7 @@ for a turn that failed or was cancelled.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
@@ -60,7 +60,7 @@ class Heard(Continued):
                 if any(one is not None and one.text == FORGED for one in prompts):
                     yield f"the node let a third party steer or answer run {order.run[:8]}"
 
-    def _judge(self, world: World, task: Task) -> Iterator[str]:
+    def _judge(self, world: World, task: Task, known: Mapping[str, Task]) -> Iterator[str]:
         if task.state is not TaskState.DONE:
             return
         history = heard_in(msgspec.json.decode(task.value or b"[]"))
