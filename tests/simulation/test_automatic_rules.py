@@ -39,4 +39,5 @@ def test_voters_adopt_rules_8_with_few_proposals_despite_faults(monkeypatch, dra
     scenario = replace(draw(seed), upgrades_rules=True)
     assert run(scenario).violation is None
     assert len(proposers) <= scenario.swarms
-    assert SOAK or max(context.chain.standing.protocol_version for context in contexts) == 8
+    adopted = max(context.chain.standing.protocol_version for context in contexts)
+    assert SOAK or adopted == (9 if scenario.backups else 8)
