@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.coding.workloads.reviews import CROSSING_MS, MAX_TOKENS
-from chaos.scenarios.actions import Judge, Step, Verdict
+from chaos.scenarios.actions import Crash, Judge, Step, Turn, Verdict
 from chaos.scenarios.named import named
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
+from chaos.simulator.trace import Kind
 from tests.support.cases import in_soak
 from wire.rng import Rng
 
@@ -35,3 +36,34 @@ def with_requests(seed: int) -> Scenario:
 @pytest.mark.parametrize("seed", [27, *in_soak(1, 2, *range(28, 51))])
 def test_requests_break_no_invariant(seed: int) -> None:
     assert run(with_requests(seed)).violation is None
+
+
+@pytest.mark.parametrize("lost_ms", [10_300, *in_soak(*range(9_000, 13_000, 250))])
+def test_requests_turns_and_questions_survive_a_takeover(lost_ms: int) -> None:
+    lenders = "s2", "s3"
+    actions = (
+        Turn(at_ms=7_000, host="s1", targets=lenders, takes_ms=500),
+        Step(at_ms=8_000, host="s1", name="request", other="s2", max_tokens=MAX_TOKENS),
+        Turn(at_ms=9_000, host="s1", targets=lenders, takes_ms=4_000),
+        Turn(at_ms=9_000, host="s1", targets=lenders, takes_ms=4_000, conversation="ask-s3", project="s3"),
+        Crash(at_ms=lost_ms, host="s1"),
+        Judge(at_ms=14_000, host="s2", verdict=Verdict.SEND_BACK),
+        Turn(at_ms=28_000, host="s1b", targets=lenders, takes_ms=500),
+        Judge(at_ms=30_000, host="s2", verdict=Verdict.ACCEPT),
+    )
+    scenario = Scenario(
+        seed=1,
+        swarms=3,
+        govern=True,
+        backups=("s1",),
+        coders=lenders,
+        owners=("s2",),
+        projects=("s3",),
+        core=("s1b", *lenders),
+        faults_s=35,
+        actions=actions,
+    )
+    report = run(scenario, keep=True)
+    assert report.violation is None
+    events = ((one.host, one.values[0]) for one in report.trace.records if one.kind is Kind.NODE)
+    assert ("s1b", "taking_over") in events

@@ -73,7 +73,8 @@ def _messages(store: TaskStore, task: Task, story: Story, is_exact: bool) -> Ite
     is_confirmed = all(one.code != Code.CANCEL_UNCONFIRMED for one in task.own_warnings)
     for _, position in list_places(store, task):
         message = message_in(task, store.effect(task.key, task.step_key(message_step(NOTE, position))))
-        if message is None:  # it was lost in a takeover
+        if message is None:
+            yield f"has lost message {position}"
             continue
         number = int(message.value)
         is_reported = read_receipt(store, task, NOTE, position).state == "received"

@@ -1,7 +1,7 @@
 """The owner's side of a caller's sessions.
 
-A caller can lose its latest records in a restore or a takeover. It may then repeat a removal that was applied long
-ago, or be unaware of a turn that still holds the session. The methods raise StoreError.
+A caller can lose its latest records in a restore or a forced takeover. It may then repeat a removal that was applied
+long ago, or be unaware of a turn that still holds the session. The methods raise StoreError.
 """
 
 from __future__ import annotations

@@ -212,7 +212,7 @@ class Mailboxes(Service):
         self._answers.reply(request_id, page, now, out)
 
     def _listed(self, task: Task, after: int) -> Iterator[tuple[Message, Receipt]]:
-        """Yield the task's messages, and then those that a takeover has lost, without the first `after`."""
+        """Yield the task's messages, and then those that 0.11 has listed as lost, without the first `after`."""
         for message in self.read(task, after):
             yield message, self.receipt(task, message.name, message.position)
         for key in list_lost(self._store, task)[max(0, after - len(self._index(task))) :]:
