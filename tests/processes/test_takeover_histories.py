@@ -67,9 +67,12 @@ class History:
     def ask(self, operation, **fields):
         """Repeat a request at both machines until one of them acknowledges it."""
         for home, _ in zip(itertools.cycle(self.pair), patiently(PATIENCE_S, 0.1)):
-            with suppress(ZenmeshError, OSError):
+            try:
                 if home is not self.paused and home.status()["role"] == "queen":
                     return home.call(operation, fields)
+            except (ZenmeshError, OSError) as error:
+                if operation == "task/cancel" and getattr(error, "error_code", "") == "task_ended":
+                    return None  # an earlier attempt has taken effect
         raise AssertionError(f"no queen has answered {operation}\n{self.pair[0].log()}\n{self.pair[1].log()}")
 
     def use(self):
@@ -90,7 +93,7 @@ class History:
             for queen, backup in (self.pair, self.pair[::-1]):
                 with suppress(ZenmeshError, OSError):
                     status = queen.status()
-                    rules = status["consensus"]["protocol_version"]
+                    rules = status.get("consensus", {}).get("protocol_version", 0)  # absent on a backup
                     is_ready = status["term"] > backup.status()["term"] and rules >= 9
                     if is_ready and queen.metrics()["node_backups_eligible"] and len(self.tasks) >= enough:
                         return queen, backup
