@@ -40,7 +40,7 @@ from bootstrap.daemon.systemd import notify
 from bootstrap.daemon.task_worker import TaskWorker
 from bootstrap.daemon.trace_file import open_trace
 from bootstrap.daemon.type_metrics import task_families, worker_families
-from bootstrap.daemon.upgrade import keep_past_borrowers, upgrade_files
+from bootstrap.daemon.upgrade import keep_past_borrowers, keep_past_lenders, upgrade_files
 from bootstrap.home.config import Config, override
 from bootstrap.home.fleet_defaults import lift_agent_limit
 from bootstrap.home.format import home_option
@@ -177,6 +177,7 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
     store, recovered = Store.open(home.state, expected=True)
     for damage in recovered.damage:
         LOGGER.error("found damaged data on disk: %s; requesting a copy from other members", damage)
+    keep_past_lenders(home, store, recovered.snapshots)
     keep_past_borrowers(home, config, recovered_of(recovered))
     daemon = Daemon(home, config, store, recovered, reporting, between)
     del recovered  # the daemon frees the journal's records and the snapshots once it has loaded them

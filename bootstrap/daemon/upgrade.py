@@ -14,12 +14,14 @@ from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from bootstrap.home.kept_borrowers import Kept, is_upgraded, kept_notes, with_kept, write_kept
 from consensus.chain import Chain
+from lending.protocol.borrower.leases.trust import UPGRADE_SNAPSHOT, TrustedLenders
 from lending.protocol.upgrade import PastBorrowers
 from lending.workspaces.workspace import CURRENT
 from mesh.protocol.core.fleet_borrower import FLEET_NAME, FLEET_SWARM
 from mesh.protocol.core.names import unique_name
 from mesh.protocol.node.assembly import Recovered, load_chain, stored_records
 from mesh.runtime.reporting import LOGGER
+from mesh.storage.store import Store
 from wire.errors import ZenmeshError
 from wire.ids import SwarmId
 from zenmesh import files
@@ -35,9 +37,24 @@ def upgrade_files(home: Home) -> None:
             _replace_attempt_link(link)
 
 
+def keep_past_lenders(home: Home, store: Store, snapshots: dict[str, bytes]) -> None:
+    """At the first start after 0.11, make the node trust its past lenders. Call it before `keep_past_borrowers`.
+
+    Either `pools.kept` or the snapshot proves that the home was upgraded, so losing one of them repeats nothing.
+    Raises StoreError.
+    """
+    if not is_upgraded(home.path) and TrustedLenders.name not in snapshots:
+        store.save_file(TrustedLenders.name, UPGRADE_SNAPSHOT)
+        snapshots[TrustedLenders.name] = UPGRADE_SNAPSHOT
+
+
 def keep_past_borrowers(home: Home, config: Config, recovered: Recovered) -> None:
     """At the first start after 0.11, record the access that each pool keeps. Raises ConfigError or StoreError."""
     if is_upgraded(home.path):
+        return
+    if recovered.snapshots.get(TrustedLenders.name, UPGRADE_SNAPSHOT) != UPGRADE_SNAPSHOT:
+        LOGGER.warning("pools.kept is lost, so pools forget past borrowers: to add one, use `zenmesh lend --add`")
+        write_kept(home.path, {})
         return
     names: dict[SwarmId, str] = {}
     if (genesis := home.genesis()) is not None:

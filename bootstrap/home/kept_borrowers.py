@@ -2,7 +2,7 @@
 
 In 0.11, a pool was lent to every member by default, and did not have to say whether it is hosted. The kept access is
 not written to the pools' tables, because they may be read-only. A new home gets an empty file, so a home without the
-file has not been upgraded yet (see `bootstrap.daemon.upgrade`).
+file has either not been upgraded yet or lost it (see `bootstrap.daemon.upgrade`).
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ class OwnEntryWanted(Struct, frozen=True):
 
 
 class TrustChanged(Struct, frozen=True):
-    """`Context.fleet_machines` has changed."""
+    """`Context.fleet_machines` has changed, or the lenders that the user has stopped trusting."""
 
 
 class Banned(Struct, frozen=True):

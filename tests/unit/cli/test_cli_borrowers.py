@@ -7,15 +7,17 @@ import sys
 import pytest
 
 from bootstrap.daemon.pools_file import known_pools
-from bootstrap.daemon.upgrade import keep_past_borrowers
+from bootstrap.daemon.upgrade import keep_past_borrowers, keep_past_lenders
 from bootstrap.home import kept_borrowers
 from bootstrap.home.kept_borrowers import Kept, write_kept
+from lending.protocol.borrower.leases.trust import UPGRADE_SNAPSHOT, TrustedLenders
 from lending.protocol.costs.monthly_usage import MonthAccount, MonthTotal
 from lending.protocol.effects.agent_io import Pool
 from lending.protocol.lender.keys import OwnedKeys
 from lending.protocol.upgrade import PastBorrowers
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.node.assembly import Recovered
+from mesh.protocol.node.assembly import Recovered, recovered_of
+from mesh.storage.store import Store, read_store
 from tests.support.commands import command, machine
 from tests.support.outcomes import mentions
 from wire import cbor
@@ -113,6 +115,26 @@ def test_an_upgrade_keeps_nothing_for_a_pool_that_this_release_added(home):
     assert old.exempt == ("bob",)
     assert (new.has_default_borrowers, new.lend_to, new.exempt) == (False, (), ())
     assert home.config_file.read_text() == before
+
+
+@pytest.mark.parametrize(
+    ("has_kept", "snapshot", "is_upgrade"),
+    [(False, None, True), (False, UPGRADE_SNAPSHOT, True), (True, None, False), (False, b"\x80", False)],
+    ids=["0.11", "interrupted", "lost snapshot", "lost pools.kept"],
+)
+def test_a_lost_file_does_not_repeat_the_upgrade(home, has_kept, snapshot, is_upgrade):
+    if not has_kept:
+        (home.path / kept_borrowers.FILE).unlink()
+    with home.config_file.open("a") as file:
+        file.write('[[agents]]\ntype = "old"\ncommand = ["cat"]\nmode = "lines"\nlend_to = ["bob"]\n')
+    store, found = Store.open(home.state)
+    if snapshot:
+        store.save_file(TrustedLenders.name, found.snapshots.setdefault(TrustedLenders.name, snapshot))
+    keep_past_lenders(home, store, found.snapshots)
+    keep_past_borrowers(home, home.config(), recovered_of(found))
+    store.close(b"")
+    assert (read_store(home.state).snapshots.get(TrustedLenders.name) == UPGRADE_SNAPSHOT) == is_upgrade
+    assert [pool.exempt for pool in known_pools(home)] == [("bob",) * is_upgrade]
 
 
 def test_a_pool_with_a_model_keeps_only_the_swarms_that_used_it():

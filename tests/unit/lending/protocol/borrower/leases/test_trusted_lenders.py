@@ -2,7 +2,7 @@
 
 import pytest
 
-from lending.protocol.borrower.leases.trust import RemoveTrust, TrustConfigured, TrustedLenders
+from lending.protocol.borrower.leases.trust import UPGRADE_SNAPSHOT, RemoveTrust, TrustConfigured, TrustedLenders
 from lending.protocol.commands.plan_commands import PlanStep, RunPlan, ShowPlan
 from lending.protocol.commands.task_commands import (
     BookAgents,
@@ -98,6 +98,7 @@ def test_member_that_offers_and_requests_everything_never_receives_work():
     sim, agents = backed(alpha=(*own,), beta=(pool(lend_to=("alpha",)),), gamma=offered, **{SPARE: (*own,)})
     sim.trusted[SPARE] = ()
     tell(sim, SPARE, TrustConfigured(()))
+    sim.node("alpha").services.find(TrustedLenders)._saved = None  # as if it had never trusted every member
     trust(sim, "beta")
     agents.takes, tap, options = 10 * SECOND, Tap(sim), TaskOptions(type="indexer")
     first, queued = submit(sim, subtask_depth=1), submit(sim)
@@ -173,16 +174,38 @@ def test_upgrade_trusts_the_past_lenders_once(is_hosted):
     sim, _ = lenders(beta=pool(hosted=is_hosted), gamma=pool())
     ended(sim, submit(sim, swarm="beta"))
     sim.world.run(10 * SECOND)
-    sim.world.crash(alpha := sim["alpha"])
-    alpha.files = {name: data for name, data in alpha.files.items() if name != TrustedLenders.name}
     sim.trusted["alpha"] = ()
-    sim.world.start(alpha)
-    sim.world.run(4 * SECOND)
+
+    def restart_with(files):
+        sim.world.crash(alpha := sim["alpha"])
+        alpha.files = {name: data for name, data in alpha.files.items() if name != TrustedLenders.name} | files
+        sim.world.start(alpha)
+        sim.world.run(4 * SECOND)
+
+    restart_with({TrustedLenders.name: UPGRADE_SNAPSHOT})
     assert trusted(sim) == ["beta"]
     ended(sim, submit(sim, swarm="gamma"))
     ask(sim, "alpha", RemoveTrust(swarm="beta"))
     restart(sim, "alpha")
     assert trusted(sim) == []
+    restart_with({})  # the snapshot is lost
+    assert trusted(sim) == []
+
+
+@pytest.mark.long
+def test_removal_at_the_queen_overrides_the_file_of_a_backup():
+    sim, _ = backed()
+    trust(sim, "beta", "gamma", name=SPARE)
+    trust(sim, "beta", "gamma")
+    trust(sim, "gamma")
+    sim.world.run(SECOND)
+    swap_roles(sim)
+    assert trusted(sim, SPARE) == ["gamma"]
+    restart(sim, SPARE)
+    assert trusted(sim, SPARE) == ["gamma"]
+    trust(sim, "gamma", name=SPARE)
+    trust(sim, "beta", "gamma", name=SPARE)
+    assert trusted(sim, SPARE) == ["beta", "gamma"]
 
 
 @pytest.mark.long
