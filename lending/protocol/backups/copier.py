@@ -22,6 +22,7 @@ from lending.protocol.backups.receiver import reaches_other_voters
 from lending.protocol.backups.replies import HeldReplies
 from lending.protocol.backups.stream import Stream
 from lending.protocol.borrower.notices import TasksRemoved
+from lending.protocol.effects.archive_io import ArchiveWritten
 from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
@@ -45,6 +46,9 @@ _INTERRUPTED = Failure(
     message="this node has stopped or was replaced as queen before its backups confirmed the request, which may still"
     " take effect: check the result on the current queen",
     retry_after_s=1.0,
+)
+_NOT_ARCHIVED = ArchiveWritten(
+    error=Coded(Code.BACKUP_NOT_READY, "a backup that could take over is not responding: see `zenmesh backup list`")
 )
 
 
@@ -229,8 +233,9 @@ class Copier(Service):
         safe = min((backup.confirmed for backup in awaited), default=self._position)
         self._released = max(self._released, safe)
         self._held.release(safe, now, out)
-        must_reply = self._work.store.is_removing and self._eligibility.failure(now) is not None
-        self._archiving.release(self._position if must_reply else safe, out)
+        self._archiving.release(safe, out)
+        if self._work.store.is_removing and self._eligibility.failure(now) is not None and self._archiving.discard():
+            self._context.timers.set("refuse write", now + 1, lambda then, late: late.notify(_NOT_ARCHIVED))
         are_healthy = all(backup.is_following and not backup.has_stalled for backup in awaited)
         self._replies.release(safe, now - PATIENCE if are_healthy else now, now, out)
         if self._replies and (failure := self._eligibility.failure(now)) is not None:

@@ -104,4 +104,9 @@ class HeldArchiveWrite:
     def release(self, position: int, out: Outbox) -> None:
         if self._write is not None and self._write[0] <= position:
             out.add(self._write[1])
-            self._write = self.waiting_since = None
+            self.discard()
+
+    def discard(self) -> bool:
+        """Forget the held write, and return True if there was one. The store repeats a write that has failed."""
+        write, self._write, self.waiting_since = self._write, None, None
+        return write is not None

@@ -44,7 +44,7 @@ from wire.errors import CorruptLog, StoreError
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from zenmesh import results
-from zenmesh.codes import Code
+from zenmesh.codes import Code, prefixed
 
 # How long to wait for local chunk deletion and the lenders' answers, after the tasks are removed.
 PATIENCE = seconds(15)
@@ -239,7 +239,7 @@ class Removals(Service):
 
     def _fail(self, removal: _Removal, error: str, now: Instant, out: Outbox) -> None:
         what = f"only {removal.removed} tasks were" if removal.removed else "nothing was"
-        self._reply(removal, Failure(kind=FailureKind.STORAGE, message=f"{what} removed: {error}"), out)
+        self._reply(removal, Failure(kind=FailureKind.STORAGE, message=prefixed(f"{what} removed: ", error)), out)
         removal.then = removal.then and _nothing  # the queen will repeat its request
         self._erase(removal, now, out)
 
