@@ -274,6 +274,11 @@ class SqliteArchive:
             joined = b"".join(roots for (roots,) in self._reader.execute(query, since))
         return [joined[at : at + ROOT_BYTES] for at in range(0, len(joined), ROOT_BYTES)]
 
+    def is_empty(self) -> bool:
+        query = "SELECT EXISTS (SELECT 1 FROM tasks) OR EXISTS (SELECT 1 FROM effects)"
+        with self._errors():
+            return not self._reader.execute(query).fetchone()[0]
+
     def totals(self) -> Totals:
         with self._errors():
             return _totals(self._reader)

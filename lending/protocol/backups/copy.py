@@ -21,7 +21,7 @@ from lending.protocol.borrower.records.live import SavedOutput
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Effect, Task
 from lending.protocol.borrower.records.upgrade import decode_task
-from lending.protocol.effects.archive_io import STEP_PREFIX, ArchiveWritten, Search
+from lending.protocol.effects.archive_io import STEP_PREFIX, ArchiveWritten
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnNotice, Service
@@ -41,8 +41,8 @@ class Extent(bytes, Enum):
     """How much of the swarm's work a copy covers."""
 
     FULL = b"full"  # it was complete at some time. The chain says whether it still is
-    ARCHIVED = b"archived"  # like FULL, and some of its tasks are only in this node's archive
-    PARTIAL = b"partial"  # the first copy is unfinished, or the disk has lost part of the copy
+    ARCHIVED = b"archived"  # like FULL, and some of its tasks, steps or sessions are only in this node's archive
+    PARTIAL = b"partial"  # the first copy is unfinished, or the copy may lack an acknowledged change
     OUTDATED = b"own"  # it is from before the latest takeover, and may be this node's own work
 
 
@@ -99,7 +99,7 @@ class Copy(Service):
         context.lacks_copy = True
         self.was_disk_damaged = False
         self._store = store
-        self._full = Extent.FULL  # or ARCHIVED, while the archive has tasks
+        self._full = Extent.FULL  # or ARCHIVED, while the archive is not empty
         self._now = _Generation(0)
         self._next = self._now  # the newest generation, complete or not
         store.copied_keys = lambda: [key for task in self._now.tasks.values() for key in task.keys if key]
@@ -110,10 +110,14 @@ class Copy(Service):
 
     def begin(self, now: Instant, out: Outbox) -> None:
         """Wait for a new copy if the disk has lost part of this one. The chain may still list it as eligible."""
-        with suppress(StoreError):
-            self._full = Extent.ARCHIVED if list(self._store.archived(Search(), 1)) else Extent.FULL
+        self._inspect_archive()
         has_lost_archive = self._now.extent == Extent.ARCHIVED and self._full is not Extent.ARCHIVED
-        if (has_lost_archive or self.was_disk_damaged) and not (self.is_empty or self._context.lacks_copy):
+        if (has_lost_archive or self.was_disk_damaged) and not self.is_empty:
+            self.mark_partial(out)
+
+    def mark_partial(self, out: Outbox) -> None:
+        """Wait for a new copy, because this one may lack an acknowledged change."""
+        if not self._context.lacks_copy:
             self._set_extent(Extent.PARTIAL, out)
 
     def mark_outdated(self, out: Outbox) -> None:
@@ -123,9 +127,13 @@ class Copy(Service):
 
     def _on_archived(self, written: ArchiveWritten, now: Instant, out: Outbox) -> None:
         if not written.error:
-            self._full = Extent.ARCHIVED if any(written.totals.tasks.values()) else Extent.FULL
+            self._inspect_archive()
             if self._now.extent in (Extent.FULL, Extent.ARCHIVED):
                 self._set_extent(self._full, out)
+
+    def _inspect_archive(self) -> None:
+        with suppress(StoreError):
+            self._full = Extent.FULL if self._store.is_archive_empty() else Extent.ARCHIVED
 
     def _set_extent(self, extent: Extent, out: Outbox) -> None:
         if self._now.extent != extent:

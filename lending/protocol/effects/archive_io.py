@@ -175,6 +175,10 @@ class TaskArchive(Protocol):
         """
         ...
 
+    def is_empty(self) -> bool:
+        """Return True if the archive has neither tasks nor effects, in constant time."""
+        ...
+
     def totals(self) -> Totals:
         """Return the counts and sizes of the archived tasks, in constant time."""
         ...

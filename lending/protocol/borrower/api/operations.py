@@ -110,6 +110,7 @@ class TaskOperations(Service):
         def ended(then: Instant) -> results.TaskList:
             rows = []
             for task in _within(room, (self._answers.whole(task) for task in tasks if task.ended)):
+                self._answers.check_outcome(task)
                 if not operation.peek:
                     self._store.mark_fetched(task, then)
                 rows.append(self._answers.row(task, then))
@@ -242,6 +243,7 @@ class TaskOperations(Service):
             return self._store.live(task).seq > operation.after or self._answers.revision(task) != revision
 
         def events(then: Instant) -> results.TaskEvents:
+            self._answers.check_outcome(task)
             if operation.attached:
                 self._mark_read(task, then)
             lines = [line for line in self._lines(task) if line.seq > operation.after]

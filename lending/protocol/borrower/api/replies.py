@@ -102,8 +102,15 @@ class Answers:
             raise _unknown(task.id)
         return whole
 
+    def check_outcome(self, task: Task) -> None:
+        """Raise Refused if a client must not be told how this task has ended here."""
+        if self._store.may_continue_elsewhere(task):
+            why = f"NotLeader: another node took over as queen, and may be running task {task.id[:8]}: ask that node"
+            raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
+
     def fetch(self, task: Task, now: Instant, peek: bool = False) -> Task:
         """Return the task with its output loaded, and mark its result as fetched unless `peek` is set."""
+        self.check_outcome(task)
         if task.ended and not peek:
             self._store.mark_fetched(task, now)
         return self.whole(task)

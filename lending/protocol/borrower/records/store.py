@@ -349,6 +349,19 @@ class TaskStore(Service):
             task = _decoded(_HEAD, head, head)
             yield self._tasks.get(task.id) or upgrade_task(task)
 
+    def may_continue_elsewhere(self, task: Task) -> bool:
+        """Return True if the task has ended only at this replaced queen, and may still succeed at its successor."""
+        context = self._context
+        if not task.ended or task.state is TaskState.DONE or context.backup() is None:
+            return False
+        if task.state is TaskState.CANCELLED and task.code == Code.QUEEN_REPLACED:
+            return True
+        is_own = context.me.peer in context.successors() and not task.copied
+        return is_own and (context.lacks_copy or task.key in self.copied_keys())
+
+    def is_archive_empty(self) -> bool:
+        return self._archive is None or self._archive.is_empty()
+
     def effect(self, task_key: str, key: str) -> Effect | None:
         if (effect := self._effects.get(task_key, {}).get(key)) is not None or self._archive is None:
             return None if effect is None or effect.is_erased else effect

@@ -78,6 +78,7 @@ class StreamPages:
 
     def page(self, task: Task, after: str, seen: Seen) -> tuple[results.StreamPage, int]:
         """Return the items after a cursor, and the size of their values. Raises Refused."""
+        self._answers.check_outcome(task)
         log = StreamLog(task.lines) if task.ended else self._store.live(task).stream
         items = iter([Item("gap", "")]) if task.ended and after and not log else log.read(after)
         rows: list[results.StreamItem] = []

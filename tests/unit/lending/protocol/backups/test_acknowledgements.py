@@ -2,14 +2,24 @@
 
 import pytest
 
+from chaos.simulator.world import World
 from lending.protocol.backups.copier import Copier
 from lending.protocol.backups.messages import BackupLag, Lag
 from lending.protocol.backups.previous_release import Gap, LagRecords
 from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.borrower.mailbox.operations import ListMessages, TaskSend
 from lending.protocol.borrower.records.store import TaskStore
-from lending.protocol.commands.task_commands import TaskRemove, TaskStop, TaskSubmit, TaskWait
-from mesh.protocol.commands import FailureKind, GetStatus, MemoryGet, MemoryPut, Propose
+from lending.protocol.commands.task_commands import (
+    TaskEvents,
+    TaskRemove,
+    TaskShow,
+    TaskStop,
+    TaskStream,
+    TaskSubmit,
+    TaskWait,
+    TaskWaitMany,
+)
+from mesh.protocol.commands import FailureKind, GetStatus, MemoryGet, MemoryPut, Propose, SwitchQueen
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.outbox import pack
@@ -191,11 +201,27 @@ def test_a_backup_that_takes_over_after_the_first_parcel_has_the_task_that_ended
     assert (listed(sim, SPARE), len(agents.runs)) == ([(task["id"], "DONE")], 1)
 
 
-def test_a_removal_does_not_hang_at_a_queen_that_is_cut_off():
+def test_a_removal_at_a_queen_that_is_cut_off_fails_and_leaves_the_task_in_the_next_snapshot():
     sim, _, task = with_delayed_payment()
     cut_off(sim, "alpha")
     refused(sim, "alpha", TaskStop(task=task["id"]))
     assert refused(sim, "alpha", TaskRemove(tasks=(task["id"],))).message.code == "backup_not_ready"
+    sim.world.run(10 * SECOND)
+    assert [one.id for one in sim.node("alpha").services.find(TaskStore).in_memory()] == [task["id"]]
+
+
+def test_a_removal_that_failed_for_a_backup_succeeds_once_that_is_back():
+    sim, _, task = with_delayed_payment()
+    for name in (SPARE, "beta", "gamma"):
+        sim.world.crash(sim[name])
+    refused(sim, "alpha", TaskStop(task=task["id"]))
+    refused(sim, "alpha", TaskRemove(tasks=(task["id"],)))
+    for name in (SPARE, "beta", "gamma"):
+        sim.world.start(sim[name])
+    sim.world.run(15 * SECOND)
+    assert "archive_trouble" not in ask(sim, "alpha", GetStatus())["warning_codes"]
+    ask(sim, "alpha", TaskRemove(tasks=(task["id"],)))
+    assert (listed(sim, "alpha"), listed(sim, SPARE)) == ([], [])
 
 
 def test_a_write_that_a_signed_failover_would_cut_off_waits_until_the_backup_is_no_longer_eligible():
@@ -287,6 +313,32 @@ def test_a_former_queen_does_not_acknowledge_a_cancellation_of_a_task_that_conti
     task = submit(sim)
     swap_roles(sim)
     assert refused(sim, "alpha", TaskStop(task=task["id"])).message.code == "not_queen"
+
+
+@pytest.mark.parametrize("is_cancelled_there", [False, True])
+def test_a_former_queen_reports_no_end_of_a_task_that_then_pays(is_cancelled_there):
+    sim, agents = backed()
+    agents.effects, agents.takes = ("pay",), 2 * SECOND
+    task = submit(sim, delay_s=60)
+    cut_off(sim, "alpha")
+    if is_cancelled_there:
+        refused(sim, "alpha", TaskStop(task=task["id"]))
+    await_queen(sim)
+    sim.world.heal()
+    waits = [kind(task=task["id"], wait_s=30) for kind in (TaskWait, TaskEvents, TaskStream)]
+    for _ in ("before its new copy", "after it"):
+        sim.world.run_until(lambda: sim.node("alpha").context.backup())
+        for asked in (*waits, TaskWaitMany(tasks=(task["id"],), wait_s=30), TaskShow(task=task["id"])):
+            assert refused(sim, "alpha", asked).message.code == "not_queen"
+        await_eligible(sim, "alpha")
+    assert (ended(sim, task, SPARE)["state"], answers(agents)) == ("DONE", [GRANTED])
+    assert ended(sim, task)["state"] == "DONE"
+
+
+def test_a_client_that_waits_during_a_switch_is_sent_to_the_new_queen():
+    sim, _, task = with_delayed_payment()
+    World.ask(sim.world, sim["alpha"], SwitchQueen(peer_id=sim[SPARE].peer))
+    assert refused(sim, "alpha", TaskWait(task=task["id"], wait_s=30)).message.code == "not_queen"
 
 
 def test_a_task_that_only_the_former_queen_has_never_runs():

@@ -8,6 +8,7 @@ from mesh.protocol.commands import GetStatus
 from tests.support.backed import SPARE, await_queen, backed, is_eligible, take_over
 from tests.support.borrower import ask, submit
 from tests.support.outcomes import mentions
+from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
 from wire.time import SECOND
 
 pytestmark = pytest.mark.long
@@ -55,6 +56,20 @@ def test_a_damaged_backup_takes_over_only_after_a_new_copy(harm):
     sim.world.run(15 * SECOND)
     take_over(sim)
     assert (submit(sim, SPARE, key="order", wait_s=30)["id"], len(agents.runs)) == (task["id"], 1)
+
+
+def test_a_backup_that_has_lost_only_the_steps_of_a_running_task_does_not_take_over():
+    worker = Worker(*backed())
+    sim = worker.sim
+    worker.put("price", b"10")
+    sim.world.run(15 * SECOND)
+    assert sim[SPARE].archive.totals().tasks == {}
+    for name in ("alpha", SPARE):
+        sim.world.crash(sim[name])
+    lose_archive(sim[SPARE])
+    sim.world.start(sim[SPARE])
+    sim.world.run(30 * SECOND)
+    assert not sim.node(SPARE).context.queen
 
 
 def test_a_backup_with_an_intact_archive_takes_over_after_a_restart():
