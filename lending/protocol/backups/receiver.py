@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,7 +23,7 @@ from lending.protocol.messages.task_messages import DeleteCopies
 from lending.protocol.transfers.files import Files
 from lending.protocol.transfers.service import NOT_OFFERED
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.eligible_backups import lists_eligible
+from mesh.protocol.core.eligible_backups import lists_eligible, why_no_takeover
 from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.core.timers import Call
@@ -57,6 +58,13 @@ class _Incoming:
     wanted: set[str] = field(default_factory=set)  # the tasks requested for an unfinished copy, until they arrive
 
 
+class _Standing(NamedTuple):
+    """This backup's place in one epoch, under the rules that admit any backup."""
+
+    epoch: int
+    awaited_until_ms: int  # 0 if its queen does not wait for it
+
+
 def reaches_other_voters(context: Context) -> bool:
     """Return True if this node is connected to enough other voters to confirm a takeover in its swarm."""
     chain, member = context.chain, context.chain.member(context.me.swarm)
@@ -88,6 +96,8 @@ class Receiver(Service):
         self._is_quoted = False  # True if records may contain text from a removed task until the next snapshot
         self._erased = b""  # the last completed deletion request
         self._term = 0  # the swarm's, as last seen in the chain
+        self._standing: _Standing | None = None
+        self._awaited_from = 0  # the chain height from which the queen waits for this backup
         files.keep_found("parcel", lambda now: [root for one in self._incoming.values() for root in one.roots])
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -101,9 +111,11 @@ class Receiver(Service):
 
     def begin(self, now: Instant, out: Outbox) -> None:
         self._follow_term(out)
+        self._follow_standing(now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         self._follow_term(out)
+        self._follow_standing(now, out)
         self._report_voters(now, out)
 
     def _follow_term(self, out: Outbox) -> None:
@@ -112,9 +124,31 @@ class Receiver(Service):
         before, self._term = self._term, 0 if member is None else member.term
         if 0 < before < self._term and context.backup() is not None and lists_eligible(context):
             self._copy.mark_outdated(out)
-            for incoming in self._incoming.values():
-                _answer(incoming.sender, WorkCopied(incoming.stream, incoming.number, unknown=True), out)
-            self._incoming.clear()
+            self._start_over(out)
+
+    def _follow_standing(self, now: Instant, out: Outbox) -> None:
+        """Wait for a new copy if a takeover has become possible under the rules that admit any backup.
+
+        The queen did not wait for this backup until then. Nor may it have in an epoch that this node has skipped.
+        """
+        context, before, self._standing = self._context, self._standing, None
+        backup, member = context.backup(), context.chain.member(context.me.swarm)
+        if member is None or member.peer == context.me.peer or lists_eligible(context):
+            return
+        until_ms = 0 if backup is None or why_no_takeover(context, member) else backup.not_after_ms
+        self._standing = _Standing(context.chain.epoch, until_ms)
+        if before is None or not until_ms:
+            return
+        was_ignored = before.awaited_until_ms <= context.chain_ms(now) < until_ms
+        if was_ignored or context.chain.epoch > before.epoch + 1:
+            self._awaited_from = context.chain.height
+            self._copy.mark_partial(out)
+            self._start_over(out)
+
+    def _start_over(self, out: Outbox) -> None:
+        for incoming in self._incoming.values():
+            _answer(incoming.sender, WorkCopied(incoming.stream, incoming.number, unknown=True), out)
+        self._incoming.clear()
 
     def _report_voters(self, now: Instant, out: Outbox) -> None:
         """Tell the queen if this backup has become able or unable to take over, by repeating the last answer."""
@@ -138,6 +172,9 @@ class Receiver(Service):
             _answer(link.peer, WorkCopied(part.stream, part.number), out)
         if part.extras or not self._is_queen(link.peer):
             return  # one side may be missing a block, and the sender will resend the part
+        if link.height < self._awaited_from:
+            self._context.links.ask(link.peer, now + 1)
+            return
         incoming = self._incoming.get(link.peer)
         if incoming is None or incoming.stream != part.stream:
             if part.number:
