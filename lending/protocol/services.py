@@ -220,7 +220,7 @@ def build_borrower(
     operations = TaskOperations(context, store, tasks, answers, sent.cancel)
     reports = Reports(context, direct, files, ledger, store, tasks)
     stream_groups = StreamGroups(context, store, tasks.waiters, StreamPages(store, tasks, answers))
-    steps = Steps(context, direct, store)
+    steps = Steps(context, direct, store, tasks.cancellations)
     questions = DurableQuestions(context, store, tasks, answers, steps)
     mailboxes = Mailboxes(store, tasks, answers, steps, questions)
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents, questions.answer)

@@ -1,4 +1,4 @@
-"""Waits for the owner of a hosted agent to confirm a cancellation."""
+"""Waits for a cancellation that depends on a hosted agent's owner or a once-only action."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _POLL_S = 0.05
 
 
 def await_confirmation(session: Session, row: dict[str, Any], timeout: float | None = CONFIRM_S) -> dict[str, Any]:
-    """Return a cancelled task's row once its owner, if it has one, has reported the outcome.
+    """Return a cancelled task's row once its outcome is known.
 
     Raises WaitTimeout, or Rejected if the owner cannot undo a failed request.
     """
@@ -33,5 +33,5 @@ def await_confirmation(session: Session, row: dict[str, Any], timeout: float | N
 
 
 def too_late(row: dict[str, Any]) -> str:
-    """Return why the owner has not applied a cancellation, or ""."""
+    """Return why a cancellation has not been applied, or ""."""
     return next((one for one in warnings_in(row) if one.code == Code.CANCEL_TOO_LATE), "")

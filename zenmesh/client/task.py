@@ -524,9 +524,9 @@ class Task:
         if the task has been retried. Cancelling again does not affect the handlers. To give up on them, pass
         `abandon_cleanup`, which raises `Rejected` if no cleanup is in progress.
 
-        For a hosted agent, this waits for the owner's confirmation. After `timeout` seconds, it raises `WaitTimeout`,
-        and the task stays open until the owner reports the outcome. With `abandon`, the task ends immediately,
-        although the owner may still complete it.
+        This waits for a hosted agent's owner, or for a once-only action that is running, and returns False if the
+        task then completes. After `timeout` seconds, it raises `WaitTimeout`, and the task stays open until its
+        outcome is known. With `abandon`, the task ends immediately, although the work may still be completed.
 
         A change to a lender's project can be cancelled until the project's owner has accepted or rejected the change.
         """

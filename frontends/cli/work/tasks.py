@@ -436,7 +436,7 @@ def cancel(
     ] = False,
     abandon: Annotated[
         bool,
-        typer.Option("--abandon", help="Do not wait for a hosted agent's owner, who may still complete the task."),
+        typer.Option("--abandon", help="Do not wait for a hosted agent's owner or a running once-only action."),
     ] = False,
 ) -> None:
     """Cancel a task and its subtasks, wherever they are running.
@@ -471,7 +471,7 @@ def cancel(
         )
     elif row["state"] == "FAILED":
         told = f"task {row['id'][:8]} had failed. If it has on_cancel handlers, they will run"
-    elif Code.CANCEL_UNCONFIRMED in row["warning_codes"]:
+    elif {Code.CANCEL_UNCONFIRMED, Code.UNKNOWN_OUTCOME} & set(row["warning_codes"]):
         told = f"abandoned task {row['id'][:8]}, which {row['swarm']} may still complete"
     else:
         told = f"cancelled task {row['id'][:8]}"

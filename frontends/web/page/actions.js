@@ -16,7 +16,7 @@ export function cancelButton(task) {
     if (task.warning_codes?.includes("cancel_unconfirmed")) {
         const risk = h("p", {}, `The task will end here, but ${task.swarm} may still complete it.`);
         const abandon = () => call("task/cancel", { task: task.id, abandon: true });
-        return may("tasks") && button("Abandon task", () => ask("Stop waiting for the owner?", risk, "Abandon", abandon));
+        return may("tasks") && button("Abandon task", () => ask("Stop waiting for the outcome?", risk, "Abandon", abandon));
     }
     const text = h("p", {}, "The agent will stop, and the task will end without a result.");
     const cancel = () => call("task/cancel", { task: task.id });

@@ -540,7 +540,8 @@ class TaskLogs(ServiceOperation):
 class TaskStop(ServiceOperation):
     """Cancel a task, or run the `on_cancel` handlers of a failed one. A cleanup task is returned unchanged.
 
-    A request to a hosted agent stays open, with the warning `cancel_unconfirmed`, until its owner confirms.
+    A request to a hosted agent stays open, with the warning `cancel_unconfirmed`, until its owner confirms. So does a
+    task that is performing a once-only action, until its outcome is known.
     """
 
     task: Id
@@ -548,7 +549,7 @@ class TaskStop(ServiceOperation):
     abandon_cleanup: bool = False
     """Stop the cleanup of a task that has already been cancelled. Its remaining handlers do not run."""
     abandon: bool = False
-    """End a request to a hosted agent without waiting for its owner, who may still complete it."""
+    """End the task without waiting for a hosted agent's owner or a once-only action, which may still complete."""
 
 
 @operation("task/cancel-batch")

@@ -209,6 +209,8 @@ class Hosting(Service):
                 why = f"this key was used for a request with {differs}: use a new key"
                 raise Refusal(Status.REJECTED, Coded(Code.KEY_REUSED, why))
         elif known is not None and (work is None or is_refused or not _reruns(request, known)):
+            if known.is_cancelling and work is not None and not (request.cancel or is_refused):
+                raise Refusal(Status.BUSY, "it is still cancelling an earlier request with this key")
             return known
         if known is None and request.was_accepted:
             raise Refusal(Status.UNKNOWN, "")
@@ -278,11 +280,10 @@ class Hosting(Service):
     ) -> None:
         if request.cancel:
             self._never_start(caller, request)
-            if not task.cleans_up:
-                state, why = (
-                    (TaskState.FAILED, OVERDUE) if request.deadline_passed else (TaskState.CANCELLED, BY_CALLER)
-                )
-                self._tasks.terminate(task, state, why, now, out)
+            if request.deadline_passed and not task.cleans_up:
+                self._tasks.terminate(task, TaskState.FAILED, OVERDUE, now, out)
+            elif not task.cleans_up:
+                self._tasks.cancel(task, BY_CALLER, now, out)
             if request.undoes_failure and task.state is TaskState.FAILED:
                 with suppress(Refused):
                     if self._tasks.cancel_failed(task, now, out):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import shutil
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -44,12 +45,14 @@ def noted(task):
 async def seats(task):
     def reserve():
         note(task, "reserving")
-        while task.key == "acting" and "cancelled" not in noted(task): time.sleep(0.01)
+        while task.key in ("acting", "paying") and "cancelled" not in noted(task): time.sleep(0.01)
         time.sleep(0.5)
         return "seat"
 
     seat = await task.step_async("reserve", reserve, once=True)
     task.on_cancel("release", note, task, f"released {seat} of {task.id}")
+    if task.key == "paying":
+        return seat
     if task.key.startswith("failing"):
         raise ConnectionError("the fraud service is down")
     await task.sleep_async(86400, name="hold")
@@ -124,13 +127,25 @@ def test_a_cancelled_task_is_cleaned_up_and_cannot_be_resumed(federation, tmp_pa
     node, ledger = federation["a"], tmp_path / "ledger"
     task = node.submit("seats", str(ledger), key=key, shared=shared)
     federation.wait_for(ledger.exists if key == "acting" else lambda: node.task(task.id).info["reason_code"] == key)
-    task.cancel()
+    with suppress(zenmesh.WaitTimeout):
+        task.cancel(timeout=0)
     with ledger.open("a") as file:
         print("cancelled", file=file)
     federation.wait_for(lambda: node.task(key=key).info["error_code"] == "cleaned_up")
     with pytest.raises(zenmesh.TaskFailed, match="new key"):
         node.submit("seats", str(ledger), key=key, shared=shared).result(PATIENCE_S)
     assert sorted(ledger.read_text().splitlines()) == ["cancelled", f"released seat of {task.id}", "reserving"]
+
+
+def test_a_task_that_returns_after_a_running_action_is_not_cancelled(federation, tmp_path: Path) -> None:
+    ledger = tmp_path / "ledger"
+    task = federation["a"].submit("seats", str(ledger), key="paying", shared=True)
+    federation.wait_for(ledger.exists)
+    with pytest.raises(zenmesh.WaitTimeout, match="--abandon"):
+        task.cancel(timeout=0)
+    with ledger.open("a") as file:
+        print("cancelled", file=file)
+    assert (task.cancel(timeout=PATIENCE_S), task.result(0)) == (False, "seat")
 
 
 @pytest.mark.parametrize("shared", [False, True])

@@ -75,6 +75,7 @@ class Live:
     steps: tuple[OpenStep, ...] = field(default=(), kw_only=True)  # see `monitoring/waits.py`
     steps_of: tuple[str, str] | None = field(default=None, kw_only=True)  # the run and the lender that reported them
     failing_since_ms: dict[str, int] | None = field(default=None, kw_only=True)  # by step
+    returning_until: int = field(default=0, kw_only=True)  # see `scheduling/cancellations.py`
 
     def take(self, output: TaskOutput) -> None:
         """Add the valid lines from `output`, skipping duplicates.

@@ -332,6 +332,11 @@ class Task(Struct, array_like=True, kw_only=True):
         self.noted = tuple(one for one in self.noted if one.code != code)
 
     @property
+    def is_cancelling(self) -> bool:
+        """True while the task's cancellation waits for a once-only action (`scheduling/cancellations.py`)."""
+        return self.terms.cancellation is not None and not (self.terms.owner or self.ended)
+
+    @property
     def is_uncertain(self) -> bool:
         """True if the task may have performed once-only actions whose records are lost (`shared/restored.py`)."""
         return any(one.code == Code.RESTORED for one in self.noted)

@@ -56,7 +56,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     reserved: bool = False  # 0.11 has stored a flag here
     files_digest: bytes = b""  # identifies the names and contents of its files, if its client has sent that
     first_files: bytes | None = None  # the first upload of the same files with its key, which names the steps
-    # At the caller of a hosted agent: the code and text of a cancellation that waits for the owner's confirmation.
+    # The code and text of a cancellation that waits for a hosted agent's owner, or for a once-only action.
     cancellation: tuple[str, str] | None = None
 
 

@@ -39,7 +39,7 @@ class Deadlines:
             self._context.timers.set(("deadline", task.id), now + max(1, left), partial(self._passed, task))
 
     def _passed(self, task: Task, now: Instant, out: Outbox) -> None:
-        if task.terms.cancellation is not None:  # only the owner of its hosted agent knows the outcome
+        if task.terms.cancellation is not None:  # the outcome is not known yet
             return
         again = partial(self._passed, task)
         if (task.asked_ms or task.waited_ms) and (left_ms := task.left_ms(self._context.wall_ms(now))) > 0:

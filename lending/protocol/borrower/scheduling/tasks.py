@@ -50,6 +50,7 @@ from lending.protocol.borrower.records.attempt import NODE_LOST, task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import ORPHANED, SUMMARY, TASKS, Task
 from lending.protocol.borrower.scheduling.budgets import TaskBudgets
+from lending.protocol.borrower.scheduling.cancellations import Cancellations
 from lending.protocol.borrower.scheduling.continuations import Continuations
 from lending.protocol.borrower.scheduling.deadlines import Deadlines
 from lending.protocol.borrower.scheduling.delays import Delays
@@ -124,6 +125,7 @@ class Tasks(Service):
         self._obstacles = Obstacles(context, direct, borrowing, store, offers)
         self._orders = TaskOrders(context, direct, store, offers, self.attendance)
         self.deadlines = Deadlines(context, borrowing, self.queue, self.questions, self)
+        self.cancellations = Cancellations(context, store, self)
         self.continuations = Continuations(context, store, offers, self.queue, self)
         self.dispatcher = Dispatcher(
             context, store, offers, borrowing, self.queue, self._obstacles, self.waiters, self.continuations, self
@@ -169,6 +171,7 @@ class Tasks(Service):
                 since_ms = max(wall_ms, task.attempts[-1].ended_ms if task.attempts else 0)
                 self.enqueue(task, now, min((task.not_before_ms - since_ms) * MILLISECOND, LONGEST_RETRY_AFTER))
             self.deadlines.schedule(task, now)
+            self.cancellations.watch(task, now, self._context.config.profile.contact_window)
         self.dispatcher.start_polling(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
@@ -604,6 +607,9 @@ class Tasks(Service):
         """
         wall_ms = self._context.wall_ms(now)
         task.leave(cause, wall_ms)
+        if task.is_cancelling:
+            self.end(task, TaskState.CANCELLED, "", now, out)
+            return
         if useless := self._obstacles.why_no_retry(task):
             final = Coded(code_in(useless), f"{useless}: {task.agent} of {task.at}: {cause}")
             self.end(task, TaskState.FAILED, final, now, out, useless)
@@ -637,8 +643,10 @@ class Tasks(Service):
     # the end of a task
 
     def cancel(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
-        """Cancel a task. A hosted request stays open until its owner reports the outcome."""
-        if not task.ended and not (self.hosted is not None and self.hosted.cancel(task, error, now, out)):
+        """Cancel a task. It stays open while its outcome depends on a hosted agent's owner or a once-only action."""
+        if task.ended or (self.hosted is not None and self.hosted.cancel(task, error, now, out)):
+            return
+        if not self.cancellations.delay(task, error, now, out):
             self.terminate(task, TaskState.CANCELLED, error, now, out)
 
     def terminate(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:
@@ -656,6 +664,7 @@ class Tasks(Service):
     def end(
         self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox, logged: str = REPORTED
     ) -> None:
+        state, error = self.cancellations.settle(task, state, error)
         if task.subtasks:
             divide_limits(self._store, task, now, out)
         self.delays.discard(task)

@@ -22,6 +22,7 @@ from lending.protocol.borrower.notices import HandlersRegistered
 from lending.protocol.borrower.records.attempt import task_of
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Answerer, Effect, Task
+from lending.protocol.borrower.scheduling.cancellations import Cancellations
 from lending.protocol.borrower.steps.places import StepPlaces
 from lending.protocol.borrower.steps.replay_warnings import (
     add_encoded_warnings,
@@ -67,7 +68,7 @@ class StepLimit(ZenmeshError):
 class Steps(Service):
     """Stores and looks up steps for the run that currently holds a task."""
 
-    def __init__(self, context: Context, direct: Direct, store: TaskStore) -> None:
+    def __init__(self, context: Context, direct: Direct, store: TaskStore, cancellations: Cancellations) -> None:
         self.on_subtask: OnSubtask = lambda *_: None  # see `subtask_steps.py`
         # Answers a request about the session's state, given `StepAnswer.count`. See `sessions/service.py`.
         self.on_session_state: Callable[[Task, StepRequest, int, Instant, Outbox], StepAnswer | None] = lambda *_: (
@@ -76,6 +77,7 @@ class Steps(Service):
         self._context = context
         self._direct = direct
         self._store = store
+        self._cancellations = cancellations
         self._parts = StepParts(store)
         self._places = StepPlaces(store)
         self._tallies: dict[tuple[str, str], Tally] = {}  # by task ID and run
@@ -193,6 +195,9 @@ class Steps(Service):
         elif request.name == HAS_HANDLERS and request.result is not None and task.run == request.run:
             self.put(task, request.name, request.result, now, out)  # even if the task has just been cancelled
             out.notify(HandlersRegistered(task))
+        elif holds_task and self._is_new_work(task, request) and self._cancellations.on_new_work(task, now, out):
+            if task.ended or (request.subtask is not None and request.subtask.action == "start"):
+                return None
         if not holds_task:
             if not is_current:
                 self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=request.run), now, out)
@@ -241,6 +246,14 @@ class Steps(Service):
         is_news = stored is not None and stored.result != request.result
         return StepAnswer(request.run, request.number, stored if is_news else None, self._tally(task).repeatable)
 
+    def _is_new_work(self, task: Task, request: StepRequest) -> bool:
+        """Return False for the worker's bookkeeping, and for a request that only reads or repeats a stored step."""
+        if request.name.startswith((HISTORY, AT_PLACE, SESSION_STATE, SUPERSEDED)):
+            return False
+        if request.subtask is not None:
+            return request.subtask.action != "cancel"
+        return not task.is_cancelling or self.get(task, request.name) is None
+
     def _repeat_call_warnings(self, task: Task, name: str, now: Instant, out: Outbox) -> None:
         """A task that reuses the result of an earlier task's call inherits the warnings about it."""
         if (kept := self.get(task, call_warnings_name(name))) is not None:
@@ -280,6 +293,7 @@ class Steps(Service):
         holder = effect.holder
         if not (holds_task or (holder is not None and (holder.run, holder.lender) == (request.run, peer))):
             return None
+        self._cancellations.on_action_done(task, now)
         try:
             return self._save(task, effect, request.result, now, out)
         except StepLimit:

@@ -75,6 +75,10 @@ class Grants:
             return
         asking = Holder(request.run, request.number, peer, request.timeout_ms, request.sent_ms)
         effect = self._store.effect(task.key, request.key)
+        holder = None if effect is None else effect.holder
+        is_granted = holder is not None and holder.run == request.run and not holder.released
+        if not is_granted and self._tasks.cancellations.on_new_work(task, now, out):
+            return
         if effect is None:
             task.lost = 0  # the task is making progress, so it did not cause its lost attempts
             effect = Effect(task_key=task.key, key=request.key, run=request.run, number=request.number, holder=asking)
@@ -104,6 +108,7 @@ class Grants:
             return
         holder = effect.holder
         if report.done:
+            self._tasks.cancellations.on_action_done(task, now)
             self._watches.pop((task.key, report.key), None)
             self._store.save_effect(replace(effect, done=True), now, out)
         elif holder is not None and (holder.run, holder.number, holder.lender) == (report.run, report.number, peer):

@@ -131,7 +131,7 @@ def test_task_fails_if_the_first_lender_never_returns(polls: bool, code: str) ->
 
 def test_cancelled_task_keeps_its_grant_until_its_agent_has_stopped() -> None:
     sim, agents, task = paying(4)
-    ask(sim, "alpha", TaskStop(task=task["id"]))
+    ask(sim, "alpha", TaskStop(task=task["id"], abandon=True))
     again = submit(sim, key="order-17")
     assert (wait(sim, again)["state"], charged_at(agents)) == ("DONE", ["beta"])
     assert agents.runs[1].granted[0] == ("pay", False, "running")
@@ -166,7 +166,7 @@ def test_backup_queen_knows_the_holder() -> None:
     sim.world.run_until(lambda: bool(agents.runs) and agents.runs[0].pays)
     agents.payment = Payment(SECOND)
     take_over(sim)
-    ask(sim, SPARE, TaskStop(task=task["id"]))
+    ask(sim, SPARE, TaskStop(task=task["id"], abandon=True))
     again = submit(sim, SPARE, key=task["key"], wait_s=60)
     assert (again["state"], len(agents.charges)) == ("DONE", 1)
     assert agents.runs[0].ended is not None
