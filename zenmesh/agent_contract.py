@@ -9,6 +9,7 @@ MAX_WRITE = 256 << 10  # bytes of JSON in one value of a stream
 MAX_STREAM = 1 << 20  # bytes of JSON in one attempt, including a newline after each value
 MAX_HINTS = 32 << 10  # characters that describe what a value's JSON cannot express, such as its unset fields
 MAX_STEPS = 10_000  # per task
+CANCELLING = 1 << 32  # as the `count` in the answer to a once-only step: look up each further step before it starts
 MAX_STEP_BYTES = 128 << 20  # of all the results of a task
 MAX_PAGES = 50_000  # of a task's history, which has a size limit of its own
 MAX_WAITS = 32  # the open questions and named sleeps of one task, including its waits for messages

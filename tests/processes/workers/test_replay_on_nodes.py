@@ -53,6 +53,8 @@ async def seats(task):
     task.on_cancel("release", note, task, f"released {seat} of {task.id}")
     if task.key == "paying":
         return seat
+    if task.key == "acting":
+        await task.step_async("ship", note, task, "shipped")
     if task.key.startswith("failing"):
         raise ConnectionError("the fraud service is down")
     await task.sleep_async(86400, name="hold")

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from zenmesh.agent.attempt.lifetime import Attempt
 from zenmesh.agent.common.waiting import Runner, Signal
 from zenmesh.agent.errors import Failed, unstored
-from zenmesh.agent_contract import HISTORY, SESSION_STATE, SUPERSEDED, is_reserved, page_name
+from zenmesh.agent_contract import CANCELLING, HISTORY, SESSION_STATE, SUPERSEDED, is_reserved, page_name
 
 MAX_RESULT = 8 << 20  # bytes of JSON
 MAX_SMALL = 1 << 20  # of a call's input
@@ -57,6 +57,7 @@ class StepRequests:
         self._indices: dict[int, bool] = {}  # their indices, and whether each is a page of the history
         self._answered: dict[str, Answer] = {}  # the lookups that the node has answered in advance
         attempt.on_stop.append(self._send_queued)
+        self._is_cancelling = False  # the borrower waits only for the function to return
 
     def begin_session(self, state: object) -> None:
         """Take the state from the `task` message, which has it only if nothing is stored for the task."""
@@ -93,7 +94,7 @@ class StepRequests:
 
         After this attempt has read all earlier attempts' steps, a new step needs no lookup, and costs one round trip.
         """
-        if len(self._found) == self._inherited and name not in self._sent:
+        if len(self._found) == self._inherited and name not in self._sent and not self._is_cancelling:
             self._attempt.check_running()
             return None
         answer = await self.request("get_step", name, runner)
@@ -164,6 +165,7 @@ class StepRequests:
             self._waits -= request.op == "wait_call"
             if self._inherited is None:
                 self._inherited = answer.get("count")
+            self._is_cancelling |= answer.get("count") == CANCELLING
             is_lookup = request.op != "put_step" and not (request.fields.get("once") or request.is_peek)
             if is_lookup and answer.get("found") and answer["index"] < (self._inherited or 0):
                 self._found.add(request.name)

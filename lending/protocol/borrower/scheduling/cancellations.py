@@ -1,7 +1,7 @@
 """Delays the cancellation of a task that is performing a once-only action, so that its state tells the truth.
 
-The task stays RUNNING, with `Terms.cancellation`, and is granted no further action. It is DONE if its function returns
-after the action. Whatever else follows, such as another step, an error or the loss of its lender, it is CANCELLED.
+The task stays RUNNING, with `Terms.cancellation`, and is granted no further action. It is DONE if its function
+returns after the action. After anything else, such as another step, an error or a lost lender, it is CANCELLED.
 """
 
 from __future__ import annotations

@@ -46,6 +46,7 @@ from wire.time import Instant
 from wire.types import MessageType
 from zenmesh.agent_contract import (
     AT_PLACE,
+    CANCELLING,
     HAS_HANDLERS,
     HISTORY,
     MESSAGE,
@@ -196,7 +197,8 @@ class Steps(Service):
             self.put(task, request.name, request.result, now, out)  # even if the task has just been cancelled
             out.notify(HandlersRegistered(task))
         elif holds_task and self._is_new_work(task, request) and self._cancellations.on_new_work(task, now, out):
-            if task.ended or (request.subtask is not None and request.subtask.action == "start"):
+            starts_call = request.subtask is not None and request.subtask.action == "start"
+            if task.ended or starts_call:  # an action that is still running may need its own steps
                 return None
         if not holds_task:
             if not is_current:
@@ -244,7 +246,8 @@ class Steps(Service):
         if stored is None and request.result is not None:
             return StepAnswer(request.run, request.number, error="the once-only action was never requested")
         is_news = stored is not None and stored.result != request.result
-        return StepAnswer(request.run, request.number, stored if is_news else None, self._tally(task).repeatable)
+        count = CANCELLING if task.is_cancelling and request.once and request.result else self._tally(task).repeatable
+        return StepAnswer(request.run, request.number, stored if is_news else None, count)
 
     def _is_new_work(self, task: Task, request: StepRequest) -> bool:
         """Return False for the worker's bookkeeping, and for a request that only reads or repeats a stored step."""

@@ -105,7 +105,7 @@ def test_a_task_cannot_be_corrected_after_a_once_only_action(is_subtask):
         sim.world.run_until(lambda: len(agents.runs) == 2)
     tell(sim, agents.runs[-1].host, EffectAsked(run=agents.runs[-1].order.run, key="pay"))
     sim.world.run(SECOND)
-    worker.cancel()
+    worker.cancel(abandon=True)
     assert "once-only action" in refusal(sim, input=b"700")
     assert submit(sim, key="order", input=b"7")["id"] != worker.task["id"]
 

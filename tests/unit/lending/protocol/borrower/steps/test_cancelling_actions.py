@@ -85,4 +85,6 @@ def test_the_handlers_run_unless_the_function_returns(then: str) -> None:
         end(worker, **{"value": b"7"} if then == "returns" else {"error": "sold out"})
     worker.sim.world.run((6 if then == "sleeps" else 1) * SECOND)
     row = show(worker.sim, worker.task)
-    assert (row["state"], bool(row["cleanup_state"])) == (("DONE", False) if then == "returns" else ("CANCELLED", True))
+    assert (row["state"], bool(row["cleanup_state"])) == (
+        ("DONE", False) if then == "returns" else ("CANCELLED", True)
+    )

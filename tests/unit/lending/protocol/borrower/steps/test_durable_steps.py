@@ -80,8 +80,8 @@ class Worker:
         self.sim.world.run_until(lambda: len(self.agents.runs) > before)
         self.run = self.agents.runs[-1]
 
-    def cancel(self) -> None:
-        ask(self.sim, "alpha", TaskStop(task=self.task["id"]))
+    def cancel(self, **fields) -> None:
+        ask(self.sim, "alpha", TaskStop(task=self.task["id"], **fields))
         self.sim.world.run(SECOND)
 
 
@@ -141,7 +141,7 @@ def test_a_reused_key_inherits_steps_only_with_the_same_input(worker: Worker) ->
         assert worker.get("a") == expected
     tell(worker.sim, "beta", EffectAsked(run=worker.run.order.run, key="pay"))
     worker.put("pay", b"2", once=True)
-    worker.cancel()
+    worker.cancel(abandon=True)
     worker.submit()
     assert worker.get("pay", once=True) == b"2"
 
