@@ -131,6 +131,7 @@ def work_services(
     lending = Lending(context, direct, parts, runs)
     to_lenders = ToLenders(context, direct)
     borrower = build_borrower(context, to_lenders, lending, files, ledger, memory, archive, TaskMetrics(), paused)
+    parts.destinations.is_withdrawn = find_service(TrustedLenders, borrower.services).is_withdrawn
     moves = Moves(context, direct, parts, lending, borrower.borrowing)
     retries = MoveRetries(context, moves, Departures(context, direct, parts))
     arrivals = Arrivals(context, direct, parts, lending, moves)

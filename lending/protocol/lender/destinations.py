@@ -3,17 +3,17 @@
 For example, Alice and Carol both lend only to Bob. Alice receives no AGENT_OFFERS for Carol's pool, yet Bob's work
 may move there. Each node therefore announces its restricted pools, and the swarms that may use them.
 
-MOVE_OFFERS also carries a list of trusted swarms. A task's permit cannot reflect a block that is added after the
-permit was signed, so a swarm that blocks others announces which swarms it still trusts. Every member stores that
-list, because the swarm's work may move while the swarm is offline.
+MOVE_OFFERS also carries a list of trusted swarms. A task's permit cannot reflect what happens after it was signed, so
+a swarm that blocks others, or stops trusting them, announces the remaining swarms. Every member stores that list,
+because the swarm's work may move while the swarm is offline.
 
-A swarm without blocks sends no list. A stored list is therefore dropped if the swarm's queen does not send one on a
-new connection.
+A swarm that excludes nobody sends no list. A stored list is therefore dropped if the swarm's queen does not send
+one on a new connection.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from msgspec import Struct
@@ -34,11 +34,11 @@ from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
-from wire.ids import PeerId
+from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 from wire.types import MessageType
 
-SILENCE = seconds(30)  # if no list arrives this long after connecting, the borrower has no blocks
+SILENCE = seconds(30)  # if no list arrives this long after connecting, the borrower excludes nobody
 
 
 class Trust(Struct, frozen=True, array_like=True):
@@ -61,6 +61,7 @@ class Destinations(Service):
         self._own = MoveOffers(())
         self._heard: dict[PeerId, MoveOffers] = {}
         self._trusted: dict[bytes, tuple[bytes, ...]] = {}  # by the borrower's swarm
+        self.is_withdrawn: Callable[[SwarmId], bool] = lambda swarm: False  # see `TrustedLenders`
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {MessageType.MOVE_OFFERS: Heard(MoveOffers, self._on_offers)}
@@ -100,10 +101,11 @@ class Destinations(Service):
         self._context.timers.cancel(("trusted", link.peer))
 
     def publish(self, now: Instant, out: Outbox) -> None:
-        """Send new move offers to all members if this node's pools, their borrowers or its blocks have changed."""
+        """Send new move offers to all members if this node's pools, their borrowers or its trust have changed."""
         offers = [self._offer(pool) for pool in self._roster.pools.values() if "*" not in pool.lend_to]
         members = self._context.me.swarm, *self._context.others()
-        trusted = tuple(swarm for swarm in members if not self._entitlement.blocks.why_distrusted(swarm))
+        why_distrusted = self._entitlement.blocks.why_distrusted
+        trusted = tuple(swarm for swarm in members if not (why_distrusted(swarm) or self.is_withdrawn(swarm)))
         own = MoveOffers(tuple(offer for offer in offers if offer.borrowers), None if trusted == members else trusted)
         if own != self._own:
             self._own = own
@@ -111,7 +113,9 @@ class Destinations(Service):
                 self._tell(link.peer, now, out)
 
     def trusted_by(self, borrower: PeerId) -> Trusted:
-        """Return the swarms to which a borrower allows its work to move, or None if it has blocked no swarm."""
+        """Return the swarms to which a borrower allows its work to move, or None if it excludes no swarm."""
+        if borrower == self._context.me.peer:
+            return self._own.trusted and self._own.trusted[:MAX_TRUSTED]
         return self._trusted.get(self._context.swarm_behind(borrower) or b"")
 
     def inherit(self, borrower: PeerId, trusted: Trusted, out: Outbox) -> None:

@@ -91,6 +91,8 @@ def derive_rerun(task: Task, failed: Task) -> None:
         )
     if failed.files:
         task.terms = structs.replace(task.terms, files_digest=terms.files_digest, first_files=terms.first_files)
+    if terms.while_trusted:
+        task.terms = structs.replace(task.terms, while_trusted=terms.while_trusted)
     copy_schedule(task, failed)
 
 
@@ -109,6 +111,8 @@ def charge_to(task: Task, requester: Task, limits: Limits) -> None:
 
 
 def _inherit(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
+    if parent.terms.while_trusted and (kind is Derived.SUBTASK or not task.swarms):
+        task.terms = structs.replace(task.terms, while_trusted=parent.terms.while_trusted)
     free = parent.budget.free
     left = {"max_tokens": free.tokens, "max_usd": free.micro_usd, "conversation_usd": free.micro_usd}
     passed = _settings_of(parent, kind)

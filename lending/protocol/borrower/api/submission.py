@@ -288,6 +288,7 @@ class Submission(Service):
         draft.name = step.name
         draft.in_plan = plan
         draft.despite_block = ()  # a plan's swarms come from a file, which may be older than a block
+        self._follow_trust(draft)
         draft.step.wait_for(after, merges=step.merge)
         if max_micro_usd is not None:
             draft.max_micro_usd = _lower(draft.max_micro_usd, max_micro_usd)
@@ -391,6 +392,8 @@ class Submission(Service):
         draft = self._own_settings(options, now)
         if parent is None:
             draft.despite_block = self._despite_block(draft, options)  # before it inherits any swarms
+            if options.despite_block is not None:  # a model or a file has named the swarms
+                self._follow_trust(draft)
         if isinstance(options, TaskSubmit):
             self._relate(draft, options, turn)
         after = dict.fromkeys(self._answers.find(beginning).id for beginning in options.after)
@@ -496,6 +499,13 @@ class Submission(Service):
             if self._context.chain.member(swarm) is not None and not self._offers.trusts(swarm):
                 why = f"subtask rejected: the borrower does not trust {self._context.name_of(swarm)}"
                 raise Refused(FailureKind.REJECTED, Coded(Code.UNTRUSTED_LENDER, why))
+        self._follow_trust(subtask)
+
+    def _follow_trust(self, task: Task) -> None:
+        """Let the trusted lenders that a task names run it only until the user stops trusting them."""
+        named = (swarm for swarm in map(SwarmId, task.swarms) if not self._context.is_in_fleet(swarm))
+        if trusted := tuple(filter(self._offers.trusts, named)):
+            task.terms = replace(task.terms, while_trusted=trusted)
 
     def _despite_block(self, draft: Task, options: TaskOptions) -> tuple[bytes, ...]:
         """Return the swarms that are blocked but may still run the task, because the user named them explicitly.

@@ -66,6 +66,7 @@ class Requirements(NamedTuple):
     works_on: bool | None = None  # whether the agent must work on its lender's project; None: either
     image: str = ""  # the lender must allow it
     despite_block: tuple[bytes, ...] = ()  # the blocked swarms that are allowed
+    while_trusted: tuple[bytes, ...] = ()  # those of `swarms` that are allowed only if they are trusted
     schema: bytes = b""  # the hash of the schema that the pool must honor
     mismatches: tuple[bytes, ...] = ()  # schemas that the input does not fit; avoided while a pool honors `began`
     began: bytes = b""
@@ -328,13 +329,15 @@ class ReceivedOffers:
 
     def _may_choose(self, want: Requirements, peer: PeerId) -> bool:
         """Return True if the user has chosen this lender, either for this task or by trusting it."""
-        is_explicit = bool(want.swarms or want.swarm or want.lease)
+        swarm = self._context.swarm_of(peer)
+        is_explicit = bool(want.swarms or want.swarm or want.lease) and swarm not in want.while_trusted
         is_own = peer == self._context.me.peer  # `swarm_of` does not know a non-member
-        return self._is_named(want, peer) and (is_explicit or is_own or self.trusts(self._context.swarm_of(peer)))
+        return self._is_named(want, peer) and (is_explicit or is_own or self.trusts(swarm))
 
     def is_chosen(self, task: Task, swarm: SwarmId | None) -> bool:
         """Return True if the task names this swarm, or names none and the swarm is trusted. Blocks are separate."""
-        return swarm in task.swarms if task.swarms else self.trusts(swarm)
+        needs_trust = not task.swarms or swarm in task.terms.while_trusted
+        return (not task.swarms or swarm in task.swarms) and (not needs_trust or self.trusts(swarm))
 
     def _is_named(self, want: Requirements, peer: PeerId) -> bool:
         context = self._context

@@ -58,6 +58,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     first_files: bytes | None = None  # the first upload of the same files with its key, which names the steps
     # The code and text of a cancellation that waits for a hosted agent's owner, or for a once-only action.
     cancellation: tuple[str, str] | None = None
+    while_trusted: tuple[bytes, ...] = ()  # those of its `swarms` that may run it only as long as they are trusted
 
 
 NO_TERMS = Terms()

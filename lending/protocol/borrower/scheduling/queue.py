@@ -99,6 +99,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         avoid=task.lender,
         swarms=task.swarms,
         despite_block=task.despite_block,
+        while_trusted=task.terms.while_trusted,
         hosted=None if task.may_be_hosted else False,
         caller=task.terms.caller,
         is_resumed=is_resumed(task.attempts, is_cleanup=bool(task.cleans_up)),

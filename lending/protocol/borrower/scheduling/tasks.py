@@ -521,7 +521,8 @@ class Tasks(Service):
         swarm = self._context.swarm_of(to)
         if self.offers.why_blocked(task, swarm):
             return "a block"
-        return "" if task.swarms or self.offers.trusts(swarm) else "your list of trusted lenders"
+        is_exempt = task.swarms and swarm not in task.terms.while_trusted
+        return "" if is_exempt or self.offers.trusts(swarm) else "your list of trusted lenders"
 
     def _lacks_schema(self, task: Task, to: PeerId) -> bool:
         offer, schema = self.offers.of(to, task.type), bytes.fromhex(task.terms.schema)

@@ -208,6 +208,49 @@ def test_removal_at_the_queen_overrides_the_file_of_a_backup():
     assert trusted(sim, SPARE) == ["beta", "gamma"]
 
 
+@pytest.mark.parametrize(("source", "before"), [("beta", ("beta", "gamma")), ("beta", ("*",)), ("alpha", ("gamma",))])
+def test_running_task_is_not_offered_to_a_removed_lender(source, before):
+    sim, agents = lenders(**{source: pool()}, gamma=pool(cost_milli=5))
+    sim.world.run(SECOND)
+    trust(sim, *before)
+    agents.takes = 20 * SECOND
+    task, tap = submit(sim), Tap(sim)
+    sim.world.run(SECOND)
+    trust(sim, "beta")
+    sim.world.run(SECOND)
+    move = MoveAgent(agent="indexer-1", swarm="gamma", wait=True)
+    assert "does not allow" in ask(sim, source, move)["cause"]
+    assert not work_sent_to(tap, "gamma")
+    trust(sim, "beta", "gamma")
+    sim.world.run(SECOND)
+    assert ask(sim, source, move)["state"] == "DONE"
+    assert ended(sim, task)["result"] == {"by": "gamma"}
+
+
+@pytest.mark.parametrize("named_by", ["model", "plan", "agent", "user"])
+def test_queued_task_waits_for_a_removed_lender_unless_the_user_has_named_it(named_by):
+    sim, agents = lenders(beta=pool(), gamma=pool(type="refund"))
+    trust(sim, "beta", "gamma")
+    agents.takes, options = 60 * SECOND, {"type": "refund", "swarm": "gamma"}
+    submit(sim, subtask_depth=1)
+    sim.world.run(SECOND)
+    agents.takes = 3 * SECOND
+    ask(sim, "alpha", TaskSubmit(**options))  # it occupies gamma's only agent
+    operations = {
+        "model": TaskSubmit(**options, despite_block=()),
+        "plan": RunPlan(name="p", steps=(PlanStep(name="a", text="a", options=TaskOptions(**options)),)),
+        "agent": ForTask(run=name_of(agents.runs[0]), operation=TaskSubmit(**options)),
+        "user": TaskSubmit(**options),
+    }
+    ask(sim, "alpha", operations[named_by])
+    trust(sim, "beta")
+    sim.world.run(8 * SECOND)
+    assert len(agents.runs) == 2 + (named_by == "user")
+    trust(sim, "beta", "gamma")
+    sim.world.run(5 * SECOND)
+    assert len(agents.runs) == 3
+
+
 @pytest.mark.long
 def test_task_moves_to_a_machine_that_joined_the_fleet_after_it_started():
     sim, _ = lenders(beta=pool(), gamma=pool())
