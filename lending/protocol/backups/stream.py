@@ -12,6 +12,8 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from lending.protocol.backups.messages import MAX_LISTED, PART, Parcel, Record, WorkCopied, WorkCopy
 from lending.protocol.backups.sessions import begin_copy, end_copy, list_sessions, session_records
 from lending.protocol.borrower.records.store import TaskStore, checksum
@@ -119,6 +121,7 @@ class Stream:
         self._sessions: tuple[tuple[str, int], ...] = ()  # those that the parcel in flight lists
         self._has_announced = False  # the backup expects sessions
         self._wanted: list[str] = []
+        self._unfinished: list[str] = []  # the requested tasks whose steps are being sent
         self._steps: deque[Iterator[bytes]] = deque()  # the archived steps that are still to be sent, per task
         self._is_new = True  # the backup may lack steps of the tasks in the snapshot
         self._was_partial = False  # as the latest parcel has stated
@@ -164,8 +167,7 @@ class Stream:
             self._steps += (self._store.archived_steps(task.key) for task in self._store.in_memory())
         self._was_partial = self._is_partial
         listed = () if self._wanted else self._next_page()
-        ended = self._ended_tasks()
-        records = *self._queue, *self._next_steps(), *ended
+        records = *self._queue, *self._next_archived()
         if self._has_announced and self._sessions_after is None and not self._steps:
             self._has_announced, records = False, (*records, *end_copy(self._store))
         self._sessions = self._next_sessions()
@@ -200,11 +202,20 @@ class Stream:
         listed, self._sessions_after = list_sessions(self._store, self._sessions_after)
         return listed
 
-    def _ended_tasks(self) -> list[Record]:
-        ids, self._wanted = self._wanted[:ENDED_PER_PARCEL], self._wanted[ENDED_PER_PARCEL:]
-        with suppress(StoreError):
-            self._steps += (self._store.archived_steps(task.key) for task in map(self._store.get, ids) if task)
-        return [record for id_ in ids for record in self._store.records_of(id_)]
+    def _next_archived(self) -> Iterator[Record]:
+        """Yield steps and requested tasks. A task whose steps need further parcels is sent again after them."""
+        if is_new := not self._unfinished:
+            self._unfinished, self._wanted = self._wanted[:ENDED_PER_PARCEL], self._wanted[ENDED_PER_PARCEL:]
+            with suppress(StoreError):
+                tasks = filter(None, map(self._store.get, self._unfinished))
+                self._steps += (self._store.archived_steps(task.key) for task in tasks)
+        yield from self._next_steps()
+        records = (record for id_ in self._unfinished for record in self._store.records_of(id_))
+        if not self._steps:
+            yield from records
+            self._unfinished = []
+        elif is_new:
+            yield from map(_make_provisional, records)
 
     def _next_steps(self) -> Iterator[Record]:
         room = STEPS_PER_PARCEL
@@ -214,6 +225,14 @@ class Stream:
             else:
                 room -= len(record)
                 yield int(RecordKind.EFFECT), record
+
+
+def _make_provisional(record: Record) -> Record:
+    """Change an ended task's checksum, so that the backup requests it again if this stream is interrupted."""
+    kind, body = record
+    if kind != RecordKind.TASK or not (task := decode_task(body)).ended:
+        return record
+    return kind, cbor.encode_struct(replace(task, ended_ms=task.ended_ms + 1))
 
 
 def directories(store: TaskStore, parcel: Parcel, now: Instant) -> list[bytes]:

@@ -3,6 +3,7 @@
 import pytest
 
 from chaos.simulator.world import World
+from lending.protocol.backups.copy import Copy
 from lending.protocol.commands.task_commands import TaskStop, TaskSubmit
 from lending.protocol.effects.agent_io import EffectAsked
 from tests.support.backed import SPARE, await_eligible, await_queen, backed, is_eligible, lose_copies, take_over
@@ -98,3 +99,27 @@ def test_a_second_backup_forgets_a_step_that_the_new_queen_never_had(has_ended):
     take_over(sim, SPARE, other)
     retry(worker, other)
     assert [worker.get(name) for name in ("order", "tax")] == [b"1", None]
+
+
+def test_a_copy_that_is_interrupted_among_the_steps_of_an_ended_task_is_completed(monkeypatch):
+    monkeypatch.setattr("lending.protocol.backups.stream.STEPS_PER_PARCEL", 1)
+    sim, agents = backed()
+    sim.world.crash(sim[SPARE])
+    worker, names = Worker(sim, agents), [f"page {number}" for number in range(12)]
+    for name in names:
+        worker.put(name, b"1")
+        sim.world.run(SECOND)
+    worker.cancel()
+    sim.world.run(30 * SECOND)
+    sim.world.start(sim[SPARE])
+    sim.world.run_until(lambda: sim.node(SPARE).services.find(Copy)._store.get(worker.task["id"]) is not None)
+    lose_copies(sim)
+    sim.world.run(15 * SECOND)
+    assert not is_eligible(sim)
+    sim.world.crash(sim["alpha"])
+    sim.world.tamper = lambda host, peer, effect: effect.message
+    sim.world.start(sim["alpha"])
+    await_eligible(sim)
+    take_over(sim)
+    retry(worker, SPARE)
+    assert [worker.get(name) for name in names] == [b"1"] * 12
