@@ -24,7 +24,10 @@ def scratch(task):
 def pay(task):
     task.step("pay", lambda: (task.progress(0.5, "paying"), time.sleep(3600)), once=True)
 """
-POOLS = 'agents = [{type = "scratch", function = "shop:scratch"}, {type = "pay", function = "shop:pay"}]'
+POOLS = """agents = [
+    {type = "scratch", function = "shop:scratch", lend_to = ["@fleet"]},
+    {type = "pay", function = "shop:pay", lend_to = ["@fleet"]},
+]"""
 
 ORPHAN = """
 import os, signal, subprocess, time
