@@ -20,7 +20,6 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work import task_text
 from frontends.cli.work.memories import PIPED, parsed
 from frontends.cli.work.task_options import PRIORITIES as PRIORITIES
-from frontends.cli.work.task_pages import read_page
 from frontends.cli.work.task_progress import Bar, follow, show_events
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_tree import with_tree
@@ -343,6 +342,8 @@ def list_(
     session: filters.SessionFilter = None,
 ) -> None:
     """List this node's tasks and the shared ones, newest last."""
+    from frontends.cli.work.task_pages import read_page
+
     node = node_of(home, credentials, shared=is_shared)
     fields = without_none(
         state=shared.state_of(state),
