@@ -306,7 +306,7 @@ def test_a_request_without_a_budget_is_revised_when_its_requester_returns(tmp_pa
         (row,) = [row for row in alice.call("request/received")["requests"] if row["id"] == request]
         assert (row["state"], row["waits_for"]) == ("sent_back", "requester")
         bob.run("--bootstrap", address)
-        federation.home("spare").run("--bootstrap", address)  # under the older rules, Bob's queen waits for its backup
+        federation.home("spare").run("--bootstrap", address)  # under the old rules, its queen waits for it
         alice.wait_until(lambda status: status["reviews"] == 2, "the revision, beside the other review", TURN_S)
         typed(alice, "review", "accept", request, "--branch", "revised")
         typed(bob, "task", "wait", request, "--review")

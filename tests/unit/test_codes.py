@@ -106,7 +106,7 @@ def test_lend_warns_only_of_its_own_pool(monkeypatch):
 def test_manual_lists_no_unused_code():
     packages = "zenmesh", "wire", "mesh", "lending", "bootstrap", "frontends"
     source = "".join(path.read_text() for name in packages for path in (ROOT / name).rglob("*.py"))
-    only_from_previous_release = {"FIELDS_IGNORED", "INPUT_IGNORED"}
+    only_from_previous_release = {"BACKUP_BEHIND", "FIELDS_IGNORED", "INPUT_IGNORED", "LOST_IN_TAKEOVER"}
     assert set(Code.__members__) - set(re.findall(r"\bCode\.(\w+)", source)) == only_from_previous_release
 
 
