@@ -8,6 +8,8 @@ import textwrap
 from collections.abc import Collection
 from typing import Any
 
+from zenmesh.agent.common.garbage import parse_source
+
 _MUTATORS = ("add", "append", "clear", "discard", "extend", "insert", "pop", "remove", "setdefault", "sort", "update")
 
 
@@ -19,7 +21,7 @@ def find_change(function: Any, arguments: Collection[str], containers: Collectio
     """
     try:
         roots = inspect.signature(function := inspect.unwrap(function)).parameters.keys() - arguments
-        nodes = list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function)))))
+        nodes = list(ast.walk(parse_source(textwrap.dedent(inspect.getsource(function)))))
     except (OSError, SyntaxError, TypeError, ValueError):
         return True
 

@@ -6,7 +6,6 @@ tell, for example under an unknown event loop, so does a dry run.
 
 from __future__ import annotations
 
-import gc
 import sys
 import threading
 import traceback
@@ -14,6 +13,7 @@ from collections.abc import Collection
 from types import FrameType
 from typing import Any
 
+from zenmesh.agent.common.garbage import without_collection
 from zenmesh.agent.common.waiting import Changes, end_wait
 
 
@@ -43,14 +43,9 @@ def is_stalled(ignored: Collection[int], trio_task: Any, horizon_s: float) -> bo
 def _read_stacks() -> dict[int, list[FrameType]]:
     # In Python 3.11, creating a frame's object may collect garbage. A finalizer then lets the other thread leave that
     # frame, and the interpreter crashes.
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
+    with without_collection():
         tops = sys._current_frames()
         return {thread: [one for one, _ in traceback.walk_stack(top)] for thread, top in tops.items()}
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 def _is_asyncio_waiting(loop: Any, horizon_s: float) -> bool:

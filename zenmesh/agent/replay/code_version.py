@@ -18,6 +18,7 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, NamedTuple
 
+from zenmesh.agent.common.garbage import parse_source
 from zenmesh.agent.common.program import is_own_module
 
 _Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
@@ -77,7 +78,7 @@ def _identify(function: CodeType) -> object:
 @lru_cache(maxsize=4)
 def _parse(path: str) -> ast.Module:
     with suppress(OSError, SyntaxError, ValueError):
-        return ast.parse(Path(path).read_bytes())
+        return parse_source(Path(path).read_bytes())
     return ast.Module([], [])
 
 

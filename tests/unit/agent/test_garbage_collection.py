@@ -1,11 +1,13 @@
-"""A dry run reads the stacks of other threads."""
+"""A finalizer must not run where Python 3.11 cannot tolerate it."""
 
 from __future__ import annotations
 
+import ast
 import gc
 import sys
 
 from zenmesh.agent.dry_run.stalls import is_stalled
+from zenmesh.agent.replay import code_version
 
 
 def test_no_garbage_is_collected_while_stacks_are_read(monkeypatch) -> None:
@@ -14,3 +16,16 @@ def test_no_garbage_is_collected_while_stacks_are_read(monkeypatch) -> None:
     monkeypatch.setattr(sys, "_current_frames", lambda: (states.append(gc.isenabled()), read())[1])
     is_stalled((), None, 1.0)
     assert (states, gc.isenabled()) == ([False], True)
+
+
+def test_an_agents_code_is_parsed_although_a_finalizer_parses_code(tmp_path) -> None:
+    class Garbage:
+        def __init__(self) -> None:
+            self.cycle = self
+
+        def __del__(self) -> None:
+            ast.parse("a + b")
+
+    (path := tmp_path / "agent.py").write_text("a = [b + 1]\n" * 1000)
+    Garbage()
+    assert len(code_version._parse(str(path)).body) == 1000
