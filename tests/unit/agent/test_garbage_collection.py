@@ -28,4 +28,7 @@ def test_an_agents_code_is_parsed_although_a_finalizer_parses_code(tmp_path) -> 
 
     (path := tmp_path / "agent.py").write_text("a = [b + 1]\n" * 1000)
     Garbage()
-    assert len(code_version._parse(str(path)).body) == 1000
+    try:
+        assert len(code_version._parse(str(path)).body) == 1000
+    finally:
+        gc.collect()  # not during a later test's parsing
