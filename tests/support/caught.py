@@ -17,6 +17,8 @@ from chaos.canaries import CANARIES
 from chaos.fuzzing.bug_search import hunt
 from chaos.fuzzing.minimize import Minimizer
 from chaos.scenarios.scenario import Scenario, dump, load
+from chaos.validation import validate
+from wire.errors import UsageError
 
 FOLDER = Path(__file__).parents[1] / "simulation" / "canaries"
 MOST_ACTIONS = 15
@@ -36,12 +38,19 @@ def enough(search: Minimizer) -> None:
         raise Enough
 
 
+def storable(search: Minimizer) -> None:
+    """End the search when the best scenario is short enough, and passes the checks of a hand-written one."""
+    with suppress(UsageError):
+        validate(replace(search.best, name="stored", digest=None), FOLDER)
+        enough(search)
+
+
 def write(name: str) -> None:
     """Search for a scenario that exposes an injected bug, and store it."""
     catch = hunt(CANARIES[name])
     if catch is None:
         raise SystemExit(f"{name}: no seed shows it")
-    search = Minimizer(catch.scenario, enough)
+    search = Minimizer(catch.scenario, storable)
     with suppress(Enough):
         search.search()
     note = f"Planted: {CANARIES[name].what}. Seen: {search.violation}"
