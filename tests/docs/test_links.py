@@ -10,7 +10,7 @@ from frontends.cli.main import COMMANDS
 from tests.support.commands import command
 from tests.support.documents import ROOT
 
-MANUAL = sorted((ROOT / "docs").rglob("*.md"))
+MANUAL = sorted(page for top in ("docs", "spec") for page in (ROOT / top).rglob("*.md"))
 FOLDERS = (
     "benchmarks",
     "bootstrap",
@@ -59,7 +59,7 @@ def test_every_page_that_the_code_names_exists() -> None:
     named = {
         page
         for path in files(".py", ".js", ".html", ".sh", ".toml", ".service", ".md")
-        for page in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", path.read_text())
+        for page in re.findall(r"(?<![\w/])(?:docs|spec)/[\w/-]+\.md", path.read_text())
     }
     assert named
     assert [page for page in named if not (ROOT / page).exists()] == []
@@ -67,7 +67,7 @@ def test_every_page_that_the_code_names_exists() -> None:
 
 def test_the_index_lists_every_page() -> None:
     index = ROOT / "docs/README.md"
-    listed = {target for page in (index, ROOT / "docs/protocol/README.md") for target, _ in links(page)}
+    listed = {target for page in (index, ROOT / "spec/README.md") for target, _ in links(page)}
     assert set(MANUAL) - listed - {index} == set()
 
 

@@ -21,7 +21,7 @@ from chaos.live import netns
 from tests.interop.js_process import Event, JsPeer, install
 from tests.support.processes import Federation, Home, Status, patiently, zenmesh
 
-DOCS = Path(__file__).parents[2] / "docs"
+SPEC = Path(__file__).parents[2] / "spec"
 PLAN = {"goal": "ship"}
 REWRITES, FILLER = 12, "x" * 8000  # enough rewrites to make the state smaller than its batches
 ACTIVE_AT = 4  # beta's JOIN and PROMOTE are blocks 1 and 2, gamma's 3 and 4
@@ -79,7 +79,7 @@ def told(program: Path, script: str, documents: Path) -> list[Event]:
 
 
 def test_peer_reproduces_the_worked_examples(program: Path) -> None:
-    examples = told(program, "examples.js", DOCS / "protocol")
+    examples = told(program, "examples.js", SPEC)
     assert (
         " ".join(example["example"] for example in examples) == "keys envelope frame genesis ticket block trie batch"
     )
@@ -87,7 +87,7 @@ def test_peer_reproduces_the_worked_examples(program: Path) -> None:
 
 
 def test_peer_reproduces_valid_vectors_and_rejects_invalid_ones(program: Path) -> None:
-    sections = told(program, "vectors.js", DOCS / "vectors")
+    sections = told(program, "vectors.js", SPEC / "vectors")
     assert {
         "cbor/refused",
         "envelopes/refused",

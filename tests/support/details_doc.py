@@ -1,4 +1,4 @@
-"""Generates the table of action details in `docs/protocol/consensus.md`: each field's type, bounds and default."""
+"""Generates the table of action details in `spec/consensus.md`: each field's type, bounds and default."""
 
 from __future__ import annotations
 

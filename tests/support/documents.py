@@ -123,6 +123,6 @@ def _blocks(text: str) -> Iterator[Block]:
 
 @cache
 def documents() -> tuple[Document, ...]:
-    """Return the README and every page below `docs`."""
-    paths = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    """Return the README and every page below `docs` and `spec`."""
+    paths = [ROOT / "README.md", *sorted(page for top in ("docs", "spec") for page in (ROOT / top).rglob("*.md"))]
     return tuple(Document(path.relative_to(ROOT).as_posix(), path.read_text()) for path in paths)

@@ -67,7 +67,7 @@ from wire.types import MIB
 from zenmesh.common import manifest
 
 ROOT = Path(__file__).parents[2]
-CHAPTERS = ROOT / "docs" / "protocol"
+CHAPTERS = ROOT / "spec"
 EXAMPLE = CHAPTERS / "example.json"
 TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details}
 
@@ -128,7 +128,7 @@ _WIDEST_TYPE = 80
 
 def documents() -> list[Path]:
     """Return the pages that contain a generated table or a layout."""
-    pages = {path: path.read_text() for path in sorted((ROOT / "docs").rglob("*.md"))}
+    pages = {path: path.read_text() for path in sorted([*(ROOT / "docs").rglob("*.md"), *CHAPTERS.glob("*.md")])}
     return [path for path, text in pages.items() if _BLOCK.search(text) or _FENCE.search(text)]
 
 

@@ -1,4 +1,4 @@
-// The worked example of the documents, computed anew: node examples.js docs/protocol prints one JSON line per step.
+// The worked example of the documents, computed anew: node examples.js spec prints one JSON line per step.
 
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-// The published test vectors: node vectors.js docs/vectors prints one JSON line per section.
+// The published test vectors: node vectors.js spec/vectors prints one JSON line per section.
 //
 // A reader of a section turns `in` into as much of `out` as this peer makes itself. Where there is `refused`, it throws.
 

@@ -1,6 +1,6 @@
 """Generates the protocol's test vectors: inputs and expected outputs for authors of other implementations.
 
-    python -m tests.support.vectors --write        # rewrite docs/vectors; without --write, list stale files
+    python -m tests.support.vectors --write        # rewrite spec/vectors; without --write, list stale files
 
 Everything follows from fixed seeds, so the files change only with the protocol.
 """
@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.support.vectors import chain, discovery, encoding, invitations, logs, messages
 from tests.support.vectors.form import File
 
-DIRECTORY = Path(__file__).parents[3] / "docs" / "vectors"
+DIRECTORY = Path(__file__).parents[3] / "spec" / "vectors"
 
 FILES: dict[str, Callable[[], File]] = {
     "ids": encoding.ids,

@@ -1,4 +1,4 @@
-"""`python -m tests.support.vectors` lists the stale files in docs/vectors, and with `--write` updates them."""
+"""`python -m tests.support.vectors` lists the stale files in spec/vectors, and with `--write` updates them."""
 
 from __future__ import annotations
 
