@@ -137,6 +137,8 @@ class TaskOperations(Service):
             last_of_key=operation.unresolved or None,
         )
         tests: list[Callable[[Task], bool]] = []
+        if self._context.backup() is not None:  # like any backup, a replaced queen lists only tasks that have ended
+            tests.append(lambda task: not self._store.may_continue_elsewhere(task))
         if operation.unresolved:
             tests.append(partial(is_unresolved, self._store, now=now))
         if operation.swarm is not None:
@@ -289,6 +291,7 @@ class TaskOperations(Service):
             why = f"the cleanup of task {task.cleans_up[:8]} was abandoned"
             self._tasks.terminate(task, TaskState.CANCELLED, Coded(Code.CLEANUP_ABANDONED, why), now, out)
         elif task.ended:
+            self._answers.check_outcome(task)
             is_failed = task.state is TaskState.FAILED
             if not (
                 self._cancel_request(task, now, out) or (is_failed and self._tasks.cancel_failed(task, now, out))

@@ -189,7 +189,8 @@ def test_an_isolated_queen_starts_nothing_and_abandons_its_tasks():
     await_queen(sim)
     sim.world.heal()
     sim.world.run(20 * SECOND)
-    assert [row["error_code"] for row in ask(sim, "alpha", TaskList())["tasks"]] == ["queen_replaced"] * 2
+    assert ask(sim, "alpha", TaskList())["tasks"] == [], "the task continues at the new queen"
+    assert refused(sim, "alpha", TaskStop(task=task["id"])).message.code == "not_queen"
     assert "NotLeader" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
     assert (ended(sim, task, SPARE)["state"], len(agents.runs)) == ("DONE", 1)
     sim.world.run(SECOND)
