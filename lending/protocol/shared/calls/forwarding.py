@@ -137,10 +137,12 @@ class Forwarding(Service):
             operation = replace(waiting, wait_s=left_s)
         leader = self._log.leader()
         call.leader = leader.peer if leader is not None else None
-        is_unaddressed = isinstance(operation, TaskAnswer) and operation.id is None
-        if is_unaddressed and call.leader and self._context.links.runs_previous_release(call.leader):
-            self._finish(call, _ID_REQUIRED, out)
-            return
+        if call.leader and self._context.links.runs_previous_release(call.leader):
+            if isinstance(operation, TaskAnswer) and operation.id is None:
+                self._finish(call, _ID_REQUIRED, out)
+                return
+            if isinstance(operation, TaskSubmit | TaskSubmitMany):  # it would answer other input with the old result
+                operation = replace(operation, strict_key=True)
         if self._tell(call, now, out, *encode(operation)):
             self._plan(call, now + seconds(operation.patience_s()) + RESEND, self._on_silence)
             return

@@ -186,6 +186,15 @@ def test_a_leader_of_the_previous_release_gets_no_answer_without_a_question_id(m
     assert made.wait(task)["state"] == "DONE"
 
 
+def test_a_leader_of_the_previous_release_is_told_to_refuse_other_input_for_a_key(monkeypatch):
+    claim_releases(monkeypatch).update(dict.fromkeys(NAMES, "zenmesh/0.11.0"))
+    made = shared_fleet()
+    made.agents.fails = lambda run: "no paper"
+    made.wait(made.submit(key="k", input=b"7"))
+    other = Shared(TaskSubmit(type="indexer", key="k", input=b"700"))
+    assert code_in(refused(made.sim, made.one, other).message) == "key_reused"
+
+
 def test_a_repeated_answer_needs_no_question_id():
     made = shared_fleet()
     task = made.start(input=msgspec.json.encode(Ask(at_ms=0, host="alpha")), swarm=made.one)
