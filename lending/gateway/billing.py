@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from lending.gateway.meter import TOKENS_PER_SECOND, Meter
+from lending.gateway.meter import MEDIA, TOKENS_PER_SECOND, Meter
 from lending.gateway.prices import Prices, priced
 from lending.gateway.requests import Upstream
 from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
@@ -39,7 +39,14 @@ class Billing:
         fresh = Usage(prompt, min(MAX_TOKENS, upstream.size.answer))
         for_an_hour, for_12_hours = (prompt * (ttl in upstream.body) for ttl in (b'"1h"', b'"12h"'))
         written = priced(replace(fresh, cache_write_tokens=prompt), price, for_an_hour, None, for_12_hours)
-        return max(priced(fresh, price), written, key=lambda usage: usage.micro_usd)
+        inputs = ("text", *MEDIA) if upstream.size.images or upstream.size.unseen else ("text",)
+        costs = (
+            priced(fresh, price, kinds={f"input_{read}_tokens": prompt, f"output_{output}_tokens": MAX_TOKENS})
+            for read in inputs
+            for output in ("text", *MEDIA, "reasoning")
+            if output == "text" or getattr(price, f"output_{output}_mtok", None)
+        )
+        return max(written, *costs, key=lambda usage: usage.micro_usd)
 
     def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
         """Return the token usage and cost of a request that the model server accepted.
@@ -69,7 +76,7 @@ class Billing:
         if not usage.total:
             return []
         own = _possible(usage - sum((part for _, part in advice), NO_USAGE))
-        own = priced(own, price, meter.cached_for_an_hour, meter.media, meter.cached_for_12_hours)
+        own = priced(own, price, meter.cached_for_an_hour, meter.kinds, meter.cached_for_12_hours)
         return [(upstream.model, own), *advice]
 
 

@@ -27,6 +27,7 @@ from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
 
 BYTES_PER_TOKEN = 3  # code and English average 3 to 4 bytes per token, so estimates err on the high side
 TOKENS_PER_SECOND = 100  # the assumed top speed for output that the gateway cannot see, such as hidden reasoning
+MEDIA = ("audio", "video", "image")  # their tokens cost up to 60 times as much as text
 
 _INPUT = (
     ("input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens"),
@@ -34,13 +35,18 @@ _INPUT = (
     ("promptTokenCount", "toolUsePromptTokenCount"),
 )
 _OUTPUT = (("output_tokens",), ("completion_tokens",), ("candidatesTokenCount", "thoughtsTokenCount"))
+_RESEARCH = ("completion_tokens", "citation_tokens", "reasoning_tokens")  # Perplexity's output counts add up
 _CACHE_READ = ("cache_read_input_tokens", "cached_tokens", "prompt_cache_hit_tokens", "cachedContentTokenCount")
 _CACHE_WRITE = ("cache_creation_input_tokens", "cache_write_tokens")
 _INCLUDED = ("totalTokenCount", "prompt_cache_miss_tokens", "reasoning_tokens")  # other counts cover these
-_KNOWN = frozenset(_INCLUDED).union(*_INPUT, *_OUTPUT, _CACHE_READ, _CACHE_WRITE)
+_KNOWN = frozenset(_INCLUDED).union(*_INPUT, *_OUTPUT, _RESEARCH, _CACHE_READ, _CACHE_WRITE)
 _DETAILS = ("cache_creation", "input_tokens_details", "prompt_tokens_details")
 _WRITE_DETAILS = ("cache_write_tokens_details", "cache_creation_token_details")  # of OpenAI, and of LiteLLM
-_MEDIA = ("image", "audio")  # as output, they cost up to ten times as much as text
+_MODALITIES = {  # the usage fields that divide a count by media type, for each of the price table's names
+    "input_{}_tokens": (*_DETAILS, "promptTokensDetails", "promptTokenDetails", "toolUsePromptTokensDetails"),
+    "cache_{}_read_tokens": ("cacheTokensDetails",),
+    "output_{}_tokens": ("completion_tokens_details", "output_tokens_details", "candidatesTokensDetails"),
+}
 _REPEATS = re.compile(r"response\.(.+\.done|completed|incomplete|failed)")  # events with the text of earlier ones
 _EVENT_END = re.compile(rb"\r?\n\r?\n")
 _TEXT = re.compile(
@@ -57,7 +63,7 @@ class Meter:
         self.ending = Ending()
         self.tier: dict[str, str] = {}  # the price tier that served the request, if the answer reports it
         self.advice: list[tuple[str, Usage]] = []  # the usage of other models within this answer, by model name
-        self.media: dict[str, int] = {}  # the part of the output that is not text, by its kind
+        self.kinds: dict[str, int] = {}  # the tokens that may have their own price, by the price table's names
         self.uncounted: set[str] = set()  # the names of unknown kinds of tokens
         self._prompt_bytes = prompt_bytes
         self._hide_usage = hide_usage
@@ -119,6 +125,8 @@ class Meter:
         if self.error and not (self.has_counts or self._text_bytes):
             return NO_USAGE
         read, written = self._sum(_INPUT) or _estimate(self._prompt_bytes), self._sum(_OUTPUT)
+        if "citation_tokens" in self._counts:
+            written = max(written, self._sum((_RESEARCH,)))
         if self.has_counts:
             written = max(written, self._sum((("total_tokens",),)) - read)
         written += _estimate(self._uncounted_bytes if written else self._text_bytes)
@@ -189,11 +197,15 @@ class Meter:
     def _count_premium_usage(self, usage: dict[str, Any]) -> None:
         if steps := [step for step in _objects(usage.get("iterations")) if step.get("type") == "advisor_message"]:
             self.advice = [(str(step.get("model")), _usage_of(step)) for step in steps]
-        of_chat, of_gemini = usage.get("completion_tokens_details"), _objects(usage.get("candidatesTokensDetails"))
-        for kind in _MEDIA:
-            count = sum(_tokens(part, "tokenCount") for part in of_gemini if part.get("modality") == kind.upper())
-            if count := count or _tokens(as_object(of_chat), f"{kind}_tokens"):
-                self.media[kind] = count
+        kinds = {
+            name.format(kind): sum(_media_tokens(usage.get(field), kind) for field in fields)
+            for name, fields in _MODALITIES.items()
+            for kind in MEDIA
+        }
+        thoughts = (usage, as_object(usage.get("completion_tokens_details") or usage.get("output_tokens_details")))
+        kinds["output_reasoning_tokens"] = max(_tokens(one, "reasoning_tokens") for one in thoughts)
+        kinds["output_citation_tokens"] = _tokens(usage, "citation_tokens")
+        self.kinds |= {name: count for name, count in kinds.items() if count}
 
 
 def as_object(value: object) -> dict[str, Any]:
@@ -207,6 +219,13 @@ def _objects(value: object) -> list[dict[str, Any]]:
 
 def _tokens(counts: dict[str, Any], name: str) -> int:
     return max(0, count) if type(count := counts.get(name)) is int else 0
+
+
+def _media_tokens(details: object, kind: str) -> int:
+    """Return the tokens of one media type in OpenAI's object of counts, or in Gemini's list of modalities."""
+    modalities = ("IMAGE", "DOCUMENT") if kind == "image" else (kind.upper(),)  # a page is billed as an image
+    listed = (_tokens(part, "tokenCount") for part in _objects(details) if part.get("modality") in modalities)
+    return sum(listed) + _tokens(as_object(details), f"{kind}_tokens")
 
 
 def _usage_of(step: dict[str, Any]) -> Usage:

@@ -17,6 +17,7 @@ from genai_prices.data_snapshot import get_snapshot
 from msgspec.structs import replace
 
 from lending.gateway.addresses import is_bedrock
+from lending.gateway.meter import MEDIA
 from lending.gateway.named_prices import ANY_MODEL, named_price
 from lending.protocol.costs.spending import MAX_TOKENS, USD, Usage
 
@@ -66,25 +67,22 @@ def priced(
     usage: Usage,
     price: Price | None,
     cached_for_an_hour: int = 0,
-    media: Mapping[str, int] | None = None,
+    kinds: Mapping[str, int] | None = None,
     cached_for_12_hours: int = 0,
 ) -> Usage:
     """Return a copy of `usage` with its cost calculated from `price`.
 
-    Separate rates apply to long prompts, and to image and audio output. `media` contains the token counts for that
-    output.
+    Separate rates apply to long prompts, and to the `kinds` of tokens that `Meter` counts, such as audio input.
     """
     if price is None:
         return usage
-    images = min((media or {}).get("image", 0), usage.output_tokens)
     tokens = table.Usage(
         input_tokens=usage.input_tokens,
         output_tokens=usage.output_tokens,
         cache_read_tokens=usage.cache_read_tokens,
         cache_write_tokens=usage.cache_write_tokens,
         cache_write_1h_tokens=min(cached_for_an_hour, usage.cache_write_tokens),
-        output_image_tokens=images,
-        output_audio_tokens=min((media or {}).get("audio", 0), usage.output_tokens - images),
+        **_parts_of(usage, kinds or {}),
     )
     dollars = price.calc_price(tokens)["total_price"]
     if twice := min(cached_for_12_hours, usage.cache_write_tokens):  # the table lacks this rate: twice the usual one
@@ -92,6 +90,25 @@ def priced(
         dollars += price.calc_price(all_written)["input_price"] * twice / usage.input_tokens
     cost = math.ceil(dollars * USD)
     return replace(usage, priced_tokens=min(MAX_TOKENS, usage.total), micro_usd=min(MAX_TOKENS, cost))
+
+
+def _parts_of(usage: Usage, kinds: Mapping[str, int]) -> dict[str, int]:
+    """Limit the counts in `kinds` so that they fit within `usage`, because the price table rejects any others.
+
+    Media input counts as cached only if the server says so, or if it exceeds the uncached input.
+    """
+    parts: dict[str, int] = {}
+    cached, output = usage.cache_read_tokens, usage.output_tokens
+    fresh = usage.input_tokens - cached - usage.cache_write_tokens
+    for kind in MEDIA:
+        read, reread = f"input_{kind}_tokens", f"cache_{kind}_read_tokens"
+        if count := min(kinds.get(read, 0), fresh + cached):
+            parts[read], parts[reread] = count, min(count, cached, max(kinds.get(reread, 0), count - fresh))
+            fresh, cached = fresh - count + parts[reread], cached - parts[reread]
+    for name in (f"output_{kind}_tokens" for kind in (*MEDIA, "reasoning", "citation")):
+        if count := min(kinds.get(name, 0), output):
+            parts[name], output = count, output - count
+    return parts
 
 
 @lru_cache(maxsize=256)

@@ -168,6 +168,53 @@ def test_an_image_in_an_answer_costs_more_than_text(answer):
 
 
 @pytest.mark.long
+def modalities(**counts):
+    return [{"modality": name, "tokenCount": count} for name, count in counts.items()]
+
+
+@pytest.mark.parametrize(
+    ("model", "usage", "micro_usd"),
+    [
+        ("gpt-audio", {"prompt_tokens": 110, "prompt_tokens_details": {"audio_tokens": 100}}, 10 * 2.5 + 100 * 32),
+        (  # at least 60 of the cached tokens are audio
+            "gpt-realtime",
+            {"prompt_tokens": 120, "prompt_tokens_details": {"audio_tokens": 100, "cached_tokens": 80}},
+            40 * 32 + 80 * 0.4,
+        ),
+        (
+            "gpt-realtime",
+            {"promptTokenCount": 200, "cachedContentTokenCount": 100, "promptTokensDetails": modalities(AUDIO=100)}
+            | {"cacheTokensDetails": modalities(TEXT=70, AUDIO=30)},
+            30 * 4 + 70 * 32 + 100 * 0.4,
+        ),
+        (
+            "gemini-embedding-2",
+            {"promptTokenCount": 100, "promptTokensDetails": modalities(TEXT=10, VIDEO=50, IMAGE=20, DOCUMENT=20)},
+            10 * 0.2 + 50 * 12 + 40 * 0.45,
+        ),
+        (
+            "gemini-omni-flash-preview",
+            {"promptTokenCount": 2, "candidatesTokenCount": 110, "candidatesTokensDetails": modalities(VIDEO=100)},
+            2 * 1.5 + 10 * 9 + 100 * 17.5,
+        ),
+        (
+            "sonar-deep-research",
+            {"prompt_tokens": 1, "completion_tokens": 10, "citation_tokens": 100, "reasoning_tokens": 1000},
+            2 + 10 * 8 + 100 * 2 + 1000 * 3,
+        ),
+    ],
+)
+def test_each_kind_of_token_is_charged_at_its_own_price(model, usage, micro_usd):
+    url = "https://api.perplexity.ai" if model.startswith("sonar") else "http://127.0.0.1"
+    assert cost_of(model, {"usage": usage}, url=url).micro_usd == micro_usd
+
+
+def test_a_request_with_audio_reserves_the_audio_prices():
+    request = {"url": "", "headers": {}, "body": b"", "most_tokens": 1, "hide_usage": False, "model": "gpt-audio"}
+    upstream = Upstream(**request, size=Size(unseen=True, answer=10))
+    assert Billing(Prices(""), OutputRate()).most(upstream).micro_usd == 202_000 * 32 + 10 * 64
+
+
 def test_inconsistent_token_counts_are_still_priced():
     chance = random.Random(1)
 
@@ -177,8 +224,10 @@ def test_inconsistent_token_counts_are_still_priced():
     for _ in range(200):
         usage = counts(*ANTHROPIC, "total_tokens", "ephemeral_1h_input_tokens")
         usage["iterations"] = [counts(*ANTHROPIC) | {"type": "advisor_message", "model": "claude-opus-5-5"}]
-        usage["completion_tokens_details"] = counts("image_tokens", "audio_tokens")
-        model = chance.choice(["claude-haiku-4-5", "gemini-3-pro-image-preview", "gpt-audio"])
+        usage["completion_tokens_details"] = counts("image_tokens", "audio_tokens", "reasoning_tokens")
+        usage["prompt_tokens_details"] = counts("image_tokens", "audio_tokens")
+        usage["cacheTokensDetails"] = [counts("tokenCount") | {"modality": kind} for kind in ("AUDIO", "IMAGE")]
+        model = chance.choice(["claude-haiku-4-5", "gemini-3-pro-image-preview", "gpt-audio", "gpt-realtime"])
         assert cost_of(model, {"usage": usage}).micro_usd > 0
 
 
@@ -212,7 +261,8 @@ def test_every_model_of_the_three_vendors_can_be_priced():
     ]
     prices = [price for price in map(Prices("").of, names) if price is not None]
     assert len(prices) > 100
-    assert all(priced(Usage(300_000, 10, 100, 100), price, 50).priced_tokens == 300_010 for price in prices)
+    kinds = {f"{way}_{kind}_tokens": 2 for way in ("input", "output") for kind in ("audio", "video", "image")}
+    assert all(priced(Usage(300_000, 10, 100, 100), price, 50, kinds).priced_tokens == 300_010 for price in prices)
 
 
 @pytest.mark.parametrize(
