@@ -110,8 +110,10 @@ def show_task(task: Result) -> None:
     result = json.dumps(task["result"], ensure_ascii=False) if state == "DONE" else None
     has_progress = state == "RUNNING" and (task["progress"] or task["note"])
     spent, cost = tokens(task), cost_text(task.get("cost"))
-    entries = task["tree"]["entries"] if "tree" in task else ()
-    scope = " (excluding subtasks)" if any(one["kind"] == "task" and one["depth"] for one in entries) else ""
+    tree, usage = task.get("tree") or {}, task.get("usage") or {}
+    if tree.get("tokens", 0) > usage.get("input_tokens", 0) + usage.get("output_tokens", 0):
+        total = cost_text(tree["cost"])
+        spent, cost = f"{tree['tokens']:,}, including subtasks", total and f"{total}, including subtasks"
     facts(
         {
             "task": task["id"],
@@ -144,8 +146,8 @@ def show_task(task: Result) -> None:
             "output": (task.get("output") or "").expandtabs().splitlines() or None,
             "check": check_lines(task.get("check")),
             "review": review_lines(task),
-            "tokens": spent and spent + scope,
-            "cost": cost and cost + scope,
+            "tokens": spent,
+            "cost": cost,
             "continues": task.get("continues"),
             "next turn": task.get("next_turn"),
             "messages": [_words(words) for words in task.get("words", ())] or None,

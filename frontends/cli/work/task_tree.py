@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from frontends.cli.console import clean, say, show_text
-from frontends.text.costs import cost_text, usd_cell
+from frontends.text.costs import usd_cell
 from frontends.text.times import duration_text
 from wire.text import shortened
 from zenmesh import Rejected, Task, UsageError
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 MAX_NAME = 40  # characters
 NAME_END = 26  # characters that are kept from the end of a long step name
 MAX_NOTE = 100
+MAX_ALIKE = 10  # more sibling subtasks than this with the same type and state are folded
+SHOWN_ALIKE = 3
 
 
 def with_tree(task: Task) -> dict[str, object]:
@@ -30,8 +33,8 @@ def with_tree(task: Task) -> dict[str, object]:
 
 
 def show_tree(tree: TaskTree) -> None:
-    """Print one line for each entry, followed by the total cost and the traceback."""
-    entries, today = tree["entries"], time.strftime("%Y-%m-%d ")
+    """Print one line for each entry, followed by the traceback."""
+    entries, today = _folded(tree), time.strftime("%Y-%m-%d ")
     errors = {entry["task"]: entry["error"] or "" for entry in entries if entry["kind"] == "task"}
     rows = [
         [
@@ -48,11 +51,50 @@ def show_tree(tree: TaskTree) -> None:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         say("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True) if width).rstrip())
-    if tree["truncated"]:
+    if tree["truncated"] or len(entries) < len(tree["entries"]):
         say(f"some steps or subtasks are omitted. To list the subtasks: zenmesh task list --parent {tree['id'][:8]}")
-    if tree["tokens"]:
-        say(", ".join(filter(None, [f"total: {tree['tokens']:,} tokens", cost_text(tree["cost"])])))
     _show_failure(tree)
+
+
+def _folded(tree: TaskTree) -> list[TreeEntry]:
+    """Return the entries, with one entry in place of most subtasks of each large fan-out.
+
+    A subtask is never folded if it contains an open question, a failure's origin or an unfinished once-only action.
+    """
+    entries = tree["entries"]
+    alike: defaultdict[object, list[int]] = defaultdict(list)
+    ancestors: list[int] = []
+    notable: set[int] = set()
+    for index, entry in enumerate(entries):
+        ancestors[entry["depth"] :] = [index]
+        needs_user = (entry["kind"], entry["state"]) in (("question", "waiting"), ("once", "unfinished"))
+        if needs_user or entry["task"] == tree["failed_in"]:
+            notable.update(ancestors)
+        if entry["kind"] == "task":
+            alike[tuple(ancestors[:-1]), entry["name"], entry["state"], entry["reused"]].append(index)
+    summaries: dict[int, list[TreeEntry]] = {}
+    for group in (group for group in alike.values() if len(group) > MAX_ALIKE):
+        if rest := [index for index in group[SHOWN_ALIKE:] if index not in notable]:
+            summaries |= {index: [] for index in rest} | {rest[0]: [_summarize([entries[index] for index in rest])]}
+    shown: list[TreeEntry] = []
+    folded_depth = None
+    for index, entry in enumerate(entries):
+        if folded_depth is None or entry["depth"] <= folded_depth:
+            folded_depth = entry["depth"] if index in summaries else None
+            shown += summaries.get(index, [entry])
+    return shown
+
+
+def _summarize(subtasks: Sequence[TreeEntry]) -> TreeEntry:
+    """Return an entry without an ID that stands for several subtasks, and has their total cost."""
+    first, costs = subtasks[0], [one["cost"] for one in subtasks if one["cost"]]
+    summary = first.copy()
+    summary.update({"task": "", "name": f"{len(subtasks)} more {first['name']}", "started_ms": None, "error": None})
+    if costs:
+        summary["cost"] = total = costs[0].copy()
+        total["usd"] = sum(one["usd"] or 0 for one in costs) or None
+        total["unpriced_tokens"] = sum(one["unpriced_tokens"] for one in costs)
+    return summary
 
 
 def _show_failure(tree: TaskTree) -> None:
@@ -83,6 +125,8 @@ def _name(entry: TreeEntry) -> str:
     if entry["kind"] in ("step", "once") and len(name) > MAX_NAME:  # the end usually has the tool's name or an ID
         name = f"{name[: MAX_NAME - NAME_END - 1]}…{name[-NAME_END:]}"
     name = _brief(name, MAX_NAME)
+    if not entry["task"]:
+        return f"… {name}"
     if entry["kind"] == "task":
         session = f" in session {_brief(entry['session'], MAX_NAME)}" if "session" in entry else ""
         return f"{'start ' if entry.get('detached') else ''}{name} {entry['task'][:8]}{session}"

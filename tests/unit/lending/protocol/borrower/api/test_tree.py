@@ -110,7 +110,6 @@ def test_an_archived_task_shows_its_tree_cost_and_cause(failure: Request, capsys
         "   └─ billing ID failed $0.01 KeyError: 'secret'",
         "      └─ attempt 1 failed $0.01 billing-1 on gamma",
         "         └─ once refund unfinished",
-        "total: 120 tokens, about $0.12",
         "",
         "the failure began in the subtask billing (ID)",
         *TRACEBACK.replace("\x1b", "?").splitlines(),
@@ -159,6 +158,18 @@ def test_a_long_step_name_keeps_the_name_of_its_tool(failure: Request, capsys) -
     assert "step triage__funct…call_tool:request_rollback " in capsys.readouterr().out
 
 
-def test_the_cost_above_a_tree_says_that_it_excludes_subtasks(failure: Request, capsys) -> None:
+def test_the_cost_above_a_tree_is_the_total(failure: Request, capsys) -> None:
     show_task({**wait(failure.sim, failure.task), "tree": failure.tree()})
-    assert "about $0.10 (excluding subtasks)\n" in capsys.readouterr().out
+    assert re.search(r"tokens +120, including subtasks\ncost +about \$0.12, including", capsys.readouterr().out)
+
+
+def test_a_large_fan_out_is_folded_except_for_the_origin_of_its_failure(failure: Request, capsys) -> None:
+    tree = failure.tree()
+    paid, failed = tree["entries"][4:7], tree["entries"][7:]
+    others = [entry | {"task": "other"} for entry in failed[:2]]
+    tree["entries"][4:] = paid * 50 + others * 11 + failed
+    show_tree(tree)
+    shown = capsys.readouterr().out
+    folds = re.findall(r"├─ … (\d+) more billing +(\w+) +(\S+)\n", shown)
+    assert folds == [("47", "done", "$0.47"), ("8", "failed", "$0.08")]
+    assert (shown.count("once refund"), f"└─ billing {failure.failed[:8]}" in shown) == (4, True)
