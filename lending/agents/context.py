@@ -38,6 +38,7 @@ from lending.gateway.control import Gateway, uses_gateway
 from lending.gateway.private.tokens import trust_variables
 from lending.protocol.effects.agent_io import Lack, Mode, Pool, Project, RunEnded
 from lending.sandbox import consent
+from lending.sandbox.endpoints import endpoints_of
 from lending.sandbox.images import store
 from lending.sandbox.launch import GATEWAY_DIR
 from lending.sandbox.needs import equipped, explained, lack_in, request_text
@@ -312,10 +313,10 @@ class AgentContext:
     async def start(self, prefix: tuple[str, ...] = (), **variables: str) -> Process:
         """Start the pool's command, wrapped in the command `prefix`. Raises OSError."""
         variables |= (trust := self.trust)
-        # A long-running agent may create its HTTP client at import, before any run has opened the gateway.
+        # A long-running agent may create an HTTP client or connect to a database at import, before its first run.
         is_early = self.pool.mode is Mode.LINES and not self.pool.coding_agent and not prefix
-        if trust and is_early and self.shared.gateway is not None:
-            await self.shared.gateway.write_certificates(self.workspace.sockets)
+        if is_early and (trust or endpoints_of(self.pool)) and self.shared.gateway is not None:
+            await self.shared.gateway.prepare_process(self.workspace.sockets)
         command = prefix and self.setup.launch(command=(*prefix, *self.pool.command)).command
         program = self.setup.program(self.workspace, {"ZENMESH_AGENT": self.name, **variables}, command)
         return await self.host.launcher.start(program)

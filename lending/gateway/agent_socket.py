@@ -32,6 +32,7 @@ from lending.gateway.inference import MAX_REQUESTS, Inference
 from lending.gateway.messages import (
     SOCKET,
     TASK_HEADER,
+    Access,
     Closed,
     Failed,
     HostRefused,
@@ -179,10 +180,11 @@ class AgentSocket:
         self._under_way = trio.Semaphore(MAX_REQUESTS * order.slots)
         self._free = trio.Semaphore(MAX_CONNECTIONS * order.slots)
         self._client = client_for(order.access.url)
-        self._proxy = Proxy(order.access.hosts, self._for_all(OpenRun.refused), self._for_all(OpenRun.reached))
-        self._relay = self._create_relay()
-        _write_certificates(order, self._proxy, self._relay)
-        self._listener = _listen(order.directory)
+        on_reached, on_failed = self._for_all(OpenRun.reached), self._for_all(OpenRun.refused_package)
+        self._proxy = Proxy(order.access.hosts, self._for_all(OpenRun.refused), on_reached, on_failed)
+        self.relay = create_relay(order.access, self._proxy, on_reached, on_failed)
+        write_certificates(order, self._proxy, self.relay)
+        self._listener = listen(order.directory, SOCKET)
 
     def budget(self, limit: Limits, spent: Usage, on_spent: Callable[[Usage], None]) -> Budget:
         return Budget(limit, spent, on_spent, self._account, self._process)
@@ -235,17 +237,17 @@ class AgentSocket:
             async with self._listener, trio.open_nursery() as nursery:
                 while not self._scope.cancel_called:
                     await self._free.acquire()
-                    nursery.start_soon(self._route, await _accept(self._listener))
+                    nursery.start_soon(self._route, await accept(self._listener))
         self.closed.set()
 
     async def _route(self, stream: trio.SocketStream) -> None:
         """Read a request's headers. A task's model request is passed to its run, so that it ends with the run."""
         connection, is_passed = Connection(stream), False
         try:
-            async with _answering(connection):
+            async with answering(connection):
                 request = await connection.request()
                 if not request.target.startswith(b"/"):
-                    relay = self._relay
+                    relay = self.relay
                     await (relay if relay and relay.takes(request) else self._proxy).serve(request, connection)
                 elif (run := self._run_of(request)) is None:
                     await self._untagged_inference().serve(request, connection)
@@ -260,7 +262,7 @@ class AgentSocket:
         self, run: OpenRun, request: h11.Request, connection: Connection, stream: trio.SocketStream
     ) -> None:
         try:
-            async with _answering(connection):
+            async with answering(connection):
                 await run.model.serve(request, connection)
         finally:
             self._release(stream)
@@ -312,13 +314,15 @@ class AgentSocket:
 
         return tell_all
 
-    def _create_relay(self) -> Relay | None:
-        access = self.order.access
-        if not (access.indexes or access.mirrors or access.with_tokens):
-            return None
-        from lending.gateway.private.relay import Relay  # imported lazily: few pools need it, and it uses memory
 
-        return Relay(access, self._proxy, self._for_all(OpenRun.reached), self._for_all(OpenRun.refused_package))
+def create_relay(
+    access: Access, proxy: Proxy, on_reached: Callable[[str], None], on_refused: Callable[[UpstreamError], None]
+) -> Relay | None:
+    if not (access.indexes or access.mirrors or access.with_tokens):
+        return None
+    from lending.gateway.private.relay import Relay  # imported lazily: few pools need it, and it uses memory
+
+    return Relay(access, proxy, on_reached, on_refused)
 
 
 def send_report(report: Report) -> None:
@@ -326,7 +330,7 @@ def send_report(report: Report) -> None:
         os.write(sys.stdout.fileno(), msgspec.json.encode(report, enc_hook=plain) + b"\n")
 
 
-def _write_certificates(order: Open, proxy: Proxy, relay: Relay | None) -> None:
+def write_certificates(order: Open, proxy: Proxy, relay: Relay | None) -> None:
     directory, of_relay = Path(os.fsdecode(order.directory)), relay.authority if relay else b""
     if order.access.hosts and has_proxy():
         from lending.gateway.private.certificates import java_store  # imported lazily to save memory
@@ -337,18 +341,18 @@ def _write_certificates(order: Open, proxy: Proxy, relay: Relay | None) -> None:
         (directory / BUNDLE).write_bytes(bundle(of_relay))
 
 
-def _listen(directory: bytes) -> trio.SocketListener:
+def listen(directory: bytes, name: str) -> trio.SocketListener:
     """Listen on an agent's socket. It is bound by a relative path, since socket paths are limited to 107 bytes."""
     with chdir(directory), socket.socket(socket.AF_UNIX) as listening:
         with suppress(FileNotFoundError):
-            os.unlink(SOCKET)
-        listening.bind(SOCKET)
-        os.chmod(SOCKET, 0o600)
+            os.unlink(name)
+        listening.bind(name)
+        os.chmod(name, 0o600)
         listening.listen(socket.SOMAXCONN)
         return trio.SocketListener(trio.socket.from_stdlib_socket(listening.dup()))
 
 
-async def _accept(listener: trio.SocketListener) -> trio.SocketStream:
+async def accept(listener: trio.SocketListener) -> trio.SocketStream:
     """Accept a connection. If there are too many open files, wait until other requests have finished."""
     while True:
         try:
@@ -360,7 +364,7 @@ async def _accept(listener: trio.SocketListener) -> trio.SocketStream:
 
 
 @asynccontextmanager
-async def _answering(connection: Connection) -> AsyncIterator[None]:
+async def answering(connection: Connection) -> AsyncIterator[None]:
     """Send an error response if the block raises `Refused`, and log any other error."""
     try:
         try:

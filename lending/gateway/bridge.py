@@ -1,11 +1,11 @@
 """Runs inside the sandbox: forwards a loopback port to the gateway's Unix socket, then execs the agent.
 
-    python -I -S bridge.py PORT[,HOST:PORT…] SOCKET COMMAND…
+    python -I -S bridge.py PORT[,ADDRESS=HOST:PORT…] SOCKET COMMAND…
     python -I -S bridge.py --open URL KEY_VARIABLE SOCKET_NAME COMMAND…
 
-The bridge exists because few HTTP clients can use a Unix socket. Each HOST:PORT is an allowed server on the lender's
-loopback. Clients bypass the proxy for loopback addresses, so the bridge also listens on each of these and asks the
-gateway for a tunnel.
+The bridge exists because few HTTP clients can use a Unix socket. Each HOST:PORT is an allowed server that clients
+may reach without the proxy. The bridge listens on that port at ADDRESS, and asks the gateway for a tunnel. See
+`lending/sandbox/endpoints.py`.
 
 A project's tests may start a server and connect to it at an address such as 127.0.0.2 or the machine's hostname.
 NO_PROXY cannot list all such addresses, so these requests are sent to the proxy. If a server inside the sandbox is
@@ -84,13 +84,28 @@ def main(port: str, path: str, *command: str) -> None:
 
     own, *hosts = port.split(",")
     listeners = {socket.create_server(("127.0.0.1", int(own)), backlog=socket.SOMAXCONN): handler("")}
-    for host in hosts:
-        name, _, number = host.rpartition(":")
-        for address in ("127.0.0.1", "::1") if name.lower() == "localhost" else (name.strip("[]"),):
-            family = socket.AF_INET6 if ":" in address else socket.AF_INET
-            with suppress(OSError):  # the machine has no IPv6, or two entries name one address
-                listeners[socket.create_server((address, int(number)), family=family)] = handler(host)
+    binder = socket.socket(fileno=int(os.environ.pop("ZENMESH_BINDER"))) if "ZENMESH_BINDER" in os.environ else None
+    for address, _, host in (entry.partition("=") for entry in hosts):
+        with suppress(OSError):  # the machine has no IPv6, or two entries name one address
+            listeners[_listen(address, int(host.rpartition(":")[2]), binder)] = handler(host)
+    if binder:
+        binder.close()
     _start(listeners, command, os.setsid)
+
+
+def _listen(address: str, port: int, binder: socket.socket | None) -> socket.socket:
+    """Listen at `address`. If that needs a privilege, the supervisor binds the socket: see `_bind_for_bridge`."""
+    listener = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    try:
+        listener.bind((address, port))
+    except OSError:
+        if binder:
+            socket.send_fds(binder, [f"{address} {port}".encode()], [listener.fileno()])
+            binder.recv(1)
+        if listener.getsockname()[1] != port:
+            raise
+    listener.listen(socket.SOMAXCONN)
+    return listener
 
 
 def main_open(url: str, key_variable: str, name: str, *command: str) -> None:
@@ -167,7 +182,8 @@ def _connect(loop: _Loop, agent: socket.socket, path: str, host: str) -> _Job:
                 _join(loop, agent, server, _for_server(begun))
             return
         with socket.socket(socket.AF_UNIX) as gateway:
-            gateway.connect(path)  # this blocks only if the gateway's backlog is full
+            if not host or gateway.connect_ex(f"{path}.tcp"):  # only a long-running agent has that socket
+                gateway.connect(path)  # this blocks only if the gateway's backlog is full
             gateway.setblocking(False)
             if not host or (yield from _tunnel(gateway, host)):
                 _join(loop, agent, gateway, begun)
@@ -273,7 +289,7 @@ def _tunnel(gateway: socket.socket, host: str) -> Generator[_Wait, None, bool]:
 
     The response is read byte by byte, because data from the server may follow it immediately.
     """
-    yield from _send(gateway, f"CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
+    yield from _send(gateway, f"CONNECT {host} HTTP/1.1\r\nhost: {host}\r\nzenmesh-direct: 1\r\n\r\n".encode())
     answer = b""
     while not answer.endswith(b"\r\n\r\n") and (byte := (yield from _receive(gateway, 1))):
         answer += byte

@@ -174,11 +174,14 @@ class Gateway:
         self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
         self._need_changed.set()
 
-    async def write_certificates(self, directory: Path) -> None:
-        """Write the CA bundle to `directory`, for a process that starts before its first run. Raises OSError."""
-        name = f"certificates {os.urandom(8).hex()}"
-        await self.open(name, directory, on_trouble=lambda _: None, pool=replace(self._pool, key_file="", key_env=""))
-        await self.close(name)
+    async def prepare_process(self, directory: Path) -> None:
+        """Prepare `directory` for a process that starts before its first run. Raises OSError.
+
+        The process gets the CA bundle, and a socket for its plain TCP connections.
+        """
+        name, pool = f"process {os.urandom(8).hex()}", replace(self._pool, key_file="", key_env="")
+        await self.open(name, directory, on_trouble=lambda _: None, pool=pool, starts_process=True)
+        self._forget(name)
 
     async def open(
         self,
@@ -199,6 +202,7 @@ class Gateway:
         pool: Pool | None = None,
         on_refused_package: Callable[[str], object] = lambda why: None,
         tag: str = "",
+        starts_process: bool = False,
     ) -> None:
         """Create a gateway socket for `run` in `directory`.
 
@@ -225,7 +229,8 @@ class Gateway:
             allowed=allowed,
             learned=self._learned,
             tag=tag,
-            slots=self._pool.concurrency if tag else 1,
+            slots=self._pool.concurrency if tag or starts_process else 1,
+            starts_process=starts_process,
         )
         state = self._runs[run] = _Run(
             on_usage,

@@ -78,6 +78,12 @@ class Forwarded:
         await _copy(far, near, bytes(received))
 
 
+async def carry(connection: Connection, far: trio.abc.Stream) -> None:
+    """Accept the agent's CONNECT request, and relay the tunnel's data unchanged."""
+    async with connection.tunnel() as inner:
+        await join(inner.stream, far, connection.unread)
+
+
 async def join(near: trio.abc.Stream, far: trio.abc.Stream, unread: bytes) -> None:
     """Relay data between the agent (`near`) and the host (`far`) until the host stops sending.
 

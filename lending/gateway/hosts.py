@@ -11,11 +11,14 @@ and verifies the server's certificate. This is safe because a server inside the 
 valid certificate for someone else's name. In that case, the gateway also terminates the agent's TLS.
 
 If the proxy has a password, the gateway inspects each response: see `error_pages.py`.
+
+A plain TCP connection never uses the upstream proxy, just as a database driver outside the sandbox would not.
 """
 
 from __future__ import annotations
 
 import re
+import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cached_property
@@ -32,12 +35,15 @@ from lending.gateway.addresses import MAX_REFUSED, WEB_PORTS, is_address, joined
 from lending.gateway.client import tls_context
 from lending.gateway.connection import Connection, Refused
 from lending.gateway.error_pages import has_login
-from lending.gateway.forwarding import Forwarded, join
+from lending.gateway.forwarding import Forwarded, carry, join
+from lending.gateway.messages import DIRECT_HEADER, UpstreamError
 
 if TYPE_CHECKING:
     from lending.gateway.private.certificates import Identity
 
 Resolver = Callable[[str], Awaitable[list[str]]]
+
+KEEPALIVE_S = 60  # a driver's own keepalive probes end in the sandbox, so they cannot keep a firewall's state alive
 
 # Host names come from the agent, so they are validated.
 _ENTRY = re.compile(r"([a-z0-9][a-z0-9._-]{0,252}|\[[0-9a-f:.]{2,45}\])(:\d+)?", re.ASCII)
@@ -64,6 +70,14 @@ class NotAllowed(Refused):
         self.lacks = name if port in WEB_PORTS else f"{name}:{port}"
 
 
+class PrivateAddress(Refused):
+    """Raised for an allowed name whose address is not allowed. Only the lender may see the entry that it `lacks`."""
+
+    def __init__(self, host: str, lacks: str) -> None:
+        super().__init__(f"{host} has a private address, which is not in the lender's allow_hosts", 403)
+        self.lacks = lacks
+
+
 class Far(NamedTuple):
     """A connection to a remote host. `is_proved` is true if the gateway set up TLS and verified the certificate."""
 
@@ -79,7 +93,9 @@ class Proxy:
         allowed: Iterable[str],
         on_refused: Callable[[str], None],
         on_reached: Callable[[str], None] | None = None,
+        on_failed: Callable[[UpstreamError], None] = lambda failure: None,
     ) -> None:
+        self._on_failed = on_failed
         self._on_reached = on_reached
         self._allowed = allowed
         self._on_refused = on_refused
@@ -108,6 +124,10 @@ class Proxy:
         self.demand(host, port)
         if request.method != b"CONNECT":
             await self._pass_on(request, connection, host, port, path_of(target))
+        elif DIRECT_HEADER in request.headers:
+            async with await self.connect_directly(host, port) as far:
+                self._reached(host, port)
+                await carry(connection, far)
         # Most proxies allow tunnels only to port 443.
         elif port == 80 and (proxy := egress.proxy_to("http", host, port)):
             await self._addresses(proxy, host, port)
@@ -116,6 +136,26 @@ class Proxy:
                 await self._pass_on(request, inner, host, port, request.target.decode())
         else:
             await self._tunnel(connection, host, port)
+
+    async def connect_directly(self, host: str, port: int) -> trio.SocketStream:
+        """Return a plain TCP connection to an allowed HOST:PORT. Raises Refused.
+
+        The agent sees only that its connection closes, so the reason is passed to `on_failed`.
+        """
+        if not any((one.hostname, one.port) == (host, port) for one in (urlsplit(f"//{e}") for e in self._allowed)):
+            raise _not_listed(host, port)
+        try:
+            far = await egress.connect(host, await allowed_addresses(host, port, self._allowed), port)
+        except PrivateAddress as error:
+            self._on_failed(UpstreamError(reason=str(error), remedy=f"lend with `--add-host {error.lacks}`"))
+            raise
+        except Refused as error:
+            verb = "resolve" if isinstance(error, Unresolved) else "connect to"
+            self._on_failed(UpstreamError(reason=f"the lender's node failed to {verb} {joined(host, port)}"))
+            raise
+        far.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, True)
+        far.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
+        return far
 
     async def _tunnel(self, connection: Connection, host: str, port: int) -> None:
         proxy, far = egress.proxy_to("https", host, port), await self.open(host, port)
@@ -263,7 +303,7 @@ async def allowed_addresses(
     usable = [address for address in addresses if address in names or _is_public(ip_address(address))]
     if usable and (usable == addresses or not each):
         return usable
-    raise Refused(f"{host} has a private address, which is not in the lender's allow_hosts", 403)
+    raise PrivateAddress(host, joined(next(one for one in addresses if one not in usable), port))
 
 
 def _is_public(address: IPv4Address | IPv6Address) -> bool:

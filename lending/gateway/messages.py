@@ -10,6 +10,8 @@ from lending.protocol.costs.spending import NO_LIMITS, NO_USAGE, Limits, Quota, 
 from lending.protocol.effects.agent_io import RunUsage
 
 SOCKET = "socket"  # the socket's file name in a run's directory
+PROCESS_SOCKET = "socket.tcp"  # beside it: for the plain TCP connections of a long-running process
+DIRECT_HEADER = (b"zenmesh-direct", b"1")  # marks a CONNECT request that the bridge sends for a plain TCP connection
 TASK_HEADER = b"zenmesh-task"  # identifies a request's task if the agent's process runs several
 
 
@@ -100,6 +102,7 @@ class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     learned: Learned = Learned()
     tag: str = ""  # if set, the run shares the socket with other runs, and its requests have this in `TASK_HEADER`
     slots: int = 1  # the number of runs that can share the socket
+    starts_process: bool = False  # there is no run: open `PROCESS_SOCKET` instead, until the process ends
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -160,7 +163,7 @@ class HostRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class PackageRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Reports that one of the lender's package indexes denied the run access to a package."""
+    """Reports that a package index denied the run access to a package, or that a plain TCP connection failed."""
 
     run: str
     failure: UpstreamError

@@ -19,6 +19,7 @@ from lending.gateway.client import client_for
 from lending.gateway.control import json_lines
 from lending.gateway.messages import Close, Limit, Open, Opened, Order, Stopping
 from lending.gateway.model_server import KeyHeader
+from lending.gateway.process_socket import ProcessSocket
 from lending.protocol.costs.spending import Quota
 from wire.errors import ZenmeshError
 
@@ -34,6 +35,7 @@ class _Server:
         self._nursery = nursery
         self._runs: dict[str, OpenRun] = {}
         self._shared: dict[bytes, AgentSocket] = {}  # the open sockets of tagged runs, by directory
+        self._processes: dict[bytes, ProcessSocket] = {}  # by directory
         self._accounts: defaultdict[str, Account] = defaultdict(Account)  # one for each borrower
         self._observed: Observed | None = None
 
@@ -60,6 +62,9 @@ class _Server:
         )
         existing = self._shared.get(order.directory) if order.tag else None
         try:
+            if order.starts_process:
+                self._start_process(order)
+                return
             run = (existing or AgentSocket(order, account, self._observed)).add(order)
         except (OSError, ValueError, ZenmeshError) as error:
             LOGGER.error("failed to open the gateway: %s", error)
@@ -72,6 +77,20 @@ class _Server:
         await self._nursery.start(run.serve)
         if existing is None:
             self._nursery.start_soon(run.socket.serve)
+        if process := self._processes.get(order.directory):
+            process.add(run)
+        send_report(Opened(run=order.run))
+
+    def _start_process(self, order: Open) -> None:
+        """Open the socket of a new process, and close those of processes that have ended."""
+        for directory, process in list(self._processes.items()):
+            if directory == order.directory or process.is_abandoned:
+                self._processes.pop(directory).scope.cancel()
+        process = self._processes[order.directory] = ProcessSocket(order)
+        self._nursery.start_soon(process.serve)
+        for run in self._runs.values():
+            if run.order.directory == order.directory:
+                process.add(run)
         send_report(Opened(run=order.run))
 
     def _account(self, quota: Quota | None) -> Account:

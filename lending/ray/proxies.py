@@ -35,7 +35,7 @@ class GatewayProxy(Gateway):
     async def serve(self) -> None:
         """Do nothing: the gateway process runs at the node."""
 
-    async def write_certificates(self, directory: Path) -> None:
+    async def prepare_process(self, directory: Path) -> None:
         """Write this machine's CA bundle to `directory`. `open` replaces it with the node's."""
         (directory / BUNDLE).write_bytes(await in_thread(bundle))
 

@@ -10,21 +10,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from string import Template
-from urllib.parse import urlsplit
 
 from lending.coding.presets import variables_of
-from lending.gateway.addresses import is_loopback
 from lending.gateway.apis import APIS
 from lending.gateway.control import has_open_gateway, uses_gateway, uses_proxy
 from lending.gateway.messages import SOCKET
 from lending.protocol.effects.agent_io import Mode, Pool
+from lending.sandbox.endpoints import endpoints_of
 from lending.sandbox.images import lender
 from zenmesh.coding.presets import PRESETS
 
 GATEWAY_DIR = "/run/gateway"
 GATEWAY_PORT = 14150  # on the sandbox's own loopback interface
 GATEWAY_URL = f"http://127.0.0.1:{GATEWAY_PORT}"
-FIRST_FREE_PORT = 1024  # an agent cannot listen on lower ports
 KNOWS_DIR = "/knows"
 
 _LENDING = Path(__file__).resolve().parents[1]  # the package `lending`
@@ -74,17 +72,8 @@ def launch_of(pool: Pool, *, on_image: bool = False) -> Launch:
 def _bridge_arguments(pool: Pool) -> tuple[str, ...]:
     if has_open_gateway(pool):
         return "--open", GATEWAY_URL, APIS[pool.model_api].key_variable, SOCKET
-    ports = ",".join([str(GATEWAY_PORT), *filter(is_bridged, filter(is_loopback, pool.allow_hosts))])
+    ports = ",".join([str(GATEWAY_PORT), *map(str, endpoints_of(pool))])
     return ports, f"{GATEWAY_DIR}/{SOCKET}"
-
-
-def is_bridged(loopback: str) -> bool:
-    """Return True if the sandbox can forward the port of `loopback`, a HOST:PORT address on the lender's machine.
-
-    Privileged ports and the gateway's own port cannot be forwarded.
-    """
-    port = urlsplit(f"//{loopback}").port or 0
-    return port >= FIRST_FREE_PORT and port != GATEWAY_PORT
 
 
 def proxy_options(pool: Pool, environment: Mapping[str, str]) -> dict[str, str]:

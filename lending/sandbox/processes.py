@@ -53,6 +53,7 @@ class Program:
     limits: Mapping[str, int] = field(default_factory=dict)  # by name in `resource`: RLIMIT_…
     seccomp: bytes = b""  # a filter of system calls, if the command is bubblewrap
     sandboxed: bool = False  # the command is bubblewrap, with a PID namespace and --die-with-parent
+    binds: int = 0  # how many sockets the supervisor may bind for the bridge in the sandbox
 
 
 @dataclass(frozen=True, slots=True)
@@ -385,6 +386,7 @@ def _pack(program: Program) -> bytes:
             "quota": {"memory": program.memory, "processes": program.processes, "disk": program.disk},
             "limits": dict(program.limits),
             "seccomp": program.seccomp,
+            "binds": program.binds,
         }
     )
     return len(order).to_bytes(4, "big") + order

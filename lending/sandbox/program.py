@@ -19,11 +19,11 @@ from __future__ import annotations
 import os
 import resource
 import shutil
-import socket
 import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +33,7 @@ from lending.gateway.control import uses_proxy
 from lending.gateway.private.tokens import BUNDLE
 from lending.protocol.effects.agent_io import Mode, Pool
 from lending.sandbox.accounts import account_files
+from lending.sandbox.endpoints import endpoints_of, hosts_file
 from lending.sandbox.images import installed, lender
 from lending.sandbox.images.root import PATH, Root
 from lending.sandbox.launch import GATEWAY_DIR, KNOWS_DIR, Launch, launch_of, proxy_exemption, proxy_options
@@ -84,19 +85,17 @@ def keeps_process(pool: Pool) -> bool:
 def write_shared_files(shared: Path) -> None:
     """Populate the directory `shared` with the files that all sandboxes mount.
 
-    These are the `hosts`, `passwd` and `group` files, each preset's settings files, and a symlink to the `zenmesh`
+    These are the `passwd` and `group` files, each preset's settings files, and a symlink to the `zenmesh`
     package.
     """
     (shared / "python").mkdir(mode=0o700, parents=True, exist_ok=True)
-    texts = {shared / "hosts": f"127.0.0.1 localhost {socket.gethostname()}\n::1 localhost ip6-localhost\n"}
+    texts: dict[Path, str] = {}
     for name, preset in PRESETS.items():
         texts |= {shared / "presets" / name / path.lstrip("/"): text for path, text in preset.settings.items()}
     contents = {file: text.encode() for file, text in texts.items()}
     contents |= {shared / name: content for name, content in account_files().items()}
     for file, content in contents.items():
-        if not file.exists() or file.read_bytes() != content:
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_bytes(content)
+        _update(file, content)
     links = {shared / "python" / _PACKAGE.name: _PACKAGE}
     for name, preset in PRESETS.items():
         outside = {place: target for place, target in links_of(preset.personal).items() if place.startswith("/")}
@@ -105,6 +104,12 @@ def write_shared_files(shared: Path) -> None:
         if not link.is_symlink() or link.readlink() != target:
             link.unlink(missing_ok=True)
             link.symlink_to(target)
+
+
+def _update(file: Path, content: bytes) -> None:
+    if not file.exists() or file.read_bytes() != content:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(content)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -213,6 +218,7 @@ class Setup:
             limits={"RLIMIT_CORE": 0, **_open_files(pool)},
             seccomp=closed_filter() if self._closed else b"",
             sandboxed=bool(around),
+            binds=len(endpoints_of(pool)) if self._closed else 0,
         )
 
     def missing(self, dependencies: Iterable[str]) -> tuple[str, ...]:
@@ -277,7 +283,8 @@ class Setup:
             shown = [
                 Mount(space.sockets, _SOCKETS),
                 Mount(space.sockets, Path(GATEWAY_DIR)),
-                *(Mount(self.shared / name, Path("/etc", name)) for name in ("hosts", *accounts)),
+                self._hosts_mount(),
+                *(Mount(self.shared / name, Path("/etc", name)) for name in accounts),
                 Mount(_PACKAGE, Path("/run/python", _PACKAGE.name)),
                 *([Mount(self.knows, Path(KNOWS_DIR))] if self.pool.knows else []),
             ]
@@ -293,6 +300,12 @@ class Setup:
             if (temporary := os.environ.get("TMPDIR")) and is_below(Path(temporary), self.sandbox.hidden):
                 own[space.tmp] = Path(temporary)  # the node's temporary directory is in its home
         return [*shown, *(Mount(source, target, writable=True) for source, target in own.items())]
+
+    def _hosts_mount(self) -> Mount:
+        """Write the pool's /etc/hosts, and return its mount. Pools with the same hosts share the file."""
+        content = hosts_file(self.pool).encode()
+        _update(file := self.shared / "pools" / f"hosts-{sha256(content).hexdigest()[:32]}", content)
+        return Mount(file, Path("/etc/hosts"))
 
     def _release_mounts(self) -> list[Mount]:
         """Return the mounts for the pool's release, and for its modules and packages at their original paths.

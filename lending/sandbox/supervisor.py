@@ -33,6 +33,7 @@ from __future__ import annotations
 import array
 import contextlib
 import ctypes
+import fcntl
 import marshal
 import os
 import resource
@@ -40,6 +41,7 @@ import select
 import signal
 import socket
 import stat
+import struct
 import sys
 import threading
 import time
@@ -51,6 +53,8 @@ TERM, PAUSE, RESUME, WATCH = b"t", b"p", b"r", b"w"
 DESCRIPTORS = 4  # input, output, error, and the agent's socket
 LOOK_S = 0.2  # the interval between checks of an agent's resource use
 
+_SET_ADDRESS, _SET_NETMASK = 0x8916, 0x891C  # SIOCSIFADDR and SIOCSIFNETMASK
+_FREEBIND = 15  # IP_FREEBIND
 _SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
 _SUBREAPS = sys.platform == "linux"
 _MANY = 1 << 16  # the assumed number of descriptors if there is no limit
@@ -197,11 +201,18 @@ class _Sandbox(_Tree):
         self._alarm = alarm  # an eventfd, readable when a resource check is due
         self._status: int | None = None
         self._init = 0  # the first process of the namespace, which exits after all others
+        self._binder: socket.socket | None = None  # the bridge's end of the socket that `_bind_for_bridge` serves
 
     def start(self, order: dict[str, object], streams: list[int]) -> str:
+        if order["binds"]:
+            own, self._binder = socket.socketpair(type=socket.SOCK_SEQPACKET)
+            try:
+                threading.Thread(target=_bind_for_bridge, args=(own, order["binds"]), daemon=True).start()
+            except RuntimeError as error:
+                return _cannot_start(error)
         reading, writing = os.pipe()
         with FileIO(reading) as info:
-            with FileIO(writing, "w"):
+            with FileIO(writing, "w"), self._binder or contextlib.nullcontext():
                 failure = super().start(order, [*streams, writing])
             pid_fields = info.readall().partition(b'"child-pid":')[2].replace(b",", b" ").split()
         self._init = int(pid_fields[0]) if pid_fields else 0
@@ -243,7 +254,36 @@ class _Sandbox(_Tree):
 
     def _become(self, order: dict[str, object], streams: list[int]) -> None:
         os.set_inheritable(info := streams.pop(), True)
-        _become(order, streams, ("--info-fd", str(info)))
+        options = ["--info-fd", str(info)]
+        if self._binder:
+            self._binder.set_inheritable(True)
+            options += "--setenv", "ZENMESH_BINDER", str(self._binder.fileno())
+        _become(order, streams, options)
+
+
+def _bind_for_bridge(bridge: socket.socket, most: int) -> None:
+    """Bind the sockets that the bridge sends before it starts the agent, each with a message "ADDRESS PORT".
+
+    Nothing in the sandbox may add an address to its interface, or bind a port below 1024. The user who created the
+    sandbox may do both from outside, without root. Each call acts on the network namespace of the socket, and a
+    closed sandbox has no IP socket of any other namespace.
+    """
+    with bridge, contextlib.suppress(OSError, ValueError):
+        for number in range(most):
+            message, (handle,), _, _ = socket.recv_fds(bridge, 64, 1, socket.MSG_CMSG_CLOEXEC)
+            with socket.socket(fileno=handle) as listener, contextlib.suppress(OSError):
+                address, port = message.decode().split()
+                packed = socket.inet_pton(listener.family, address)
+                with contextlib.suppress(OSError):  # the interface may already have the address
+                    if listener.family == socket.AF_INET6:
+                        fcntl.ioctl(listener, _SET_ADDRESS, struct.pack("16sIi", packed, 128, 1))
+                    elif packed[0] != 127:
+                        for request, value in ((_SET_ADDRESS, packed), (_SET_NETMASK, b"\xff" * 4)):
+                            fields = b"lo:%d" % number, socket.AF_INET, 0, value
+                            fcntl.ioctl(listener, request, struct.pack("16sHH20s", *fields))
+                listener.setsockopt(socket.IPPROTO_IP, _FREEBIND, True)  # a new IPv6 address is briefly tentative
+                listener.bind((address, int(port)))
+            bridge.send(b"\0")
 
 
 class _Activity:

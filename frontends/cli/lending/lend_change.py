@@ -10,6 +10,7 @@ from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 from typing import Any, NotRequired, TypedDict
+from urllib.parse import urlsplit
 
 from bootstrap.daemon.hosting_check import check_hosting, new_outsiders
 from bootstrap.daemon.pool_trial import try_pool
@@ -42,7 +43,7 @@ from lending.gateway.private.tokens import token_problem
 from lending.protocol.effects.agent_io import Engine, Lack, Pool
 from lending.protocol.messages.fixed_texts import pool_names
 from lending.sandbox.images.pulling import INSTALL, missing_programs
-from lending.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
+from lending.sandbox.launch import GATEWAY_PORT
 from lending.sandbox.sandbox import Sandbox, wants_closed
 from lending.sandbox.tool_search import find_tools
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
@@ -412,11 +413,10 @@ def _warnings(pool: Pool, sandbox: Sandbox, *, shares_environment: bool = False)
         unset = "; it is not set in this shell" if key_problem(pool) else ""
         yield f"the node must have been started with {pool.key_env} in its environment{unset}"
     for host in filter(is_loopback, pool.allow_hosts):
-        if not is_bridged(host):
-            ports = f"a port of {FIRST_FREE_PORT} or higher, other than {GATEWAY_PORT}"
+        if urlsplit(f"//{host}").port in (None, GATEWAY_PORT):
             yield (
                 f"agents can reach {host} on this machine only through the sandbox's proxy. For most programs to"
-                f" connect, the server must use {ports}"
+                f" connect, specify a port other than {GATEWAY_PORT}"
             )
     yield from price_warnings(pool)
     yield from index_hints(pool)
