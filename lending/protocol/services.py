@@ -74,6 +74,7 @@ from lending.protocol.hosted.deadlocks import HostedDeadlocks
 from lending.protocol.hosted.late_costs import LateCosts
 from lending.protocol.hosted.mirror import Mirror
 from lending.protocol.hosted.owner import Hosting
+from lending.protocol.hosted.uploads import Uploads
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.runs import Runs
 from lending.protocol.lender.schemas import OwnSchemas
@@ -228,10 +229,12 @@ def build_borrower(
     attempts = HostedAttempts(context, store, tasks)
     mirror = Mirror(store, tasks, attempts, steps, reports)
     costs = LateCosts(context, direct, store, mirror)
-    hosted_calls = HostedCalls(context, direct, store, tasks, offers, attempts, mirror, mailboxes, costs, deadlocks)
+    hosted_calls = HostedCalls(
+        context, direct, store, tasks, offers, attempts, mirror, mailboxes, costs, deadlocks, files
+    )
     hosted: list[Service] = [hosted_calls, costs]
     if not is_fleet:  # anyone with the fleet's secret could answer a shared task's questions
-        admission = Admission(context, store, submission, lending)
+        admission = Admission(context, store, submission, lending, Uploads(context, files))
         cycles = HostedDeadlocks(tasks, deadlocks, hosted_calls, lending)
         hosted.append(Hosting(context, direct, store, tasks, questions, admission, lending, mailboxes, costs, cycles))
     SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)

@@ -16,6 +16,7 @@ import msgspec
 import trio
 
 from lending.protocol.effects.chunk_io import (
+    INVALID,
     ChunkRead,
     ChunksDeleted,
     ChunkStored,
@@ -113,7 +114,7 @@ class ChunkWorker:
         except MissingChunk as error:
             return MissingFound(root=root, names=(error.name,))
         except DecodeError as error:
-            return MissingFound(root=root, error=f"it is not a valid directory: {error}")
+            return MissingFound(root=root, error=f"{INVALID}{error}")
         except StoreError as error:
             return MissingFound(root=root, error=f"it cannot be stored: {error.detail}")
 

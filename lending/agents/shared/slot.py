@@ -116,8 +116,7 @@ class Slot(LinesAgent):
             with self._scope:
                 while (run := await self._await_run()) is not None:
                     order = run.order
-                    has_files = order.files is not None or order.changes is not None or order.repo
-                    is_alone = has_files or self._process.suspects.runs_alone(order)
+                    is_alone = order.repo or order.changes is not None or self._process.suspects.runs_alone(order)
                     await (self._run_alone(run) if is_alone else self._run_shared(run))
             if self._error is not None:
                 raise self._error
@@ -211,7 +210,7 @@ class Slot(LinesAgent):
             run.interrupt(INTERRUPTED)
             return
         run.use_state(shared.ready.version, shared.uses_state)
-        if not shared.creates_directories or order.state is not None or order.want_files or order.project:
+        if not shared.creates_directories or order.files or order.state or order.want_files or order.project:
             self._create_directories(run, space)
         context.process_sockets = self._process.context.workspace.sockets
         try:

@@ -11,6 +11,8 @@ from wire.delta import Delta
 from wire.ids import PeerId
 from zenmesh.common.manifest import MAX_SIZE
 
+INVALID = "it is not a valid directory: "  # starts the error for a directory that is malformed or too large
+
 
 class FindMissing(msgspec.Struct, frozen=True, kw_only=True):
     """Find the missing chunks of the directory `root`. The response is `MissingFound`.

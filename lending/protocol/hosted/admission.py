@@ -10,19 +10,21 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.api.replies import Refused
 from lending.protocol.borrower.api.submission import MAX_BYTES, MAX_QUEUE, Submission
-from lending.protocol.borrower.records.store import DAY_MS, TaskStore
-from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.records.store import DAY_MS, KEEP_FILES_MS, TaskStore
+from lending.protocol.borrower.records.task import MAX_FILES, Task
 from lending.protocol.borrower.records.task_settings import Request
 from lending.protocol.borrower.scheduling.hosted_tasks import KEY_PREFIX, owner_key, pin_to_pool
 from lending.protocol.borrower.scheduling.reports import is_json
 from lending.protocol.borrower.sessions.superseded import size_of, write_superseded
-from lending.protocol.commands.task_commands import PRIORITIES, TaskSubmit
+from lending.protocol.commands.task_commands import PRIORITIES, TaskState, TaskSubmit
 from lending.protocol.config import config_of
 from lending.protocol.effects.agent_io import Pool
 from lending.protocol.effects.archive_io import Retention, Search
-from lending.protocol.hosted.messages import MAX_HOPS, HostedRequest, HostedWork, Status
+from lending.protocol.hosted.messages import MAX_HOPS, HostedRequest, HostedWork, Refusal, Status
+from lending.protocol.hosted.uploads import Uploads
 from lending.protocol.lender.lending import Lending
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
@@ -33,17 +35,10 @@ from zenmesh.codes import Code, Coded
 MAX_ACTIVE = 1000  # queued or running
 MAX_UNSETTLED = 20_000
 MAX_UNSETTLED_BYTES = 32 * MIB  # of input
+MAX_STORED_FILES = 20 * 1024 * MIB  # of open requests, and of unsuccessful ones that may be retried
 BYTES_PER_REQUEST = 4 * KIB  # a larger input counts as several of the day's requests, since an agent may store it
 RECOUNT_AFTER = seconds(60)
 MAX_RERUNS = 1000  # how many tasks with one key an acknowledgement confirms
-
-
-class Refusal(Exception):
-    """A request was not accepted. The caller may read the message."""
-
-    def __init__(self, status: Status, message: str) -> None:
-        super().__init__(message)
-        self.status, self.message = status, message
 
 
 @dataclass(slots=True)
@@ -52,6 +47,20 @@ class _Account:
     unsettled: dict[str, int] = field(default_factory=dict)  # the size of each task's input
     size: int = 0
     active: set[str] = field(default_factory=set)
+    file_sizes: dict[bytes, int] = field(default_factory=dict)  # by root, since the tasks of a batch share one
+    file_users: dict[bytes, set[str]] = field(default_factory=dict)
+
+    def track_files(self, task: Task) -> None:
+        if task.files is None or task.terms.request is None:
+            return
+        users = self.file_users.setdefault(task.files, set())
+        (users.discard if task.state is TaskState.DONE else users.add)(task.id)
+        self.file_sizes[task.files] = task.terms.request.files_size
+        if not users:
+            del self.file_users[task.files], self.file_sizes[task.files]
+
+    def has_room_for(self, root: bytes | None) -> bool:
+        return root is None or root in self.file_sizes or sum(self.file_sizes.values()) < MAX_STORED_FILES
 
     def add(self, task: Task) -> None:
         if task.terms.request is not None and task.id not in self.unsettled:
@@ -62,8 +71,11 @@ class _Account:
 class Admission:
     """Accepts or refuses new requests."""
 
-    def __init__(self, context: Context, store: TaskStore, submission: Submission, lending: Lending) -> None:
+    def __init__(
+        self, context: Context, store: TaskStore, submission: Submission, lending: Lending, uploads: Uploads
+    ) -> None:
         self._context = context
+        self._uploads = uploads
         self._store = store
         self._submission = submission
         self._lending = lending
@@ -80,23 +92,27 @@ class Admission:
         key: str,
         request: HostedRequest,
         on_admitted: Callable[[], None],
+        on_files: Call,
         now: Instant,
         out: Outbox,
     ) -> Task:
-        """Queue a task with `key` for a request that has `work`. Raises Refusal and StoreError.
+        """Queue a task with `key` for a request that has `work`. Raises Refusal, Arriving and StoreError.
 
-        `on_admitted` is called once the request is within all limits, before its task is created.
+        `on_admitted` is called once the request is within all limits, before its task is created. After Arriving,
+        `on_files` is called when the request should be repeated.
         """
         assert request.work is not None, "only a request with work can start a task"
         work, me = request.work, self._context.me.swarm
         _check_work(work)
         pool = self._pool_for(peer, work, now)
         size = len(work.input) + len(work.hints or "") + size_of(work.superseded)
-        account = self._check_room(caller, key, pool, size, now)
+        account = self._check_room(caller, key, pool, size, work.files, now)
         if work.session:
             self._check_sessions(caller, now)
+        limit = min(MAX_FILES, pool.disk_mib * MIB or MAX_FILES)
+        files_size = self._uploads.take(peer, request.id, work.files, limit, on_files, now, out) if work.files else 0
         on_admitted()
-        origin = Request(key=request.key, id=request.id, size=size)
+        origin = Request(key=request.key, id=request.id, size=size, files_size=files_size)
 
         def prepare(task: Task) -> None:
             pin_to_pool(task, pool, me)
@@ -132,9 +148,12 @@ class Admission:
             raise Refusal(Status.BUSY, offer.paused or "it is draining, and is not accepting new requests")
         return pool
 
-    def _check_room(self, caller: SwarmId, key: str, pool: Pool, size: int, now: Instant) -> _Account:
+    def _check_room(
+        self, caller: SwarmId, key: str, pool: Pool, size: int, files: bytes | None, now: Instant
+    ) -> _Account:
         account = self._accounts.get(caller)
-        if account is None or (_is_full(account, size) and now >= account.counted + RECOUNT_AFTER):
+        is_old = account is not None and now >= account.counted + RECOUNT_AFTER
+        if account is None or (is_old and (_is_full(account, size) or not account.has_room_for(files))):
             account = self._accounts[caller] = self._count(key[: key.index("/", len(KEY_PREFIX)) + 1], now)
         waiting, in_memory = self._store.load_in_memory()
         is_used_up = self._is_used_up(caller, pool, now)
@@ -143,6 +162,8 @@ class Admission:
             f"this swarm already has {MAX_ACTIVE:,} queued or running requests": len(account.active) >= MAX_ACTIVE,
             f"this swarm has reached its limit of {MAX_UNSETTLED:,} open requests, with"
             f" {MAX_UNSETTLED_BYTES // MIB} MiB of input": _is_full(account, size),
+            f"this swarm's open and failed requests have reached its limit of {MAX_STORED_FILES // MIB:,} MiB of"
+            " files": not account.has_room_for(files),
             # The other half is for the owner's own tasks, and for the subtasks of accepted requests.
             "its queue is full": waiting >= MAX_QUEUE // 2 or in_memory >= MAX_BYTES // 2,
         }
@@ -175,9 +196,15 @@ class Admission:
         account = _Account(now)
         for task in self._store.archived(Search(key_prefix=prefix, retention=Retention.UNFETCHED), MAX_UNSETTLED):
             account.add(task)
+        since_ms = self._context.wall_ms(now) - KEEP_FILES_MS
+        for state in TaskState.FAILED, TaskState.CANCELLED:
+            search = Search(key_prefix=prefix, state=state, ended_since_ms=since_ms)
+            for task in self._store.search(search, MAX_UNSETTLED):
+                account.track_files(task)
         for task in self._store.all_active():
             if task.key.startswith(prefix):
                 account.add(task)
+                account.track_files(task)
                 account.active.update(() if task.is_suspended else (task.id,))
         return account
 
@@ -185,6 +212,7 @@ class Admission:
         """Update the caller's account after one of its tasks has changed."""
         if (account := self._accounts.get(task.terms.caller)) is not None:
             (account.active.discard if task.ended or task.is_suspended else account.active.add)(task.id)
+            account.track_files(task)
 
     def settle(self, task: Task, now: Instant) -> None:
         """Record that the caller has a task's outcome. A full archive evicts such tasks first."""
@@ -217,6 +245,8 @@ def _options(work: HostedWork, key: str) -> TaskSubmit:
         input=b"null" if work.raw else work.input,
         data=work.input if work.raw else None,
         hints=work.hints or "",
+        files=work.files.hex() if work.files else None,
+        files_digest=work.files_digest.hex() if work.files_digest else None,
         user=work.user or None,
         session=work.session or None,
         schema=work.schema.hex() or None,

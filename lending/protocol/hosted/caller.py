@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.borrower.api.same_input import MAX_SEARCHED, has_once_records
-from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements
+from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements, too_old_for_files
 from lending.protocol.borrower.mailbox.service import Mailboxes
 from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
@@ -47,6 +47,7 @@ from lending.protocol.hosted.messages import (
 from lending.protocol.hosted.mirror import Mirror, error_of
 from lending.protocol.messages.senders import guarded
 from lending.protocol.messages.task_messages import MAX_VALUE
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import Departed
@@ -109,7 +110,9 @@ class HostedCalls(Service):
         mailboxes: Mailboxes,
         costs: LateCosts,
         deadlocks: Deadlocks,
+        files: Files,
     ) -> None:
+        self._files = files
         self._context = context
         self._direct = direct
         self._store = store
@@ -283,6 +286,8 @@ class HostedCalls(Service):
         if is_barred:
             why = f"this key was sent to a hosted agent of {name}, which this task may not use: use a new key"
             return Coded(Code.KEY_REUSED, why)
+        if self._would_ignore_files(owner, task):
+            return too_old_for_files(name)
         if not (task.attempts or self._offers.is_chosen(task, owner)):
             return untrusted_text(task.type, [name], is_shared=self._store.is_shared)
         if task.terms.session and not head.owner and self._tasks.sessions.is_name_taken(task, owner):
@@ -290,11 +295,15 @@ class HostedCalls(Service):
             return Coded(Code.NO_LENDER, f"{why}: include the caller in the session's name")
         return ""
 
+    def _would_ignore_files(self, owner: SwarmId, task: Task) -> bool:
+        peer = self._channel(owner).peer
+        return bool(task.own_files and peer and self._context.links.runs_previous_release(peer))
+
     # requests
 
     def _channel(self, owner: SwarmId) -> Channel:
         if owner not in self._channels:
-            self._channels[owner] = Channel(self._context, self._direct, owner, self._request)
+            self._channels[owner] = Channel(self._context, self._direct, self._files, owner, self._request)
         return self._channels[owner]
 
     def _open(self, task: str, run: str, key: str, owner: SwarmId, now: Instant) -> Call:
@@ -319,12 +328,14 @@ class HostedCalls(Service):
         answers = [] if task is None else self._answers(call, task)
         call.answering = tuple(one.question for one in answers)
         cancel, known = self._cancels.get(call.key), task or self._store.get(call.task)
+        # An owner that has rolled back to 0.11 refuses a new request without work, and the task is queued again.
+        has_work = task is not None and not (call.is_accepted or self._would_ignore_files(call.owner, task))
         return HostedRequest(
             id=call.id,
             key=call.key,
             number=number,
             token=self._channel(call.owner).token,
-            work=None if task is None or call.is_accepted else self._work_of(task, now),
+            work=self._work_of(task, now) if task is not None and has_work else None,
             was_accepted=(choice is not None and choice.is_accepted) or _may_have_run(task),
             may_leave=choice is None or choice.is_undone_by_refusal(call.run),
             cancel=call.is_cancelled,
@@ -361,6 +372,8 @@ class HostedCalls(Service):
             session=task.terms.session,
             superseded=superseded if size <= MAX_VALUE else None,
             hints=task.input_hints,
+            files=task.own_files,
+            files_digest=(task.own_files and task.terms.files_digest) or None,
             resets_session=is_removed,
             removals=head.removals if is_removed else (),
         )
@@ -669,7 +682,8 @@ class HostedCalls(Service):
 
 def _identify_work(task: Task) -> bytes:
     """Return a hash of what the owner compares when a request repeats a key."""
-    return sha256(cbor.encode([task.digest, task.terms.user, task.terms.session]))[:16]
+    files = [task.terms.files_digest or task.own_files] if task.own_files else []
+    return sha256(cbor.encode([task.digest, task.terms.user, task.terms.session, *files]))[:16]
 
 
 def _has_failed_request(store: TaskStore, key: str) -> bool:

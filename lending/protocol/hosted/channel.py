@@ -9,6 +9,7 @@ from itertools import count
 
 from lending.protocol.hosted.forwarding import OutgoingMessages
 from lending.protocol.hosted.messages import Blockage, HostedRequest
+from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.outbox import Outbox
@@ -40,6 +41,7 @@ class Call:
     reason: str = ""  # why the owner has postponed it
     lost: bytes | None = None  # the ID of a request that blocks its session, and that this node does not know
     blockage: Blockage | None = None  # as last reported
+    offer: tuple[bytes, PeerId] | None = None  # its files, and the node that may fetch them
 
 
 @dataclass(slots=True)
@@ -53,8 +55,14 @@ class Channel:
     """The calls to one owner. `build` receives a call and a number for its request, and may raise StoreError."""
 
     def __init__(
-        self, context: Context, direct: Direct, owner: SwarmId, build: Callable[[Call, int, Instant], HostedRequest]
+        self,
+        context: Context,
+        direct: Direct,
+        files: Files,
+        owner: SwarmId,
+        build: Callable[[Call, int, Instant], HostedRequest],
     ) -> None:
+        self._files = files
         self._context = context
         self._direct = direct
         self._owner = owner
@@ -114,6 +122,14 @@ class Channel:
         self._stop_waiting(call)
         self._due.pop(call, None)
         self.calls.pop(call.id, None)
+        self._offer(call, None)
+
+    def _offer(self, call: Call, offer: tuple[bytes, PeerId] | None) -> None:
+        if offer is not None:
+            self._files.offer(*offer)
+        if call.offer is not None:
+            self._files.withdraw(*call.offer, arrived=False)
+        call.offer = offer
 
     def take_answer(self, call: Call, number: int, now: Instant) -> bool:
         """Return True if `number` is that of the call's latest request, which is then no longer repeated."""
@@ -146,6 +162,7 @@ class Channel:
             with suppress(StoreError):
                 request = self._build(call, sent.number, now)
                 sent.size, self._node = request.size, peer
+                self._offer(call, (request.work.files, peer) if request.work and request.work.files else None)
                 self._direct.send(peer, MessageType.HOSTED_REQUEST, request, now, out)
             self._size += sent.size
         if self._due or self._unanswered:

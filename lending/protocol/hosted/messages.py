@@ -21,7 +21,7 @@ from lending.protocol.costs.spending import NO_USAGE, MicroUsd, Tokens, Usage
 from lending.protocol.effects.agent_io import StepQuestion
 from lending.protocol.messages.task_messages import ErrorCode, Seconds, Sentence, User, Value
 from lending.protocol.schemas import SchemaHash
-from mesh.protocol.messages import Bytes16, Name, Natural
+from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from zenmesh.agent_contract import MAX_MESSAGE, MAX_MESSAGES, MAX_WAITS
 
 MAX_ERROR = 8192  # characters
@@ -55,6 +55,8 @@ class HostedWork(Struct, frozen=True, array_like=True):
     removals: Removals = ()  # with `resets_session`: the IDs of that removal and of earlier ones, oldest first
     superseded: Superseded = None  # the requests that it has replaced in its session; None if unknown
     hints: Hints | None = None  # as in `TaskOrder`
+    files: Bytes32 | None = None  # the root of a directory, which the owner fetches before it answers
+    files_digest: Bytes32 | None = None  # identifies the names and contents of those files
 
 
 class HostedAnswer(Struct, frozen=True, array_like=True):
@@ -134,6 +136,14 @@ class Status(StrEnum):
 
 REFUSALS = (Status.STALE, Status.BUSY, Status.REJECTED, Status.UNKNOWN)
 ENDS = (Status.DONE, Status.FAILED, Status.CANCELLED)
+
+
+class Refusal(Exception):
+    """A request was not accepted. The caller may read the message."""
+
+    def __init__(self, status: Status, message: str) -> None:
+        super().__init__(message)
+        self.status, self.message = status, message
 
 
 class HostedQuestion(Struct, frozen=True, array_like=True):

@@ -31,7 +31,7 @@ from lending.protocol.commands.task_commands import TaskAnswer, TaskState
 from lending.protocol.costs.spending import NO_USAGE, Usage
 from lending.protocol.effects.archive_io import Search, session_key
 from lending.protocol.hosted import views
-from lending.protocol.hosted.admission import Admission, Refusal
+from lending.protocol.hosted.admission import Admission
 from lending.protocol.hosted.deadlocks import HostedDeadlocks
 from lending.protocol.hosted.forwarding import IncomingMessages
 from lending.protocol.hosted.late_costs import LateCosts
@@ -43,10 +43,12 @@ from lending.protocol.hosted.messages import (
     HostedRequest,
     HostedTurn,
     HostedWork,
+    Refusal,
     Status,
     StreamPosition,
 )
 from lending.protocol.hosted.sessions import CallerSessions
+from lending.protocol.hosted.uploads import Arriving
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.notices import Reconfigured
 from lending.protocol.messages.senders import guarded
@@ -159,7 +161,7 @@ class Hosting(Service):
         if caller is None or not namespace or peer == self._context.me.peer:
             return
         self._token = self._token or self._context.rng.bytes(16)
-        with suppress(StoreError):  # the caller repeats the request
+        with suppress(StoreError, Arriving):  # the caller repeats the request
             if not request.number:
                 self._on_acknowledgement(peer, request, now, out)
                 return
@@ -220,7 +222,10 @@ class Hosting(Service):
             raise Refusal(Status.BUSY, "it has already refused this request")
         apply_removal = partial(self._sessions.apply_removal, _session_of(caller, request, None), work, now, out)
         apply_removal(is_admitted=False)  # the caller may be over its storage limit
-        return self._admission.accept(peer, caller, key, request, partial(apply_removal, is_admitted=True), now, out)
+        on_admitted = partial(apply_removal, is_admitted=True)
+        header = HostedRequest(id=request.id, key=request.key, number=request.number)
+        on_files = partial(self._refuse, peer, caller, None, header, Refusal(Status.STALE, ""))
+        return self._admission.accept(peer, caller, key, request, on_admitted, on_files, now, out)
 
     def _blocker(self, session: str) -> HostedTurn | None:
         """Return the request that has a session's turn, with the ID that its caller last used. Raises StoreError."""
@@ -476,7 +481,8 @@ def _session_of(caller: SwarmId, request: HostedRequest, known: Task | None) -> 
 def _as_task(work: HostedWork) -> Task:
     """Return the part of a request that is compared with an earlier task of its key."""
     task = Task(id="", number=0, key="", type=work.type, input=work.input, submitted_ms=0, raw=work.raw)
-    task.input_hints, task.terms = work.hints, Terms(user=work.user, session=work.session)
+    task.input_hints, task.files = work.hints, work.files
+    task.terms = Terms(user=work.user, session=work.session, files_digest=work.files_digest or b"")
     task.describe()
     return task
 

@@ -11,8 +11,7 @@ from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.sessions.records import is_applied
 from lending.protocol.effects.archive_io import Search
-from lending.protocol.hosted.admission import Refusal
-from lending.protocol.hosted.messages import HostedWork, Status
+from lending.protocol.hosted.messages import HostedWork, Refusal, Status
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 

@@ -46,6 +46,10 @@ NAMED_HAVE_LEFT = "the swarms specified with --to have left the federation"
 ONLY_OWN = "this swarm is no longer a member of the federation, so it can use only its own agents"
 
 
+def too_old_for_files(owner: str) -> Coded:
+    return Coded(Code.NODE_TOO_OLD, f"the hosted agents of zenmesh 0.11 cannot receive files: upgrade {owner}")
+
+
 class Requirements(NamedTuple):
     """The requirements that an agent must meet for a task or a request."""
 
@@ -75,6 +79,7 @@ class Requirements(NamedTuple):
     caller: bytes = b""  # the swarm that this node's own agents would be working for
     is_resumed: bool = False  # a pool whose quota is used up may run the task, if no other pool can
     needs_current_release: bool = False  # a lender of the previous release cannot replay the task
+    has_files: bool = False  # a hosted agent of the previous release would run the task without them
 
 
 @dataclass(slots=True)
@@ -237,8 +242,11 @@ class ReceivedOffers:
             and want.works_on in (None, self.works_on(peer, want.type))
             and want.hosted in (None, self.is_hosted(peer, want.type))
             and self._fits_schema(want, peer)
-            and not (want.needs_current_release and self._context.links.runs_previous_release(peer))
+            and not (self._needs_current_release(want, peer) and self._context.links.runs_previous_release(peer))
         )
+
+    def _needs_current_release(self, want: Requirements, peer: PeerId) -> bool:
+        return want.needs_current_release or (want.has_files and self.is_hosted(peer, want.type))
 
     def _fits_schema(self, want: Requirements, peer: PeerId) -> bool:
         if want.schema:
@@ -301,11 +309,15 @@ class ReceivedOffers:
 
         Return an empty string if an agent supports them, or if the type is not offered at all.
         """
-        if want.hosted is False and not (self.matching(want._replace(budget_milli=None)) or self._away_with(want)):
-            hosted = self.matching(want._replace(hosted=True, works_on=None, budget_milli=None))
-            if hosted:
-                why = "is hosted: it takes only an input of up to 1 MB, without files, leases or earlier tasks"
-                return f"the {want.type} agent of {self._names(peer for peer, _ in hosted)} {why}"
+        free = want._replace(budget_milli=None)
+        if (want.hosted is False or want.has_files) and not (self.matching(free) or self._away_with(want)):
+            hosted = self.matching(free._replace(hosted=True, works_on=None, has_files=False))
+            older = [peer for peer, _ in hosted if self._context.links.runs_previous_release(peer)]
+            if older and want.has_files:
+                return too_old_for_files(self._names(older))
+            if hosted and want.hosted is False:
+                why = "takes an input of up to 1 MB and --dir, but no lease or earlier tasks, and returns no files"
+                return f"the {want.type} agent of {self._names(peer for peer, _ in hosted)} is hosted: it {why}"
         if want.works_on is False and not self.matching(want._replace(budget_milli=None)):
             others = self.matching(want._replace(works_on=True, choices=None, image="", budget_milli=None))
             if others and not self._away_with(want):

@@ -43,6 +43,7 @@ from zenmesh.agent_contract import MESSAGE
 from zenmesh.codes import Code, Coded, code_in
 
 MAX_ATTEMPTS = 20  # the maximum number of attempts that a task records
+MAX_FILES = 1 << 30  # bytes of files, for a shared task or a request to a hosted agent
 SUMMARY = 200  # characters
 CLEANUP_S = 300  # the time limit of one attempt at a cleanup task
 STOP_MS = 6000  # a lender kills a cancelled agent within this time
@@ -395,10 +396,14 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def may_be_hosted(self) -> bool:
-        """True if a hosted agent can run the task. It receives no files, so those of a subtask's parent stay here."""
-        has_files = self.input_files or (self.files and not self.parent) or self.want_files or self.attachments
+        """True if a hosted agent can run the task."""
         is_tied = self.after or self.continues or self.lease or self.cleans_up
-        return not (has_files or is_tied or self.read_only)
+        return not (self.input_files or self.want_files or self.attachments or is_tied or self.read_only)
+
+    @property
+    def own_files(self) -> bytes | None:
+        """The files that were submitted with this task. A hosted agent never receives inherited ones."""
+        return None if self.parent or self.terms.start else self.files
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -446,7 +451,8 @@ class Task(Struct, array_like=True, kw_only=True):
     def roots(self) -> list[bytes]:
         """The root hashes of the directories that this node must keep for this task."""
         roots = [] if self.ended else self.sent_roots
-        if self.files and (self.want_files or self.conversation):  # a diff and a next turn need what was sent
+        may_rerun = self.ended and self.state is not TaskState.DONE
+        if self.files and (self.want_files or self.conversation or may_rerun):  # a diff needs what was sent
             roots.append(self.files)
         if self.input_files and self.kept_input:
             roots.append(self.input_files)

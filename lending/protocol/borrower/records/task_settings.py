@@ -28,6 +28,7 @@ class Request(Struct, frozen=True, array_like=True, kw_only=True):
     key: str  # the caller's
     id: bytes
     size: int  # of its input
+    files_size: int = 0
 
 
 class Terms(Struct, frozen=True, array_like=True, kw_only=True):

@@ -101,6 +101,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         despite_block=task.despite_block,
         while_trusted=task.terms.while_trusted,
         hosted=None if task.may_be_hosted else False,
+        has_files=task.may_be_hosted and task.own_files is not None,
         caller=task.terms.caller,
         is_resumed=is_resumed(task.attempts, is_cleanup=bool(task.cleans_up)),
         failed=tuple(sorted({one.lender for one in task.attempts if one.unfit or (one.failed and picky)})),

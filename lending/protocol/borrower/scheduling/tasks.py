@@ -406,7 +406,7 @@ class Tasks(Service):
         if task.state is TaskState.RUNNING:
             self._store.live(task).warning = ""
             arrived = state is TaskState.DONE or (state is TaskState.FAILED and task.check is not None)
-            for root in task.sent_roots:
+            for root in task.sent_roots if task.on else ():  # a request to a hosted agent has no lease
                 self._files.withdraw(root, PeerId(task.lender), arrived=arrived)
         self.dequeue(task)
         task.state = TASKS.step(task.id, task.state, state, out, **fields, **identify_task(task, self._store))

@@ -316,6 +316,17 @@ async def test_files_and_state_pass_through_a_shared_process(tmp_path: Path) -> 
         assert await result_of(driver, "test-3", "return 1", want_files=True) == 1
 
 
+async def test_tasks_with_files_share_a_process_and_each_has_its_own(tmp_path: Path) -> None:
+    code = """
+os.environ['ARRIVED'] = os.environ.get('ARRIVED', '') + 'x'
+while len(os.environ['ARRIVED']) < 2: await asyncio.sleep(0.01)
+return [path.read_text() for path in task.dir.iterdir()]"""
+    async with working(tmp_path, pool_of()) as driver:
+        roots = [files.pack_file("report", text, driver.chunks) for text in (b"hail", b"flood")]
+        runs = [await driver.start(f"test-{at + 1}", code, files=root) for at, root in enumerate(roots)]
+        assert [(await end_of(driver, run)).value for run in runs] == [b'["hail"]', b'["flood"]']
+
+
 async def test_a_symlink_in_place_of_a_directory_is_removed_and_not_followed(tmp_path: Path) -> None:
     (private := tmp_path / "private").mkdir()
     (private / "secret").write_text("secret")

@@ -177,11 +177,11 @@ def test_calls_stay_with_the_owner_if_its_own_task_uses_the_hosted_agent(detach)
     assert (refund.order.subtask_depth, [one.host for one in world.agents.runs[2:]]) == (1, ["alpha"])
 
 
-def test_a_hosted_agent_cannot_be_leased_or_sent_files():
+def test_a_hosted_agent_cannot_be_leased_or_return_files():
     world = World()
     world.run(3)  # until then, a task is accepted because more offers may arrive
     assert "is hosted" in refused(world.sim, "alpha", RequestAgents(type="indexer")).message
-    assert "is hosted" in refused(world.sim, "alpha", TaskSubmit(type="indexer", files="ab" * 32)).message
+    assert "is hosted" in refused(world.sim, "alpha", TaskSubmit(type="indexer", want_files=True)).message
 
 
 def test_an_agent_that_declares_it_is_hosted_without_the_setting():
