@@ -22,6 +22,7 @@ from lending.protocol.borrower.notices import TaskEnded
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import YEAR_S, Task
 from lending.protocol.borrower.records.upgrade import confirms_removal_without_id
+from lending.protocol.borrower.scheduling.cancellations import note_unknown_outcome
 from lending.protocol.borrower.scheduling.tasks import RESTORED, Tasks
 from lending.protocol.borrower.sessions.records import Head, is_applied
 from lending.protocol.borrower.sessions.superseded import read_superseded, size_of
@@ -491,6 +492,8 @@ class HostedCalls(Service):
         task.withdraw_warning(Code.CANCEL_UNCONFIRMED)
         cancel, peer = self._cancels.get(call.key), self._channel(call.owner).peer
         is_old = peer is not None and self._context.links.runs_previous_release(peer)
+        if report.may_have_acted and task.ended:
+            note_unknown_outcome(task, task.error)
         if report.status is Status.DONE:
             advice = ": retry the task to receive its result" * task.ended
             task.warn(Code.CANCEL_TOO_LATE, f"{task.at} had already completed the request{advice}")

@@ -203,3 +203,4 @@ class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     has_replay_warning: bool = False  # its text names the owner's steps
     blockage: Blockage | None = None
     hints: Hints = ""  # of `value`
+    may_have_acted: bool = False  # the request was cancelled before its once-only action had an outcome

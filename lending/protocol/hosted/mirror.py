@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
+from lending.protocol.borrower.scheduling.cancellations import note_unknown_outcome
 from lending.protocol.borrower.scheduling.reports import Reports, is_json
 from lending.protocol.borrower.scheduling.tasks import Tasks
 from lending.protocol.borrower.steps.durable_steps import StepLimit, Steps
@@ -153,13 +154,18 @@ class Mirror:
             task.result_hints = report.hints
             self._tasks.end(task, TaskState.DONE, "", now, out)
         elif report.status is Status.CANCELLED and cancellation is not None:
-            self._tasks.end(task, TaskState.CANCELLED, Coded(*cancellation), now, out)
+            self._cancel(task, report, cancellation[1] and Coded(*cancellation), now, out)
+        elif report.status is Status.CANCELLED:
+            self._cancel(task, report, error_of(report), now, out)
         elif report.status is Status.FAILED and report.may_retry and may_retry:
             task.retries, task.retries_used = task.retries - 1, task.retries_used + 1
             self._attempts.leave_owner(task, error_of(report), RETRY_AFTER << min(task.retries_used - 1, 6), now, out)
         else:
-            state = TaskState.CANCELLED if report.status is Status.CANCELLED else TaskState.FAILED
-            self._tasks.end(task, state, error_of(report), now, out)
+            self._tasks.end(task, TaskState.FAILED, error_of(report), now, out)
+
+    def _cancel(self, task: Task, report: HostedReport, error: str, now: Instant, out: Outbox) -> None:
+        error = note_unknown_outcome(task, error) if report.may_have_acted else error
+        self._tasks.end(task, TaskState.CANCELLED, error, now, out)
 
 
 def error_of(report: HostedReport) -> str:

@@ -468,6 +468,10 @@ class Hosting(Service):
             report = views.with_stream(
                 report, task, StreamLog(task.lines) if task.ended else live.stream, watch.stream
             )
+        if report.status is Status.CANCELLED:
+            cancelled = (task.cleans_up and self._store.get(task.cleans_up)) or task
+            is_unknown = any(one.code == Code.UNKNOWN_OUTCOME for one in cancelled.own_warnings)
+            report = replace(report, may_have_acted=is_unknown)
         return views.with_outcome(report, task, self._context.me.name) if report.status in ENDS else report
 
 

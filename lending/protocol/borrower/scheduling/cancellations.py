@@ -6,6 +6,7 @@ returns after the action. After anything else, such as another step, an error or
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
@@ -19,11 +20,19 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import SECOND, Instant, seconds
+from zenmesh.agent_contract import HAS_HANDLERS
 from zenmesh.codes import Code, Coded, code_in
 
 MAX_WAIT = seconds(300)  # for an action to end
 RETURN_WITHIN = seconds(5)  # for the function to return after that
 IN_TRANSIT = seconds(1)  # after an action, the task's result may already be on its way for this long
+
+
+def note_unknown_outcome(task: Task, error: str) -> str:
+    """Warn that a cancelled task may have performed an action. Return its error, which says so if it was empty."""
+    why = "a once-only action was still running, and may have taken effect: check it before you use a new key"
+    task.warn(Code.UNKNOWN_OUTCOME, why)
+    return error or Coded(Code.UNKNOWN_OUTCOME, why)
 
 
 class Cancellations:
@@ -36,8 +45,7 @@ class Cancellations:
 
     def delay(self, task: Task, error: str, now: Instant, out: Outbox) -> bool:
         """Keep a cancelled task open if it is performing an action, or has just done so. Return True if it stays."""
-        # If nobody will use the task's result, only its own handlers can undo the action.
-        if task.state is not TaskState.RUNNING or (task.parent and error) or code_in(error) == Code.SUPERSEDED:
+        if task.state is not TaskState.RUNNING:
             return False
         if task.is_cancelling:
             return True
@@ -83,14 +91,21 @@ class Cancellations:
         """Return the final state and error of a task that is about to end with these."""
         if task.is_cancelling and task.terms.cancellation is not None:
             task.withdraw_warning(Code.CANCEL_UNCONFIRMED)
-            if state is TaskState.DONE:
+            if state is TaskState.DONE and not self._must_undo(task):
                 task.warn(Code.CANCEL_TOO_LATE, "it had already started a once-only action, and has completed")
             elif code_in(error) != Code.QUEEN_REPLACED:
                 code, text = task.terms.cancellation
                 state, error = TaskState.CANCELLED, text and Coded(code, text)
         if state is TaskState.CANCELLED and task.run and self._is_acting(task):
-            task.warn(Code.UNKNOWN_OUTCOME, "a once-only action was still running, and may have taken effect")
+            error = note_unknown_outcome(task, error)
         return state, error
+
+    def _must_undo(self, task: Task) -> bool:
+        """Return True if the task is a subtask whose result nobody will use, and whose handlers can undo it."""
+        with suppress(StoreError):
+            is_unwanted = task.parent and task.terms.cancellation and task.terms.cancellation[1]
+            return bool(is_unwanted and self._store.effect(task.key, task.step_key(HAS_HANDLERS)))
+        return False
 
     def _is_acting(self, task: Task) -> bool:
         """Return True if the task's current run holds the grant of an unfinished action."""

@@ -5,11 +5,12 @@ import pytest
 from chaos.workloads.workers import Payment
 from lending.protocol.commands.task_commands import TaskStop
 from lending.protocol.effects.agent_io import EffectAsked, Mode
-from tests.support.borrower import ask, pool, show, submit, wait
+from tests.support.borrower import ask, pool, show, sim_of, submit, wait
 from tests.support.hosting import World, hosted
 from tests.support.lenders import tell
 from tests.unit.lending.protocol.borrower.steps.test_durable_steps import Worker
 from tests.unit.lending.protocol.borrower.steps.test_replay_support import end, start
+from tests.unit.lending.protocol.borrower.steps.test_undone_calls import worker_of
 from wire.time import SECOND
 from zenmesh.agent_contract import HAS_HANDLERS
 
@@ -55,6 +56,47 @@ def test_the_wait_ends_with_a_warning(why: str) -> None:
         world.sim.restart("alpha")
         world.run(301)
     assert (outcome(world, task), len(world.agents.runs)) == (("CANCELLED", ["unknown_outcome"], 0), 1)
+
+
+@pytest.mark.parametrize("is_hosted", [False, True])
+def test_the_error_says_that_the_outcome_is_unknown(is_hosted: bool) -> None:
+    world, task = paying(is_hosted=is_hosted, pays_s=1000)
+    world.run(305)
+    row = wait(world.sim, task)
+    assert (row["state"], row["error_code"], row["warning_codes"]) == (
+        "CANCELLED",
+        "unknown_outcome",
+        ["unknown_outcome"],
+    )
+
+
+def test_a_superseded_turn_finishes_its_payment_before_the_next_one_starts() -> None:
+    world = World(beta=(pool(mode=Mode.LINES),))
+    world.agents.effects, world.agents.payment = ("pay",), Payment(20 * SECOND)
+    task, run = world.start(takes_s=1, session="s")
+    world.sim.world.run_until(lambda: run.pays)
+    later = submit(world.sim, session="s", if_busy="cancel")
+    world.run(10)
+    assert len(world.agents.runs) == 1
+    assert outcome(world, task) == ("DONE", ["cancel_too_late"], 1)
+    assert outcome(world, later) == ("DONE", [], 2)
+
+
+@pytest.mark.parametrize(("has_handlers", "ends_as"), [(False, ("DONE", None)), (True, ("CANCELLED", "pending"))])
+def test_a_subtask_finishes_its_payment_after_its_parent_has_ended(has_handlers: bool, ends_as: tuple) -> None:
+    caller = Worker(*sim_of({"beta": (pool(),), "gamma": (pool("other", mode=Mode.LINES),)}), subtask_depth=1)
+    worker = worker_of(caller, subtask := caller.answer(caller.call("start")).subtask)
+    tell(worker.sim, "gamma", EffectAsked(run=worker.run.order.run, key="pay"))
+    worker.sim.world.run(SECOND)
+    caller.cancel()
+    worker.sim.world.run(20 * SECOND)
+    assert show(worker.sim, {"id": subtask})["state"] == "RUNNING"
+    worker.put("pay", b"7", once=True)
+    if has_handlers:
+        worker.put(HAS_HANDLERS, b"null")
+    end(worker, value=b"7")
+    row = show(worker.sim, {"id": subtask})
+    assert (row["state"], row["cleanup_state"]) == ends_as
 
 
 def test_a_retry_of_an_abandoned_request_is_not_cancelled_with_it() -> None:
