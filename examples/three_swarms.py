@@ -56,12 +56,12 @@ def improve_site(researcher: zenmesh.Client, coder: zenmesh.Client, analyst: zen
 
     # Messages: the researcher announces a finding, without knowing who is listening.
     with coder.subscribe("findings/", timeout=60) as findings:
-        researcher.publish("findings/slow-page", researcher.submit("research", LOAD_TIMES_MS).result())
+        researcher.publish("findings/slow-page", researcher.run("research", LOAD_TIMES_MS))
         finding = next(findings)
     print(f"message:   {finding.swarm} reports that {finding.value} is slow")
 
     # Shared state: the coder writes a key, and the analyst reads it on its own node.
-    coder.memory.put("patch", coder.submit("patch", finding.value).result())
+    coder.memory.put("patch", coder.run("patch", finding.value))
     patch = next(analyst.memory.watch("patch", timeout=60))
     print(f"memory:    analyst sees the patch '{patch}'")
 

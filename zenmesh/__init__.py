@@ -10,7 +10,7 @@ Lend it on one node, and submit tasks from any other:
 
     with zenmesh.LocalFederation("shop", "worker") as mesh:
         mesh["worker"].lend("support", "support:support")
-        reply = mesh["shop"].submit("support", ticket, key="ticket/7").result(result_type=Reply)
+        reply = mesh["shop"].run("support", ticket, key="ticket/7", result_type=Reply)
 
 `connect` returns the same kind of client for a node that is already running. See docs/start/tutorial.md.
 

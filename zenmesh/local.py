@@ -31,7 +31,7 @@ class LocalFederation:
         with zenmesh.LocalFederation("search", "shop") as mesh:
             search, shop = mesh.nodes
             search.lend("analyst", "workers:analyse")
-            print(shop.submit("analyst", {"year": 2026}).result())
+            print(shop.run("analyst", {"year": 2026}))
 
     The nodes listen only on loopback, and they exit with this process, even if it is killed. `async with` returns an
     `AsyncLocalFederation`. In a notebook, call `start` and `close` to use the nodes across cells.

@@ -76,7 +76,7 @@ async def start_compared(nodes: int) -> tuple[zenmesh.AsyncClient, dict[int, str
     roles = {(await client.status())["pid"]: "node" for client in clients}
     if not others:
         return lender, roles
-    await (await lender.submit("work", ["empty", 0], shared=True)).result()  # waits for a leader
+    await lender.run("work", ["empty", 0], shared=True)  # waits for a leader
     return others[(await lender.status())["shared_tasks"]["leader"] == "b"], roles
 
 
@@ -85,8 +85,7 @@ async def compared(nodes: int) -> dict[str, Any]:
     client, roles = await start_compared(nodes)
 
     async def call(kind: str, key: str, number: int, session: str | None = None) -> object:
-        task = await client.submit("work", [kind, number], key=key, session=session, shared=nodes > 1)
-        return await task.result()
+        return await client.run("work", [kind, number], key=key, session=session, shared=nodes > 1)
 
     async def turn(session: str, number: int) -> object:
         return await call("turn", f"{session}/{number}", number, session)
@@ -117,7 +116,7 @@ async def replay(count: int, at_once: int) -> float:
     """Return the time of a task's second attempt. A tenth of its steps have raised an exception."""
     lender, borrower = await start(REPLAYING, 2)
     await lender.lend("work", "worker:work")
-    return await (await borrower.submit("work", [count, at_once])).result(result_type=float)
+    return await borrower.run("work", [count, at_once], result_type=float)
 
 
 if __name__ == "__main__":

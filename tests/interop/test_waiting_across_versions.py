@@ -110,7 +110,7 @@ def test_waiting_tasks_finish_after_an_upgrade(tmp_path: Path, previous: Earlier
         typed(lender, "lend", "hosted", "--hosted", "--open", "--", "waiting:pay")
         borrower.wait_offered("hosted")
         with zenmesh.connect(borrower.directory) as node:
-            assert node.submit("count", session="chat").result(TURN_S) == 1
+            assert node.run("count", session="chat", timeout=TURN_S) == 1
             rounds = [start_waiting_tasks(node, tmp_path, number) for number in range(2)]
         for number, name in enumerate(sorted(homes, key=lambda name: name != first)):
             restart(homes[name], QUICK)

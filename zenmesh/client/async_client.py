@@ -336,6 +336,7 @@ class AsyncClient(_Wrapper[Client]):
     call = _call(Client.call)
     request = _call(Client.request)
     submit = _call(_async_task(_in_thread_with_files(Client.submit)))
+    run = _call(Client.run)
     check = _call(_async_task(Client.check))
     preview = _call(Client.preview)
     task = _call(_async_task(Client.task))

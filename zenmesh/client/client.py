@@ -31,12 +31,12 @@ from zenmesh.client.submission import (
     json_fields,
     key_fields,
     new_key,
-    new_key_fields,
     option_fields,
     preview_of,
     send_task,
     type_fields,
     uses_files,
+    work_fields,
 )
 from zenmesh.client.target import StrPath, home_named, is_home, open_transport
 from zenmesh.client.task import ENDED, Task, printable
@@ -182,8 +182,6 @@ class Client:
 
         Raises `UsageError` for invalid arguments, and `Rejected` if the node refuses the task.
         """
-        if len(without_none(input=input, text=text, data=data)) > 1:
-            raise UsageError("only one of input, text and data can be specified")
         if project is not None:
             type, options = at_project(self.project(project), as_list(type), options)
         last_turn = self._continued(continues, options, key)
@@ -191,14 +189,11 @@ class Client:
             raise UsageError(
                 f"task {last_turn['id'][:8]} has not finished: wait for it before continuing the conversation"
             )
-        fields = new_key_fields() if key is None else without_none(key=key)
+        fields = type_fields(type) | key_fields(shared, rerun) | work_fields(self._session, input, text, data, key)
         fields |= without_none(continues=last_turn and last_turn["id"])
         if keep_limits and last_turn is not None:
             fields["keep_limits"] = True
-        fields |= type_fields(type) | without_none(settings_of=settings_of, charge_to=charge_to)
-        fields |= key_fields(shared, rerun)
-        exact = data if text is None else text
-        fields |= json_fields(self._session, input) if exact is None else data_fields(self._session, exact)
+        fields |= without_none(settings_of=settings_of, charge_to=charge_to)
         parent = self.task(settings_of).info if settings_of and not last_turn else last_turn
         is_chat = keep_limits or settings_of is not None
         options = restricted(self._session, as_list(type), options, parent, keep_limits=is_chat)
@@ -226,6 +221,39 @@ class Client:
 
             warn_of_earlier_tasks(self._session, str(sent))
         return task
+
+    def run(
+        self,
+        type: str,
+        input: object = None,
+        *,
+        text: str | None = None,
+        data: bytes | BinaryIO | None = None,
+        key: str | None = None,
+        timeout: float | None = None,
+        result_type: Any = Any,
+        shared: bool | None = None,
+        rerun: bool = True,
+        **options: Unpack[TaskOptions],
+    ) -> Any:
+        """Submit a task and return its result, like `submit(...).result(...)`. A short task needs only one request.
+
+        The task keeps running if the call raises `WaitTimeout`, or is interrupted or cancelled. To wait for it again,
+        repeat the call with the same `key`.
+        """
+        check_result_type(result_type)
+        session, deadline = self._session, Deadline(timeout, "the task did not finish")
+        if uses_files(session, options):
+            submit = partial(self.submit, type, input, text=text, data=data, key=key, shared=shared, rerun=rerun)
+            task = blocking(submit)(**options)
+        else:
+            fields = type_fields(type) | key_fields(shared, rerun) | work_fields(session, input, text, data, key)
+            fields |= option_fields(session, options)
+            task = Task(session, session.retry("task/submit", fields, deadline, waits=True))
+            for warning in warnings_in(task.info, task.id):
+                task._warn_once(warning)
+        deadline.what = f"task {task.id[:8]} did not finish"
+        return task._result(deadline, result_type)
 
     def check(self, tasks: str | Sequence[str], *, check: str | None = None, setup: str | None = None) -> Task:
         """Run a check on the results of one or more tasks in your local closed sandbox.

@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 
 RECONNECT_S = 60.0
 POLL_S = 20  # maximum duration of one long poll
+SUBMIT_WAIT_S = (
+    2  # short, because a submission's warnings, and a fleet's failure to accept it, arrive only afterwards
+)
 _OWN_CONNECTIONS = 8  # a synchronous client starts to multiplex once it has this many long polls
 _RETRY_S = 0.2
 _UNKNOWN_HINTS = re.compile("no field '(hints|files_digest)'|unknown field `hints`")
@@ -171,13 +174,26 @@ class Session:
         begin_sending()
         return run_foreign(send)
 
-    def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
-        """Send an idempotent operation and return its result, retrying while the node restarts."""
+    def retry(
+        self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None, *, waits: bool = False
+    ) -> dict[str, Any]:
+        """Send an idempotent operation and return its result, retrying while the node restarts.
+
+        With `waits`, a submission may also wait briefly for its task to end.
+        """
+        until = deadline or Deadline()
+
+        def attempt(fields: Fields) -> dict[str, Any]:
+            if not waits:
+                return self._call_idempotent(operation, fields)
+            self._check_version()
+            self._reached |= bool(self._node_version)  # so that even a client's first submission waits
+            wait_s = partial(self.poll_duration, until, SUBMIT_WAIT_S)
+            return self._long_poll(operation, self._with_shared(operation, fields), until, wait_s, int, queue_s=0)
 
         def send(fields: Fields) -> dict[str, Any]:
-            attempt = partial(self._call_idempotent, operation, fields)
             try:
-                return self._reconnecting(attempt, deadline or Deadline(), operation)
+                return self._reconnecting(partial(attempt, fields), until, operation)
             except UsageError as error:
                 # A 0.11 node has refused the request. It may be a fleet's leader, or a task socket's borrower.
                 if not _UNKNOWN_HINTS.search(str(error)) or (plain := without_hints(fields)) == fields:
@@ -253,11 +269,12 @@ class Session:
         deadline: Deadline,
         wait_s: Callable[[], float],
         convert: Callable[[float], float] = float,
+        queue_s: float = 1.0,
     ) -> dict[str, Any]:
         """Send one request that waits up to `wait_s()` seconds. `convert` turns that into a valid `wait_s` field.
 
-        The request is multiplexed if possible. Otherwise it needs a connection, and if none becomes free within a
-        second, it does not wait.
+        The request is multiplexed if possible. Otherwise it needs a connection, and if none becomes free within
+        `queue_s`, it does not wait.
         """
         if (transport := self._multiplexing_transport()) is not None:
             self._check_version()
@@ -271,7 +288,7 @@ class Session:
                     seconds = 0
                 self._reached = True
                 return _operation_result(operation, *answer)
-        with self._long_polls.acquire(min(1.0, deadline.left_s)) as acquired:
+        with self._long_polls.acquire(min(queue_s, deadline.left_s)) as acquired:
             return self.call(operation, {**fields, "wait_s": convert(wait_s() if acquired else 0)})
 
     def chunks(self, deadline: Deadline | None = None) -> NodeChunks:

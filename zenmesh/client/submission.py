@@ -54,6 +54,17 @@ def new_key_fields() -> dict[str, object]:
     return dict.fromkeys(("key", "submission_id"), new_key())
 
 
+def work_fields(
+    session: Session, value: object, text: str | None, data: bytes | BinaryIO | None, key: str | None
+) -> dict[str, object]:
+    """Return the request fields for one task's input and key."""
+    if (value is not None) + (text is not None) + (data is not None) > 1:
+        raise UsageError("only one of input, text and data can be specified")
+    exact = data if text is None else text
+    fields = json_fields(session, value) if exact is None else data_fields(session, exact)
+    return fields | (new_key_fields() if key is None else {"key": key})
+
+
 def key_fields(shared: bool | None, rerun: bool) -> dict[str, object]:
     """Return the request fields that say where a key is looked up, and whether a failed task with it is rerun."""
     return without_none(shared=shared, rerun=None if rerun else False)

@@ -298,7 +298,7 @@ class Deadline:
     def __init__(self, timeout: float | None = None, what: str = "") -> None:
         self._timeout = math.inf if timeout is None else timeout
         self._end = _now() + self._timeout
-        self._what = what
+        self.what = what
 
     @property
     def left_s(self) -> float:
@@ -315,5 +315,5 @@ class Deadline:
     def pause(self, seconds: float = 0) -> None:
         """Sleep, but not past the deadline. Raises WaitTimeout if the deadline has already passed."""
         if not self.left_s:
-            raise WaitTimeout(f"{self._what} within {self._timeout:g} s")
+            raise WaitTimeout(f"{self.what} within {self._timeout:g} s")
         pause(min(seconds, self.left_s))

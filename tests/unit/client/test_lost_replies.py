@@ -54,6 +54,13 @@ def test_each_call_runs_a_failing_task_once(node, key, is_batch):
         assert (task.info["state"], len(node.agents.runs), node.submissions) == ("FAILED", calls, 2 * calls)
 
 
+@pytest.mark.parametrize("key", [None, "k"])
+def test_run_reports_the_failure_whose_reply_was_lost(node, key):
+    with pytest.raises(zenmesh.TaskFailed, match="no paper"):
+        connected(node).run("indexer", key=key)
+    assert (len(node.agents.runs), node.submissions) == (1, 2)
+
+
 def test_a_generated_key_is_the_task_id_and_can_be_submitted_again(node):
     client = connected(node)
     first = client.submit("indexer")

@@ -1,0 +1,57 @@
+"""`Client.run` against a simulated node: how many requests it makes, and what becomes of its task."""
+
+import json
+
+import pytest
+from pydantic import BaseModel
+
+import zenmesh
+from chaos.simulator.customers import row_in
+from mesh.api import routes
+from mesh.protocol.commands import Success
+from tests.support.borrower import pool, sim_of
+from wire.time import SECOND
+from zenmesh.common.version import VERSION
+
+
+class Node:
+    """A transport to a simulated node, whose agents take `seconds`. It records the operations that it receives."""
+
+    _version_paths = ("/version",)
+
+    def __init__(self, seconds):
+        self.sim, self.agents = sim_of({"beta": (pool(),)})
+        self.agents.takes = int(seconds * SECOND)
+        self.operations = []
+
+    def request(self, method, target, body=b""):
+        result = {"version": VERSION}
+        if method == "POST":
+            self.operations.append(name := target.removeprefix(routes.PREFIX))
+            result = row_in(self.sim.world.ask(self.sim["alpha"], routes.parse(name, body)))
+        status, answer = routes.answer(Success(result=result))
+        return status, json.dumps(answer).encode()
+
+
+@pytest.mark.parametrize(("seconds", "operations"), [(0.1, ["task/submit"]), (5, ["task/submit", "task/wait"])])
+def test_only_a_long_task_needs_a_second_request(seconds, operations):
+    node = Node(seconds)
+    result = zenmesh.connect(node).run("indexer", 7)
+    assert (result, node.operations) == ({"by": "beta"}, operations)
+
+
+def test_after_a_timeout_the_same_key_waits_for_the_same_task():
+    client = zenmesh.connect(node := Node(5))
+    with pytest.raises(zenmesh.WaitTimeout) as raised:
+        client.run("indexer", 7, key="k", timeout=0)
+    assert str(raised.value) == f"task {client.task(key='k').id[:8]} did not finish within 0 s"
+    assert (client.run("indexer", 7, key="k"), len(node.agents.runs)) == ({"by": "beta"}, 1)
+
+
+async def test_the_async_client_converts_the_result_of_a_turn():
+    class Reply(BaseModel):
+        by: str
+
+    client = zenmesh.AsyncClient(node := Node(0.1))
+    assert await client.run("indexer", 7, session="chat", result_type=Reply) == Reply(by="beta")
+    assert node.operations == ["task/submit"]
