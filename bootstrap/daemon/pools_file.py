@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from bootstrap.home.config import Config, check_field, read_fields
+from bootstrap.home.config import POOL_FIELDS, Config, check_field, check_names, read_fields
 from bootstrap.home.home import Home
 from bootstrap.home.kept_borrowers import with_kept
 from bootstrap.home.running_settings import running_setting
@@ -33,10 +33,11 @@ def read_pools_file(path: str) -> tuple[Pool, ...]:
     try:
         for name in sorted(fields.keys() - {"agents"}):
             raise ConfigError(name, fields[name], "a pools file contains only [[agents]] tables")
-        tables = fields.get("agents", [])
+        if (tables := fields.get("agents")) is None:  # for example, a template has failed
+            raise ConfigError("agents", None, "the file has no [[agents]] table: to run no agents, write agents = []")
         if isinstance(tables, list):
             tables = [_expand(table, file.parent) if isinstance(table, dict) else table for table in tables]
-        pools = zip(check_field("agents", tables), fields.get("agents", []), strict=True)
+        pools = zip(check_field("agents", tables), fields["agents"], strict=True)
         return tuple(replace(pool, declared=True, force=table.get("force", False)) for pool, table in pools)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error.field}", error.value, error.rule) from None
@@ -47,12 +48,13 @@ def _expand(table: dict[str, Any], directory: Path) -> dict[str, Any]:
     from bootstrap.daemon.worker_code import FUNCTION_AGENT  # lazy import: it loads trio, which most commands avoid
 
     place, table = f"agents[{table.get('type', '')}]", dict(table)
+    check_names(table, place, (*POOL_FIELDS, "function", "force"))
     if table.get("type") == CHECKER:
         raise ConfigError("agents.type", CHECKER, "this pool runs your own checks: configure it in config.toml")
     if not isinstance(force := table.pop("force", False), bool):
         raise ConfigError(f"{place}.force", force, "expected true or false")
     if (function := table.pop("function", None)) is None:
-        return table
+        return table if table.get("runs_code") else _with_script_in(directory, table)
     if not (isinstance(function, str) and _FUNCTION.fullmatch(function)):
         raise ConfigError(f"{place}.function", function, 'expected MODULE:FUNCTION, such as "billing:refund"')
     if {"command", "preset"} & table.keys() or table.get("mode", "lines") != "lines":
@@ -60,6 +62,18 @@ def _expand(table: dict[str, Any], directory: Path) -> dict[str, Any]:
     named = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     search = dict.fromkeys(map(os.path.abspath, (str(directory), *named)))
     return table | {"mode": "lines", "command": [sys.executable, *FUNCTION_AGENT, function, *search]}
+
+
+def _with_script_in(directory: Path, table: dict[str, Any]) -> dict[str, Any]:
+    """Resolve the relative path of a command's script, if that file is in `directory`."""
+    from lending.sandbox.processes import script_of  # lazy import: it loads trio
+
+    command = table.get("command")
+    if not (isinstance(command, list) and command and all(isinstance(word, str) for word in command)):
+        return table
+    if (index := script_of(command)) is None or not os.path.isfile(script := directory / command[index]):
+        return table
+    return table | {"command": [*command[:index], str(script.absolute()), *command[index + 1 :]]}
 
 
 def with_declared(config: Config, declared: Sequence[Pool] | None = None) -> Config:

@@ -692,11 +692,12 @@ def _pools(value: object) -> tuple[Pool, ...]:
     return tuple(pools)
 
 
+_FIELD_OF_OPTION = {"env": "environment", "read": "readable", "to": "lend_to"}  # where `lend` uses another name
+
+
 def _pool(table: Mapping[str, object], number: int) -> Pool:
     place = f"agents[{table.get('type', number)}]"
-    for name in table:
-        if name not in POOL_FIELDS:
-            raise _no_such_field(f"{place}.{name}", table[name], name, POOL_FIELDS)
+    check_names(table, place, tuple(POOL_FIELDS))
     given = {**_implied(table), **table}
     checked = {}
     for name, spec in POOL_FIELDS.items():
@@ -1063,6 +1064,13 @@ def check_new_config(values: Mapping[str, object]) -> Config:
         elif name not in known:
             raise _no_such_field(name, {}, name, known)
     return check_config(values)
+
+
+def check_names(table: Mapping[str, object], place: str, known: tuple[str, ...]) -> None:
+    """Raise ConfigError if a pool's table has a field that is not in `known`."""
+    for name in table:
+        if name not in known:
+            raise _no_such_field(f"{place}.{name}", table[name], _FIELD_OF_OPTION.get(name, name), known)
 
 
 def _no_such_field(place: str, value: object, name: str, known: Iterable[str]) -> ConfigError:

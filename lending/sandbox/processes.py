@@ -116,7 +116,7 @@ def obstacle(program: str, *arguments: str) -> str:
             )
     command = (program, *arguments)
     if (index := script_of(command)) and os.path.isabs(command[index]) and not os.path.exists(command[index]):
-        return f"{command[index]!r} not found: create it, or correct the path in config.toml"
+        return f"{command[index]!r} not found: create it, or correct the path in the pool's `command`"
     return ""
 
 

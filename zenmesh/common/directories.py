@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 _NO_HOME = "/nonexistent"  # by convention, the home directory of a user who has none
@@ -12,6 +13,18 @@ def user_home() -> Path:
     """Return the user's home directory. Unlike `Path.home`, this works without $HOME and a passwd entry."""
     found = os.path.expanduser("~")
     return Path(_NO_HOME if found == "~" else found)
+
+
+def absolute_path(path: str) -> str:
+    """Make a path absolute. Within the working directory, keep the symlinks through which the shell has entered it.
+
+    A saved path then follows a symlink such as `current` when a deployment moves it.
+    """
+    found, entered = Path(os.path.abspath(path)), os.environ.get("PWD", "")
+    with suppress(OSError, ValueError):
+        if os.path.isabs(entered) and os.path.samefile(entered := os.path.normpath(entered), os.curdir):
+            return str(entered / found.relative_to(os.getcwd()))
+    return str(found)
 
 
 def state_directory() -> Path:

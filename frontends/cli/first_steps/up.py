@@ -46,6 +46,7 @@ from mesh.protocol.commands import Join
 from wire.errors import NotRunning, Rejected, UsageError
 from wire.ids import peer_id_of
 from zenmesh.client.session import without_none
+from zenmesh.common.directories import absolute_path
 
 if TYPE_CHECKING:
     from bootstrap.client.lan_discover import Found
@@ -223,7 +224,7 @@ def _deployment_settings(pools: Path | None, metrics: str | None, stop_timeout: 
     from bootstrap.home.config import check_field
 
     # Do not resolve symlinks, which may be replaced later.
-    path = None if pools is None else os.path.abspath(os.path.expanduser(pools))
+    path = None if pools is None else absolute_path(os.path.expanduser(pools))
     if path is not None:
         read_pools_file(path)
     if metrics is not None:

@@ -16,6 +16,7 @@ from frontends.cli.slow_notice import notice_if_slow
 from wire.errors import UsageError
 from wire.text import counted
 from zenmesh.coding.presets import PRESETS, listed
+from zenmesh.common.directories import absolute_path
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -386,7 +387,7 @@ def _words(option: str, command: str) -> list[str]:
 
 
 def _absolute(path: str) -> str:
-    return os.path.abspath(os.path.expanduser(path))
+    return absolute_path(os.path.expanduser(path))
 
 
 def _show_pool(pool: Pool, result: Result) -> None:

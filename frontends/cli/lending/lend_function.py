@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from bootstrap.daemon.worker_code import FUNCTION_AGENT
 from lending.sandbox.tool_search import ask_program
 from wire.errors import UsageError
+from zenmesh.common.directories import absolute_path
 from zenmesh.common.release_imports import DEFAULT_PATH
 
 _REFERENCE = re.compile(r"[\w.-]+:[^\W\d][\w.]*")
@@ -48,7 +49,12 @@ def function_command(reference: str, python: str, search: Sequence[str]) -> list
             after = entries[start + len(rest) :]
             entries[start:] = [DEFAULT_PATH, *after] if after else []
             break
-    return [python, *FUNCTION_AGENT, reference, *entries]
+    return [
+        python,
+        *FUNCTION_AGENT,
+        reference,
+        *(one if one == DEFAULT_PATH else absolute_path(one) for one in entries),
+    ]
 
 
 def _search_path_of(python: str, *options: str) -> list[str]:

@@ -18,6 +18,7 @@ from lending.sandbox.processes import obstacle, script_of
 from lending.sandbox.sandbox import is_below
 from lending.sandbox.system import SYSTEM
 from lending.sandbox.tool_search import ask_program
+from zenmesh.common.directories import absolute_path
 from lending.sandbox.tools import interpreter_of
 from wire.errors import UsageError
 from zenmesh.coding.presets.preset import Preset
@@ -88,7 +89,9 @@ def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
     command = list(given)
     if scripts and (place := script_of(command)) is not None:
         kept = scripts / command[place]
-        command[place] = os.path.abspath(kept if kept.exists() and not os.path.exists(given[place]) else given[place])
+        command[place] = absolute_path(
+            str(kept) if kept.exists() and not os.path.exists(given[place]) else given[place]
+        )
         if not os.path.exists(command[place]):
             raise UsageError(
                 f"file not found: {given[place]}. If this file will be provided by the borrower, add --runs-code"

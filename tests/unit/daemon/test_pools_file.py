@@ -13,6 +13,7 @@ from bootstrap.daemon.pool_trial import check_declared
 from bootstrap.daemon.pools_file import known_pools, read_pools_file, with_declared
 from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
+from frontends.cli.lending.lend_function import function_command
 from lending.protocol.effects.agent_io import AgentGone, AgentReady, Hold, Mode, Pool
 from wire.errors import ConfigError, UsageError
 from zenmesh.codes import Code
@@ -44,6 +45,9 @@ def test_a_function_is_imported_from_beside_the_file_then_from_pythonpath(tmp_pa
         ("[[agents]", "not TOML"),
         (REFUND + REFUND, "duplicate type"),
         (REFUND + "cuont = 2", "did you mean count"),
+        ("", "write agents = "),
+        (REFUND.replace("function", "fuction"), "did you mean function"),
+        (REFUND + 'env = ["URL"]', "did you mean environment"),
         (REFUND + 'force = "yes"', "expected true or false"),
         (REFUND + 'command = ["cat"]', "cannot be used with command"),
         (REFUND + 'mode = "once"', "cannot be used with command, preset or another mode"),
@@ -54,6 +58,26 @@ def test_a_function_is_imported_from_beside_the_file_then_from_pythonpath(tmp_pa
 def test_an_invalid_file_is_named_with_its_problem(tmp_path: Path, text: str, problem: str) -> None:
     with pytest.raises(ConfigError, match=rf"pools\.toml.*{problem}"):
         read_pools_file(write(tmp_path, text))
+
+
+@pytest.mark.parametrize("runs_code", [False, True])
+def test_a_script_is_found_beside_the_file_unless_the_borrower_sends_it(tmp_path: Path, runs_code: bool) -> None:
+    (tmp_path / "count.py").touch()
+    text = f'[[agents]]\ntype = "count"\ncommand = ["python3", "count.py"]\nruns_code = {str(runs_code).lower()}'
+    (pool,) = read_pools_file(write(tmp_path, text))
+    assert pool.command == ("python3", "count.py" if runs_code else str(tmp_path / "count.py"))
+    assert read_pools_file(write(tmp_path, "agents = []")) == ()
+
+
+@pytest.mark.parametrize("is_entered", [True, False])
+def test_a_lent_function_is_imported_through_the_symlink_that_the_shell_entered(tmp_path, monkeypatch, is_entered):
+    (release := tmp_path / "v1").mkdir()
+    (current := tmp_path / "current").symlink_to(release)
+    monkeypatch.chdir(current)
+    monkeypatch.setenv("PWD", str(current if is_entered else tmp_path))
+    command = function_command("billing:refund", sys.executable, [str(release), "lib", "../other"])
+    top = current if is_entered else release
+    assert command[-3:] == [str(top), str(top / "lib"), str(tmp_path / "other")]
 
 
 def test_declared_pools_obey_the_blocklist_and_cannot_repeat_a_type(tmp_path: Path) -> None:
