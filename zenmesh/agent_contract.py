@@ -9,6 +9,7 @@ MAX_WRITE = 256 << 10  # bytes of JSON in one value of a stream
 MAX_STREAM = 1 << 20  # bytes of JSON in one attempt, including a newline after each value
 MAX_HINTS = 32 << 10  # characters that describe what a value's JSON cannot express, such as its unset fields
 MAX_STEPS = 10_000  # per task
+MAX_REVISION = 2**31 - 1
 CANCELLING = 1 << 32  # as the `count` in the answer to a once-only step: look up each further step before it starts
 MAX_STEP_BYTES = 128 << 20  # of all the results of a task
 MAX_PAGES = 50_000  # of a task's history, which has a size limit of its own
@@ -45,6 +46,11 @@ WARNING = f"{HISTORY}warning:"  # starts the name of a replay warning. A borrowe
 ACCEPTED = f"{HISTORY}accepted:"  # followed by a `warning_id`: a person has accepted that warning
 MAX_WARNINGS = 20  # replay warnings that a task lists
 MAX_WARNING = 1000  # characters
+
+
+def read_revision(declared: object) -> int:
+    """Return the `revision` of a `ready` message, or the default if it is missing or invalid."""
+    return declared if type(declared) is int and 1 <= declared <= MAX_REVISION else 1
 
 
 def page_name(number: int) -> str:

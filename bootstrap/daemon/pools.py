@@ -32,6 +32,7 @@ from bootstrap.home.config import MAX_AGENTS, Config
 from bootstrap.home.home import Home
 from bootstrap.home.kept_borrowers import kept_notes, narrow_kept, with_kept
 from bootstrap.home.socket_path import socket_directory
+from bootstrap.system.platforms import Platform, platform_of
 from lending.agents.calls import CallServer
 from lending.agents.context import Report
 from lending.agents.pool import Agents
@@ -321,7 +322,7 @@ class Pools:
         self._allow_slots(pools)
         self.agents.change(pools, sandbox, self._config.blocked)
         for type_, schema in schemas.schemas.items():
-            self._report(SchemaDeployed(type=type_, schema=schema))
+            self._report(SchemaDeployed(type=type_, schema=schema, revision=schemas.revisions[type_]))
 
     def _read_config(self, *, with_pools_file: bool) -> Config:
         """Read config.toml, and if `with_pools_file` is set, the pools file. Otherwise, its pools are kept."""
@@ -439,13 +440,10 @@ class Pools:
 def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
     if not sandbox.problem or all(pool.engine is Engine.RAY for pool in pools):
         return []
-    return [
-        Coded(
-            Code.NO_SANDBOX,
-            f"agents are not sandboxed and can read this node's keys: {sandbox.problem}. To fix this:"
-            f" {sandbox.remedy}",
-        )
-    ]
+    advice = f"{sandbox.problem}. To fix this: {sandbox.remedy}"
+    if not any(pool.confined for pool in pools) and platform_of() is Platform.CONTAINER:
+        advice = "in this container, run only code that you trust"
+    return [Coded(Code.NO_SANDBOX, f"agents are not sandboxed and can read this node's keys: {advice}")]
 
 
 def _missing_tools(pools: Sequence[Pool]) -> Iterator[str]:

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial, wraps
-from typing import Any, Literal, overload
+from typing import Any, Literal, cast, overload
 
 from zenmesh.agent.current import CURRENT_TASK, shared_slots
 from zenmesh.agent.process.attempt_span import AttemptSpan
@@ -19,6 +19,7 @@ from zenmesh.agent.process.event_loop import run_asyncio, run_cancellable, run_u
 from zenmesh.agent.process.failures import on_sigint, reporting_errors
 from zenmesh.agent.task import Task
 from zenmesh.agent.typed_function import adapt_function, describe_function, find_default_parameter
+from zenmesh.agent_contract import MAX_REVISION
 
 MAX_CONCURRENCY = 1000
 
@@ -36,6 +37,8 @@ class Agent:
     ) -> None:
         self.is_hosted = ready.get("hosted") is True
         """Whether the function runs only as a hosted agent."""
+        self.revision = cast("int", ready.get("revision", 1))
+        """The `Task.revision` of the tasks that start with this code."""
         self.work = _with_checks(adapt_function(work), strict, on_warning)
         """The decorated function. It takes only the task, because a typed function is wrapped."""
         self.__name__: str = getattr(work, "__name__", type(work).__name__)
@@ -192,6 +195,7 @@ def agent(
     strict: bool = True,
     hosted: bool | None = None,
     on_warning: Literal["warn", "fail"] = "fail",
+    revision: int = 1,
 ) -> Callable[[AgentFunction], Agent]: ...
 
 
@@ -207,6 +211,7 @@ def agent(
     strict: bool = True,
     hosted: bool | None = None,
     on_warning: Literal["warn", "fail"] = "fail",
+    revision: int = 1,
 ) -> Agent | Callable[[AgentFunction], Agent]:
     """Turn a function, plain or async, into an `Agent`. Use it as `@agent`, or with options as `@agent(...)`.
 
@@ -223,11 +228,15 @@ def agent(
             or False, here or in `lend`.
         on_warning: By default, a replay warning stops the task before its next action. With "warn", the task
             continues, and may repeat an action or return a wrong result.
+        revision: Increase it for a change that tasks which have already started cannot replay, and keep their code
+            under `if task.revision < N`. Code with a lower revision never receives a task that started with this one.
     """
     if work is not None and not callable(work):
         raise TypeError(f"the options of `agent` are keyword arguments, as in `@agent(version=...)`, not {work!r}")
     if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
         raise ValueError(f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, not {concurrency!r}")
+    if type(revision) is not int or not 1 <= revision <= MAX_REVISION:
+        raise ValueError(f"revision must be an integer from 1 to {MAX_REVISION:,}, not {revision!r}")
     if loop not in ("asyncio", "trio"):
         raise ValueError(f'loop must be "asyncio" or "trio", not {loop!r}')
     if on_warning not in ("warn", "fail"):
@@ -239,6 +248,7 @@ def agent(
             raise TypeError(f"`@agent` must be the top decorator of {inner.__name__}: move the others below it")
         ready: dict[str, object] = {"version": version, "state": True, "dependencies": dependencies}
         ready |= {} if hosted is None else {"hosted": bool(hosted)}
+        ready |= {} if revision == 1 else {"revision": revision}
         if _is_async(work):
             ready["concurrency"] = concurrency
         elif concurrency > 1:

@@ -91,6 +91,8 @@ class Task:
         """The name of the swarm that submitted the task, or its ID if several swarms have used that name."""
         self.user: str | None = message.get("user")
         """The person for whom `caller` submitted the task, or `None`. Only the caller vouches for it."""
+        self.revision: int = message.get("revision", 1)
+        """The `revision` of the `@agent` that ran the task's first attempt. It is the same in every replay."""
         self.resumed = resumed
         """Whether another process or an earlier attempt started this task."""
         self._idempotency_key: str = message.get("idempotency_key", "")

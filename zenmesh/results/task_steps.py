@@ -56,6 +56,8 @@ class TaskSteps(TypedDict):
     """The value of `task.caller`."""
     user: str | None
     """The value of `task.user`."""
+    revision: NotRequired[int | None]
+    """The value of `task.revision`; null if the task has not started. A 0.11 node omits it, which means 1."""
     session: str | None
     """The name of the task's session; null if it has none."""
     session_state: str | None

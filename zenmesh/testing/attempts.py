@@ -195,6 +195,7 @@ class Submission:
     messages: Messages = field(default_factory=dict)
     retries: int = 0
     hosted: bool = False
+    revision: int | None = None
     order: int | None = None  # seeds the order in which concurrent steps finish
 
 
@@ -373,6 +374,7 @@ class _SimulatedNode:
         message = {"id": task_id, "key": submission.key, "caller": submission.caller}
         message["idempotency_key"] = hashlib.sha256(submission.key.encode()).hexdigest()[:32]
         message |= {name: str(directory / name) for name in ("dir", "out", "state")}
+        message["revision"] = submission.revision or submission.agent.revision
         sent = value_fields("input", submission.input)
         message["hints"] = str(sent.get("hints", ""))
         if len(text := encode(sent["input"])) > MAX_JSON:

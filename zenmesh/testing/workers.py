@@ -71,6 +71,7 @@ def run_worker(
     retries: int = 0,
     hosted: bool = False,
     superseded: Sequence[object] = (),
+    revision: int | None = None,
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
 
@@ -102,10 +103,11 @@ def run_worker(
         retries: How many times to retry the task if the worker raises an exception.
         hosted: Run the worker as a hosted agent, as `lend --hosted` does. `@agent(hosted=True)` implies it.
         superseded: With `session`, the value of `task.session.superseded`.
+        revision: The value of `task.revision`, to test the code for older tasks. By default, that of the worker.
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    submission = _in_session(submission, session, session_state, superseded)
+    submission = replace(_in_session(submission, session, session_state, superseded), revision=revision)
     return Execution(
         replace(submission, user=user, messages=messages or {}, retries=retries, hosted=hosted)
     ).execute()
@@ -134,6 +136,7 @@ def run_with_crashes(
     orders: int = 0,
     hosted: bool = False,
     superseded: Sequence[object] = (),
+    revision: int | None = None,
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
@@ -159,7 +162,7 @@ def run_with_crashes(
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents, answers)
-    submission = _in_session(submission, session, session_state, superseded)
+    submission = replace(_in_session(submission, session, session_state, superseded), revision=revision)
     test = _CrashTest(reset, check)
     seeds = (None, *range(orders))
     references = [

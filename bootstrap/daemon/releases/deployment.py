@@ -12,6 +12,7 @@ from bootstrap.daemon.releases.startup import (
     add_startup_hint,
     declared_concurrency,
     declared_hosting,
+    declared_revision,
     declared_schema,
     startup_problem,
 )
@@ -42,7 +43,7 @@ class Deployment:
         running: Sequence[Pool] = (),
         is_cancelled: Callable[[], bool] = lambda: False,
         start_early: Callable[[Pool], Outcome | None] = lambda pool: None,
-        check_schema: Callable[[Pool, bytes], None] = lambda pool, schema: None,
+        check_schema: Callable[[Pool, bytes, int], None] = lambda pool, schema, revision: None,
         check_ordinary: Callable[[Pool], None] = lambda pool: None,
         check_hosting: Callable[[Pool], None] = lambda pool: None,
     ) -> None:
@@ -154,14 +155,15 @@ class Deployment:
         if not declared.hosted:
             self._check_ordinary(pool)
         self._check_hosting(declared)
-        self._check_schema(declared, outcome.schema)
+        self._check_schema(declared, outcome.schema, outcome.revision)
         return pool
 
     def _start_apart(self, pool: Pool) -> Outcome:
         outputs: list[str] = []
         problem = startup_problem(pool, self._sandbox, self._is_cancelled, outputs.append)
         output = "".join(outputs)
-        return Outcome(problem, declared_concurrency(output), declared_schema(output), declared_hosting(output))
+        declared = declared_schema(output), declared_hosting(output), declared_revision(output)
+        return Outcome(problem, declared_concurrency(output), *declared)
 
     def _with_concurrency(self, pool: Pool, declared: int) -> Pool:
         release = self._releases.get(pool.type)

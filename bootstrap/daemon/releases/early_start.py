@@ -46,7 +46,8 @@ async def _await_agent(
     while trio.current_time() < deadline and not is_superseded():
         with trio.move_on_at(min(deadline, trio.current_time() + startup.POLL_S)):
             if isinstance(report := await agents.wait_for_early(pool), AgentReady):
-                return startup.Outcome("", min(report.concurrency, MAX_AGENTS), report.schema, report.hosted)
+                concurrency = min(report.concurrency, MAX_AGENTS)
+                return startup.Outcome("", concurrency, report.schema, report.hosted, report.revision)
             agents.stop_early(pool.type)
             return None
     return startup.Outcome(startup.not_ready(), 0)

@@ -26,12 +26,13 @@ class SchemaCheck:
         self.execute = execute
         self._force = force
         self.schemas: dict[str, bytes] = {}  # by agent type
+        self.revisions: dict[str, int] = {}  # likewise
         self.incompatible: dict[str, Unfinished] = {}  # the types whose shared tasks must be checked too
         self.warnings: list[str] = []
 
-    def check(self, pool: Pool, schema: bytes) -> None:
+    def check(self, pool: Pool, schema: bytes, revision: int = 1) -> None:
         """Raise UsageError if a hosted agent's release would break a task. Call this in a trio worker thread."""
-        self.schemas[pool.type] = schema
+        self.schemas[pool.type], self.revisions[pool.type] = schema, revision
         unfinished = self._unfinished(pool)
         if schema and not unfinished.is_compatible_with(schema):
             self.incompatible[pool.type] = unfinished

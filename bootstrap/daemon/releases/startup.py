@@ -28,6 +28,7 @@ from lending.sandbox.sandbox import Sandbox
 from lending.storage.chunks import ChunkStore
 from wire.errors import ConfigError
 from zenmesh import files
+from zenmesh.agent_contract import read_revision
 
 START_S = RELEASE_LOAD_S
 EXIT_S = 2.0  # how long a process that became ready has to exit
@@ -47,6 +48,7 @@ class Outcome(NamedTuple):
     concurrency: int  # as it has declared; 0 if it cannot share its process
     schema: bytes = b""  # as in `AgentReady`
     hosted: bool | None = None  # the same
+    revision: int = 1  # the same
 
 
 def not_ready() -> str:
@@ -161,6 +163,14 @@ def declared_hosting(output: str) -> bool | None:
             hosted = json.loads(line[line.find("{") :]).get("hosted")
             return hosted if isinstance(hosted, bool) else None
     return None
+
+
+def declared_revision(output: str) -> int:
+    """Return the `revision` of the `ready` message in an agent's output."""
+    for line in filter(READY.search, output.split("\n")):
+        with suppress(ValueError, RecursionError):
+            return read_revision(json.loads(line[line.find("{") :]).get("revision"))
+    return 1
 
 
 def declared_schema(output: str) -> bytes:

@@ -18,10 +18,10 @@ from lending.sandbox.processes import obstacle, script_of
 from lending.sandbox.sandbox import is_below
 from lending.sandbox.system import SYSTEM
 from lending.sandbox.tool_search import ask_program
-from zenmesh.common.directories import absolute_path
 from lending.sandbox.tools import interpreter_of
 from wire.errors import UsageError
 from zenmesh.coding.presets.preset import Preset
+from zenmesh.common.directories import absolute_path
 
 _PYTHON = re.compile(r"(python|pypy)[\d.]*")
 # Scripts that make an interpreter print its real paths, because PATH may resolve to a pyenv, asdf or Volta shim.

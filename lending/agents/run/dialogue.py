@@ -68,7 +68,7 @@ from lending.protocol.schemas import parse_schema
 from lending.sandbox.processes import READ_BYTES, Ended, Process
 from lending.workspaces import recovery
 from wire.errors import ZenmeshError
-from zenmesh.agent_contract import MAX_HINTS
+from zenmesh.agent_contract import MAX_HINTS, read_revision
 from zenmesh.codes import Code, plain
 from zenmesh.common.structs import prepare
 
@@ -97,6 +97,7 @@ class _Line(msgspec.Struct):
     creates_directories: Any = False
     hosted: Any = None
     checks_input: Any = False
+    revision: Any = 1
     public: Any = False
     task: Any = ""
     key: Any = ""
@@ -232,6 +233,8 @@ class Dialogue:
         more |= {name: True for name, is_set in flags.items() if is_set}
         if order.hints is not None:
             more["hints"] = order.hints
+        if order.revision > 1:
+            more["revision"] = order.revision
         if order.user:
             more["user"] = order.user
         if order.session:
@@ -446,6 +449,7 @@ class Dialogue:
             concurrency=max(0, said.concurrency) if type(said.concurrency) is int else 0,
             hosted=said.hosted if isinstance(said.hosted, bool) else None,
             checks_input=said.checks_input is True,
+            revision=read_revision(said.revision),
         )
         self.uses_state, self.creates_directories = said.state is True, said.creates_directories is True
         context.changes.notify()

@@ -35,6 +35,7 @@ class UnfinishedTask(NamedTuple):
     input: bytes | None  # None if it is in a file
     raw: bool
     schema: bytes  # the hash that it was submitted for; empty if none
+    revision: int = 0  # as `Task.code_revision`
 
 
 class Unfinished(NamedTuple):
@@ -85,7 +86,11 @@ class UnfinishedInputs(Service):
         requests = sum(task.terms.request is not None for task in found) if is_hosted else 0
         tasks = [
             UnfinishedTask(
-                task.id, None if task.input_files else task.input, task.raw, bytes.fromhex(task.terms.schema)
+                task.id,
+                None if task.input_files else task.input,
+                task.raw,
+                bytes.fromhex(task.terms.schema),
+                task.code_revision,
             )
             for task in found
         ]

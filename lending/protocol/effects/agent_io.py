@@ -564,6 +564,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     is_request: bool = False  # the task was made for another swarm's request to a hosted agent
     session_state: bytes = b""  # as in `TaskOrder`; valid only until the agent has stored a step
     hints: str | None = None  # as in `TaskOrder`
+    revision: int = 1  # `TaskOrder.code_revision`
 
     @property
     def owner(self) -> str:
@@ -829,6 +830,7 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     concurrency: int = 0  # the concurrency that the agent declares; 0 if it cannot share its process
     hosted: bool | None = None  # whether the agent declares that it is hosted; None if it does not say
     checks_input: bool = False  # it refuses the unknown fields of an input, unless the task has no hints
+    revision: int = 1  # the highest `task.revision` that it can run
 
 
 class SchemaDeployed(msgspec.Struct, frozen=True, kw_only=True):
@@ -836,6 +838,7 @@ class SchemaDeployed(msgspec.Struct, frozen=True, kw_only=True):
 
     type: str
     schema: bytes
+    revision: int = 1  # as in `AgentReady`
 
 
 class AgentGone(msgspec.Struct, frozen=True, kw_only=True):

@@ -571,7 +571,8 @@ class Lending(Service):
         agent.ready, agent.worked, agent.problem = True, False, ""
         self._roster.shared.update(agent)
         agent.release, agent.checks_input = notice.release, notice.checks_input
-        is_new_schema = self._roster.schemas.publish(agent.pool.type, notice.schema, out)
+        agent.revision = notice.revision
+        is_new_code = self._roster.declare(agent.pool.type, notice.schema, notice.revision, out)
         agent.version, agent.dependencies = (
             clipped(notice.version, 64),
             tuple(clipped(one, 128) for one in notice.dependencies),
@@ -582,7 +583,7 @@ class Lending(Service):
             self._publish(now, out)
         if agent.run is not None:
             self._runs.start(agent.run, now, out)
-        if agent.lent is None or is_new_schema:
+        if agent.lent is None or is_new_code:
             self._publish(now, out)
 
     def _agent_gone(self, notice: AgentGone, now: Instant, out: Outbox) -> None:

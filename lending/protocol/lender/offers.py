@@ -182,6 +182,7 @@ class OwnOffers:
             schema=self._roster.schema_hash(pool),
             compatible=b"".join(self._roster.schemas.honored(pool.type)[1 : 1 + earlier]),
             failing=failing,
+            revision=self._roster.revisions.get(pool.type, 1),
             hosted=self._roster.is_hosted(pool),
             assigned=assigned,
         )

@@ -78,6 +78,7 @@ class Agent:
     problem_code: str = ""
     release: str = ""  # as in `AgentReady`
     checks_input: bool = False  # likewise
+    revision: int = 1  # likewise
 
     @property
     def free(self) -> bool:
@@ -232,6 +233,7 @@ class Roster:
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
         self.declared_hosted: dict[str, bool | None] = {}  # by type: what its last agent to start declared
+        self.revisions: dict[str, int] = {}  # by type: that of its newest code
         self.commits: dict[str, str] = {}  # of the pools' projects, by type
         self.schemas = PublishedSchemas()
         self.booked: list[Agent] = []  # the agents that are set aside for bookings
@@ -276,6 +278,11 @@ class Roster:
     def commit_of(self, pool: Pool) -> str:
         """Return the last known commit of a pool's project, or "" if the pool has no project."""
         return self.commits.get(pool.type, "") if pool.project else ""
+
+    def declare(self, type_: str, schema: bytes, revision: int, out: Outbox) -> bool:
+        """Record the schema and the revision of a pool's code. Return True if either has changed."""
+        before, self.revisions[type_] = self.revisions.get(type_, 1), revision
+        return self.schemas.publish(type_, schema, out) or before != revision
 
     def schema_hash(self, pool: Pool) -> bytes | None:
         """Return a pool's `Offer.schema`."""

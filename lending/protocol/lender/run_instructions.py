@@ -70,6 +70,7 @@ class RunInstructions:
             payer="" if lent.caller is None else payer.hex() or lent.caller,
             raw=order.raw,
             hints=order.hints,
+            revision=order.code_revision,
             input_files=order.input_files,
             repo=order.repo,
             conversation=order.conversation,

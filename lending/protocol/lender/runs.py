@@ -291,6 +291,11 @@ class Runs(Service):
                 run, RunEnded(run=run.name, error="the agent is now hosted", lost=True, interrupted=True), now, out
             )
             return
+        if order.code_revision > agent.revision:  # the pool was rolled back after its offer
+            why = f"the task has revision {order.code_revision}, but the agent has only revision {agent.revision}"
+            error = Coded(Code.REVISION_TOO_HIGH, why)
+            self._finish(run, RunEnded(run=run.name, error=error, lost=True, interrupted=True), now, out)
+            return
         if why := self._roster.schemas.why_unfit(run.pool.type, order, run.schema):  # a deploy may be more recent
             error = Coded(Code.SCHEMA_MISMATCH, f"the lender refused the task: {why}")
             self._finish(run, RunEnded(run=run.name, error=error, lost=True, interrupted=True), now, out)

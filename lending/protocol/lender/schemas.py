@@ -46,7 +46,7 @@ class OwnSchemas(Service):
         return self._lender.roster.schemas.records()
 
     def _on_deployed(self, notice: SchemaDeployed, now: Instant, out: Outbox) -> None:
-        if self._lender.roster.schemas.publish(notice.type, notice.schema, out):
+        if self._lender.roster.declare(notice.type, notice.schema, notice.revision, out):
             self._lender.offers.publish(now, out)
 
     def _on_request(self, peer: PeerId, request: SchemaRequest, now: Instant, out: Outbox) -> None:

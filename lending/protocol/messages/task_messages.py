@@ -56,6 +56,7 @@ from lending.protocol.messages.packed_options import Packed, unpack
 from lending.protocol.schemas import HASH_BYTES, MAX_EARLIER, SchemaHash
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from wire.time import seconds
+from zenmesh.agent_contract import MAX_REVISION
 from zenmesh.codes import Code
 from zenmesh.common.project_names import LETTERS, MAX_NAME
 
@@ -119,6 +120,7 @@ Ahead = Annotated[int, Meta(ge=0, le=BOOKING_AHEAD_MS)]  # milliseconds from now
 MAX_TRUSTED = 256
 Trusted = Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_TRUSTED)] | None  # not blocked by a borrower; None: all
 SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `lending.protocol.messages.permits`
+Revision = Annotated[int, Meta(ge=1, le=MAX_REVISION)]
 
 
 class Offer(Struct, frozen=True, array_like=True):
@@ -155,6 +157,7 @@ class Offer(Struct, frozen=True, array_like=True):
     hosted: bool = False  # it takes requests instead of leases (see `lending.protocol.hosted`)
     unmetered: bool = False  # it has no model gateway, so the lender cannot enforce spending limits
     free_to_resume: Natural | None = None  # if only the quota pauses the pool: the free agents for resumed tasks
+    revision: Revision = 1  # as its agents declare it
 
     def honors(self, schema: bytes) -> bool:
         """Return True if the pool can run a task that was submitted for the schema with this hash."""
@@ -476,6 +479,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     session_state: Annotated[bytes, Meta(max_length=MAX_STATE_IN_ORDER)] = b""
     # Those of `input`. None if 0.11 has accepted the task: its agent ignores unknown fields, and stores no hints.
     hints: Hints | None = None
+    code_revision: Revision = 1  # the agent's `task.revision`. Run it only in a pool that has at least this revision
 
     @property
     def options(self) -> AgentOptions:

@@ -142,7 +142,9 @@ class Departures:
 
     def _release_objects(self, request: MoveRequest, peer: PeerId) -> str:
         """The previous release fails a task with certain histories, and only the borrower knows which those are."""
-        if (request.order.has_history or request.order.hints) and self._context.links.runs_previous_release(peer):
+        order = request.order
+        may_fail = order.has_history or order.hints or order.code_revision > 1
+        if may_fail and self._context.links.runs_previous_release(peer):
             return "it runs the previous release of zenmesh, which may be unable to replay this task"
         return ""
 

@@ -331,6 +331,8 @@ class Arrivals(Service):
             return lack
         if not request.idle_s and (why := self._roster.schemas.why_unfit(pool.type, request.order, request.schema)):
             return why
+        if request.order.code_revision > self._roster.revisions.get(pool.type, 1):
+            return f"its agents of type {pool.type} have a lower revision than the task"
         if pool.preset != request.preset:
             return f"its agents of type {pool.type} use a different preset"
         if availability.draining:

@@ -77,6 +77,7 @@ def derive_rerun(task: Task, failed: Task) -> None:
     # Approving a plan ends plan mode, but the new task's agent has to propose its own plan.
     task.plan |= any(remark.reply and remark.reply.approve for remark in failed.remarks)
     task.batch, task.in_batch, task.input_hints = failed.batch, failed.in_batch, failed.input_hints
+    task.stored_revision = failed.code_revision
     if (terms := failed.terms).hops or terms.is_hosted:
         task.terms = structs.replace(
             task.terms, caller=terms.caller, request=terms.request, hops=terms.hops, is_hosted=terms.is_hosted

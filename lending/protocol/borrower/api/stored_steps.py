@@ -85,6 +85,7 @@ class StoredSteps(Service):
             "idempotency_key": sha256(namespace + key.encode()).hex()[:32],
             "caller": unique_name(self._context.chain, caller),
             "user": terms.user or None,
+            "revision": task.code_revision or None,
             "session": terms.session or None,
             "session_state": state.decode(errors="replace") if state else None,
             "superseded": superseded.decode(errors="replace") or None,

@@ -258,7 +258,7 @@ class Submission(Service):
             after = [tasks[need].id for need in step.needs]
             task = self._step_task(plan, step, after, max_micro_usd, now)
             known = self._store.with_key(task.key)
-            task.reuses_key = known is not None
+            task.reuse_key(known)
             if known is not None and changed_inputs(known, task):
                 known = None
             if known is not None and self._still_counts(judged_turn(self._store.with_next_turns(known)), now):
@@ -343,7 +343,7 @@ class Submission(Service):
                 raise Refused(FailureKind.REJECTED, _EVICTED)
             if known is None or may_rerun:
                 self._check_not_queens(task)
-                task.reuses_key = known is not None
+                task.reuse_key(known)
                 known = new[task.key] = task
             accepted.append((known, self._offers.block_warning(known)))
         if new:

@@ -80,6 +80,7 @@ class Requirements(NamedTuple):
     is_resumed: bool = False  # a pool whose quota is used up may run the task, if no other pool can
     needs_current_release: bool = False  # a lender of the previous release cannot replay the task
     has_files: bool = False  # a hosted agent of the previous release would run the task without them
+    revision: int = 1  # the lowest that the pool may have
 
 
 @dataclass(slots=True)
@@ -243,6 +244,7 @@ class ReceivedOffers:
             and want.hosted in (None, self.is_hosted(peer, want.type))
             and self._fits_schema(want, peer)
             and not (self._needs_current_release(want, peer) and self._context.links.runs_previous_release(peer))
+            and want.revision <= self.revision_of(peer, want.type)
         )
 
     def _needs_current_release(self, want: Requirements, peer: PeerId) -> bool:
@@ -261,6 +263,10 @@ class ReceivedOffers:
         """Return the hash of a pool's schema. It is empty if the pool has none, or if it is not known."""
         offer = self.of(peer, type_)
         return (offer and offer.schema) or b""
+
+    def revision_of(self, peer: PeerId, type_: str) -> int:
+        offer = self.of(peer, type_)
+        return 1 if offer is None else offer.revision
 
     def has_schema(self, want: Requirements, schema: bytes) -> bool:
         """Return True if an allowed lender honors a schema or is still starting. It may be offline or draining."""
@@ -586,6 +592,10 @@ class ReceivedOffers:
                 f"the conversation was started with {want.coding_agent}, and no reachable agent of type {want.type}"
                 " runs that coding agent"
             )
+        if want.revision > 1 and (behind := self.matching(want._replace(revision=1))):
+            names = self._names(peer for peer, _ in behind)
+            why = f"the task started with revision {want.revision} of {want.type}, but a lower one runs at {names}"
+            return Coded(Code.REVISION_TOO_HIGH, f"{why}: deploy revision {want.revision} again, or cancel the task")
         if want.needs_current_release and (older := self.matching(want._replace(needs_current_release=False))):
             names = self._names(peer for peer, _ in older)
             return f"the previous release of zenmesh cannot replay this task: upgrade {names}"
@@ -623,6 +633,7 @@ class ReceivedOffers:
 
         While offers are still arriving after startup, the node assumes that a suitable lender exists.
         """
+        want = want._replace(revision=1)  # a retry waits for its revision to be deployed again
         matching = self.matching(want)
         if len(owners := [peer for peer, offer in matching if offer.works_on]) > 1:
             message = (

@@ -267,6 +267,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     input_hints: str | None = None  # as in `TaskOrder.hints`
     result_hints: str = ""
+    stored_revision: Natural = 0  # use `code_revision` instead
 
     @property
     def budget(self) -> Budget:
@@ -306,6 +307,12 @@ class Task(Struct, array_like=True, kw_only=True):
         return split_code(self.error_code)[0] or general.value
 
     @property
+    def code_revision(self) -> int:
+        """The revision of the code that ran the first attempt with the task's key, or 0 if none has started."""
+        has_started = any(one.cause_code != Code.REVISION_TOO_HIGH for one in self.attempts)
+        return self.stored_revision or int(has_started)
+
+    @property
     def error_type(self) -> str:
         """The type of the agent's error, or "" if it reported none."""
         return split_code(self.error_code)[1]
@@ -328,6 +335,11 @@ class Task(Struct, array_like=True, kw_only=True):
     def add_event(self, event: Event) -> None:
         """Append an event to the output of a task that has ended."""
         self.lines = (*self.lines, Line(self.lines[-1].seq + 1 if self.lines else 1, *encode(event)))
+
+    def reuse_key(self, earlier: Task | None) -> None:
+        """Record that the task continues from the steps of an earlier task with its key, if there is one."""
+        if earlier is not None:
+            self.reuses_key, self.stored_revision = True, earlier.code_revision
 
     def withdraw_warning(self, code: Code) -> None:
         self.noted = tuple(one for one in self.noted if one.code != code)
@@ -639,6 +651,7 @@ class Task(Struct, array_like=True, kw_only=True):
             session=self.terms.session,
             schema=bytes.fromhex(self.terms.schema),
             hints=self.input_hints,
+            code_revision=self.code_revision or 1,
         )
 
 

@@ -54,6 +54,8 @@ class TaskOrders:
             # started with hints is never sent there.
             task.input_hints = None
         order = task.order(self._context.wall_ms(now), ahead=bool(borrowed.run))
+        if not task.code_revision:
+            order = replace(order, code_revision=self._offers.revision_of(borrowed.lender, task.type))
         if order.cleanup or self._store.has_history(task):
             order = replace(order, has_history=True)
         if group is not None and group.want.is_resumed:

@@ -112,7 +112,10 @@ class Outcomes:
         else:
             task.lost += AGENT_LOST
             delay = self._backoff(task, result.retry_after_s)
-        keeps_code = result.error_code in (Code.SCHEMA_MISMATCH, Code.QUOTA_USED_UP)
+        keeps_code = result.error_code in (Code.SCHEMA_MISMATCH, Code.REVISION_TOO_HIGH, Code.QUOTA_USED_UP)
+        causes = {result.error_code, *(one.cause_code for one in task.attempts[:-1])}
+        if causes == {Code.REVISION_TOO_HIGH} and not task.reuses_key:  # no code has run it yet
+            task.stored_revision = 0
         cause = Coded(result.error_code, result.error) if keeps_code else result.error
         self._tasks.requeue(task, cause, delay, now, out)
 

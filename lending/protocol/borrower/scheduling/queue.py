@@ -109,6 +109,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         image=order.image,
         schema=order.schema,
         mismatches=mismatches,
+        revision=order.code_revision,
         began=last_schema(task.attempts) if mismatches else b"",
         prefers=task.prefers if picky and not task.attempts else "",
         priority=task.priority,

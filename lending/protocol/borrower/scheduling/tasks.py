@@ -434,7 +434,7 @@ class Tasks(Service):
         order = self._orders.build(task, borrowed, self.queue.group_of(task), now)
         if order.ahead and (works_on or not order.may_wait()):
             return False
-        task.began_with = order.checkpoint
+        task.began_with, task.stored_revision = order.checkpoint, order.code_revision
         queued_ms = self.queue.since_ms.get(task.id, context.wall_ms(now))
         if task.id in self._cut_off:
             self._measure_attempt(task)
@@ -584,6 +584,8 @@ class Tasks(Service):
         self._provisional_waits_ms.pop(task.id, None)
         task.attempt = 0
         task.attempts = ()
+        if not task.reuses_key:
+            task.stored_revision = 0
         task.on = None
         task.run = task.lender = task.at = task.agent = ""
         self.enqueue(task, now)
