@@ -374,7 +374,6 @@ class _SimulatedNode:
         message = {"id": task_id, "key": submission.key, "caller": submission.caller}
         message["idempotency_key"] = hashlib.sha256(submission.key.encode()).hexdigest()[:32]
         message |= {name: str(directory / name) for name in ("dir", "out", "state")}
-        message["revision"] = submission.revision or submission.agent.revision
         sent = value_fields("input", submission.input)
         message["hints"] = str(sent.get("hints", ""))
         if len(text := encode(sent["input"])) > MAX_JSON:
@@ -389,9 +388,11 @@ class _SimulatedNode:
         execution.waits.begin_attempt()
         self._session_state = execution.run.session_state  # it is committed with the result
         self._answers: deque[dict[str, Any]] = deque()
+        given = {"input": decoded, "user": submission.user, "session": submission.session}
+        given["revision"] = submission.revision or submission.agent.revision
         self.task = _ObservedTask(
             self,
-            {**message, "input": decoded, "user": submission.user, "session": submission.session, **flags},
+            {**message, **given, **flags},
             resumed=resumed,
         )
 

@@ -595,7 +595,7 @@ class ReceivedOffers:
         if want.revision > 1 and (behind := self.matching(want._replace(revision=1))):
             names = self._names(peer for peer, _ in behind)
             why = f"the task started with revision {want.revision} of {want.type}, but a lower one runs at {names}"
-            return Coded(Code.REVISION_TOO_HIGH, f"{why}: deploy revision {want.revision} again, or cancel the task")
+            return f"{why}: deploy revision {want.revision} again, or cancel the task"
         if want.needs_current_release and (older := self.matching(want._replace(needs_current_release=False))):
             names = self._names(peer for peer, _ in older)
             return f"the previous release of zenmesh cannot replay this task: upgrade {names}"

@@ -83,7 +83,8 @@ def test_a_task_waits_out_a_rollback(rollout):
     world.revisions["beta"] = 1
     sim.world.run(200 * SECOND)
     waiting = shown(sim, task)
-    assert (waiting["state"], waiting["reason_code"]) == ("QUEUED", "revision_too_high")
+    assert waiting["state"] == "QUEUED"
+    assert "deploy revision 2" in waiting["reason"]
     world.deploy("gamma", 3)
     assert (ended(sim, task)["swarm"], world.given) == ("gamma", [2, 2])
 
