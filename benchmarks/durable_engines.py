@@ -71,7 +71,7 @@ SETUPS = Setup("DBOS", 1), Setup("zenmesh", 1), Setup("Restate", 1), Setup("zenm
 
 
 def run() -> Iterator[Figure]:
-    if why := lacks("bwrap", "bubblewrap") or _lacks_disk():
+    if why := lacks("bwrap", "bubblewrap") or lacks_disk():
         yield left_out("beside Restate and DBOS", why)
         return
     missing = {"Restate": lacks("npm", "npm"), "DBOS": lacks_postgres()}
@@ -111,13 +111,19 @@ def _run_setup(setup: Setup) -> Any:
         return measure("zenmesh", "compared", setup.nodes)
     if setup.engine == "DBOS":
         return measure("dbos", "compared", python=peer_python())
+    return measure("restate", "compared", setup.nodes, python=peer_python(), path=install_restate())
+
+
+def install_restate() -> str:
+    """Return the directory of Restate's server."""
     npm.install("restate", RESTATE_SERVER, any_node=True)
     # The package's own command is a Node.js wrapper, whose memory would count as Restate's.
     (server,) = (npm.CACHE / "restate").glob("node_modules/@restatedev/restate-server-*/bin/restate-server")
-    return measure("restate", "compared", setup.nodes, python=peer_python(), path=str(server.parent))
+    return str(server.parent)
 
 
-def _lacks_disk() -> str:
+def lacks_disk() -> str:
+    """Return why the temporary directory is unsuitable, or ""."""
     directory = tempfile.gettempdir()
     kind = subprocess.check_output(["stat", "--file-system", "--format=%T", directory], text=True).strip()
     return f"{directory} is in memory, so nothing would be synced (set TMPDIR)" if kind in ("tmpfs", "ramfs") else ""

@@ -94,9 +94,9 @@ def request(port: int, path: str, body: object = None) -> str:
         return ""
 
 
-def start(nodes: int) -> list[int]:
+def start(nodes: int, worker: str = WORKER) -> list[int]:
     """Start the worker and the nodes, wait until the partitions have settled, and return the nodes' process IDs."""
-    Path("worker.py").write_text(WORKER)
+    Path("worker.py").write_text(worker)
     Path("hypercorn.toml").write_text(HYPERCORN)
     subprocess.Popen([sys.executable, "-m", "hypercorn", "--config", "hypercorn.toml", "worker:app"])
     addresses, replication = [f"http://127.0.0.1:{NODE_PORT + index}" for index in range(nodes)], min(nodes, 2)
