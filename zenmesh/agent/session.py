@@ -7,7 +7,7 @@ borrower commits both together.
 from __future__ import annotations
 
 import copy
-import json
+import marshal
 from typing import Any
 
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, size_of
@@ -34,7 +34,7 @@ class TaskSession:
         self._context = context
         self._state: Any = None
         self._superseded: list[Any] | None = None
-        self._start: str | None = None  # the state as JSON, once it has been read
+        self._start: bytes | None = None  # a snapshot of the state, once it has been read
         context.show_session_state = lambda: repr(self._state)
 
     def __bool__(self) -> bool:
@@ -87,19 +87,18 @@ class TaskSession:
         superseded = requests.start("get_step", SUPERSEDED)
         self._state = (await requests.request("get_step", SESSION_STATE, runner))["value"]
         self._superseded = (await requests.receive(SUPERSEDED, superseded, runner)).get("value")
-        self._start = json.dumps(self._state)
+        self._start = _snapshot(self._state)
 
     async def _send(self, runner: Runner) -> None:
         """Send the state to the borrower, if the function has changed it."""
         if self._start is None or self._context.replay.is_cleanup:
             return
         try:
-            value = encode(self._state, Use.STATE).data
+            if _snapshot(value := encode(self._state, Use.STATE).data) == self._start:
+                return
             size = size_of(value)
         except (TypeError, ValueError) as error:
             raise Failed(f"the session's state cannot be stored: {error}", retry=False) from None
-        if json.dumps(value) == self._start:
-            return
         if size > MAX_SMALL:
             raise Failed(SESSION_STATE_TOO_LARGE, retry=False)
         attempt = self._context.attempt
@@ -109,3 +108,8 @@ class TaskSession:
             raise Interrupted
         if "error" in reply.answer:
             raise Failed(reply.answer["error"])
+
+
+def _snapshot(data: Any) -> bytes:
+    """Return bytes that are equal exactly if the JSON is, at a fraction of its cost."""
+    return marshal.dumps(data, 2)  # later versions also record object identity

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from itertools import accumulate
 
 MAX_NESTING = 400  # levels: Python programs cannot read or print much deeper JSON
 MAX_VALUE_DEPTH = 64  # of a value in an API request, such as a task's input
 
-_NO_BRACKET = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[^"\[\]{}]++')  # in valid JSON: a string, or other text
+_DEPTH_CHANGES = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes
+_OTHER_BYTES = bytes(set(range(256)) - set(b'[{]}"'))
 
 
 def check_nesting(text: bytes) -> None:
     """Raise ValueError if a valid JSON text is nested too deep."""
-    if text.count(b"[") + text.count(b"{") > MAX_NESTING:
-        brackets = _NO_BRACKET.sub(b"", text)
-        if max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0) > MAX_NESTING:
-            raise ValueError(f"it is nested more than {MAX_NESTING} levels deep")
+    if len(text) <= MAX_NESTING:
+        return
+    if b"\\" in text:
+        text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+    marks = text.translate(_DEPTH_CHANGES, _OTHER_BYTES).replace(b'""', b"")
+    outside_strings = b"".join(marks.split(b'"')[::2])
+    if max(accumulate(memoryview(outside_strings).cast("b")), default=0) > MAX_NESTING:
+        raise ValueError(f"it is nested more than {MAX_NESTING} levels deep")
 
 
 def check_value_depth(value: object) -> None:
