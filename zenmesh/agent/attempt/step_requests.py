@@ -20,6 +20,8 @@ _MAX_OPEN = 8  # unanswered requests; further ones are queued
 Answer = dict[str, Any]  # the node's `step` message
 OnAnswer = Callable[[Answer], None]
 
+_encode = json.JSONEncoder(ensure_ascii=False).encode
+
 
 class _Request(NamedTuple):
     op: str
@@ -188,4 +190,4 @@ class StepRequests:
 
 def size_of(value: object) -> int:
     """Return the size in bytes of JSON data in a message to the node. Raises ValueError for invalid Unicode."""
-    return len(json.dumps(value, ensure_ascii=False).encode())
+    return len(_encode(value).encode())

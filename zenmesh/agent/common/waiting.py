@@ -33,7 +33,7 @@ def running_trio() -> Any:
     return None
 
 
-def _running_asyncio() -> Any:
+def running_asyncio() -> Any:
     """Return this thread's running asyncio loop, or None."""
     with suppress(KeyError, AttributeError, RuntimeError):
         return sys.modules["asyncio"].get_running_loop()
@@ -47,7 +47,7 @@ def is_cancellation(error: BaseException) -> bool:
 
 def count_cancellations() -> int:
     """Return how often the calling asyncio task has been cancelled. Trio repeats a cancellation that is caught."""
-    task = _running_asyncio() and sys.modules["asyncio"].current_task()
+    task = running_asyncio() and sys.modules["asyncio"].current_task()
     return task.cancelling() if hasattr(task, "cancelling") else 0  # it is new in Python 3.11
 
 
@@ -153,13 +153,14 @@ class Changes:
     def __init__(self) -> None:
         self._lock = new_lock()
         self._condition: threading.Condition | None = None  # most never have a waiting thread
+        self._waiting_threads = 0
         self._wakers: dict[Callable[[], None], None] = {}
 
     def __enter__(self) -> None:
         self._lock.acquire()
 
     def __exit__(self, *error: object) -> None:
-        if self._condition is not None:
+        if self._waiting_threads and self._condition is not None:
             self._condition.notify_all()
         while self._wakers:
             self._wakers.popitem()[0]()
@@ -172,7 +173,11 @@ class Changes:
         """
         with self._lock:
             self._condition = self._condition or threading.Condition(self._lock)
-            self._condition.wait_for(is_ready, timeout)
+            self._waiting_threads += 1
+            try:
+                self._condition.wait_for(is_ready, timeout)
+            finally:
+                self._waiting_threads -= 1
 
     async def wait_async(self, is_ready: Callable[[], object], seconds: float | None = None) -> None:
         """Like `wait`, but without blocking the event loop."""
@@ -223,7 +228,7 @@ class Runner(NamedTuple):
 
 def blocks_loop(runner: Runner) -> bool:
     """Return True if waiting would block an event loop."""
-    return runner.blocks and bool(_running_asyncio() or running_trio())
+    return runner.blocks and bool(running_asyncio() or running_trio())
 
 
 class Signal:

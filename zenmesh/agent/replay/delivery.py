@@ -27,10 +27,11 @@ from zenmesh.agent.common.waiting import Runner, Signal, settle
 from zenmesh.agent.errors import Failed, Interrupted, unstored
 from zenmesh.agent.replay.events import CANCELLED, OK, SKIPPED, STARTED, Entry, Key
 from zenmesh.agent.replay.history_store import HistoryStore
-from zenmesh.agent.replay.idle import await_idle
+from zenmesh.agent.replay.idle import await_idle, is_loop_idle
 
 _RACE_PATIENCE = 6  # giving up on a concurrent step stops the task, and its branch may only be sleeping
 _THREAD_S = 0.005  # how long a thread has to react to an outcome, before another thread receives the next
+_MAX_UNBROKEN = 16  # outcomes that a function may receive before its event loop can poll its timers and sockets
 
 Rank = tuple[int, int]  # orders the outcomes that have no position
 
@@ -85,6 +86,7 @@ class Turns:
         self._furthest = -1, ""  # the position and the name of the latest of them that has been delivered
         self._progress_at = 0.0
         self._last_thread = 0
+        self._unbroken = 0
         self._open: dict[Key, Turn] = {}
         self._recorded: OrderedDict[Entry, None] = OrderedDict()  # not delivered yet
         self._inside: dict[Key, list[Entry]] = {}  # the same entries, by each of their enclosing steps
@@ -250,7 +252,11 @@ class Turns:
         if turn.runner.blocks:
             if self._last_thread not in (0, threading.get_ident()):
                 await self._attempt.wait(Signal(), turn.runner, _THREAD_S)
-        elif self._idle_s is None:
+            return
+        self._unbroken = (self._unbroken + 1) % _MAX_UNBROKEN
+        if self._unbroken and len(self._open) == 1 and is_loop_idle():  # no code has anything to react to
+            return
+        if self._idle_s is None:
             await settle(self._attempt)
         elif (
             not await await_idle(self._attempt, turn.is_around, self.trio_task, self._idle_s)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextvars import Context
 from typing import Any
 
-from zenmesh.agent.common.waiting import running_trio, settle
+from zenmesh.agent.common.waiting import running_asyncio, running_trio, settle
 
 _UNSEEN_TURNS = 4  # uvloop hides its callbacks, such as those between two nested calls of `gather`
 
@@ -21,6 +21,12 @@ IsOwn = Callable[[Context], bool]
 def current_trio_task() -> Any:
     trio = running_trio()
     return trio and trio.lowlevel.current_task()
+
+
+def is_loop_idle() -> bool:
+    """Return True if the caller is known to be the only code that its event loop has ready."""
+    ready = getattr(running_asyncio(), "_ready", None)
+    return ready is not None and not ready and not running_trio()  # trio may be asyncio's guest
 
 
 async def await_idle(attempt: object, is_own: IsOwn, trio_task: Any, seconds: float) -> bool:

@@ -42,14 +42,16 @@ def _needs_loop(function: Callable[..., object], args: tuple[object, ...]) -> bo
     while isinstance(function, partial):
         args, keywords = (*function.args, *args), function.keywords | keywords
         function = function.func
-    if inspect.iscoroutinefunction(function) or running_trio():
-        return inspect.iscoroutinefunction(function)
+    if (is_async := inspect.iscoroutinefunction(function)) or running_trio():
+        return is_async
+    is_lambda = inspect.isfunction(function) and function.__name__ == "<lambda>"
+    if inspect.isfunction(function) and not is_lambda and not str(function.__module__).startswith("asyncio"):
+        return False
     import asyncio
 
     loop, group = asyncio.AbstractEventLoop, getattr(asyncio, "TaskGroup", asyncio)  # new in Python 3.11
     creators = [asyncio.create_task, asyncio.ensure_future, asyncio.gather, asyncio.shield, asyncio.wrap_future]
     creators += [loop.create_future, loop.create_task, loop.run_in_executor, group.create_task]
-    is_lambda = inspect.isfunction(function) and function.__name__ == "<lambda>"
     values = _resolve_names(function, args, keywords) if is_lambda else [function]
     return not set(map(id, creators)).isdisjoint(id(_unbind(value)) for value in values)
 

@@ -23,6 +23,7 @@ from zenmesh.agent.steps.captures.step_data import Captures
 from zenmesh.agent.steps.name_claims import StepNames
 from zenmesh.agent.steps.once import OnceActions
 from zenmesh.agent.steps.shifted_numbers import ShiftedNumbers
+from zenmesh.agent.steps.step_inspection import ItemTexts
 from zenmesh.agent.steps.step_results import split_arguments
 from zenmesh.codes import Code, Coded
 
@@ -48,6 +49,7 @@ class TaskContext:
         # None if a 0.11 node has accepted or run the task. Every attempt then ignores all hints, as that node does.
         self.input_hints: str | None = message.get("hints")
         self.typed_result: Encoded | None = None  # what a typed function has returned
+        self.item_texts = ItemTexts()
         self.once = OnceActions(attempt, hooks)
         self.names = StepNames(attempt.changes)
         self.shifted_numbers = ShiftedNumbers(self.replay, self.requests)

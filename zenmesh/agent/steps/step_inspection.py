@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import inspect
 import json
+import marshal
 import os
 import re
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
@@ -20,6 +20,8 @@ from zenmesh.agent.conversion import typed_json as values
 INFER: Any = ...  # the default `result_type`
 _PLAIN = (inspect.Signature.empty, None, type(None), bool, int, float, str, list, dict)  # need no conversion
 _MAX_DEPTH = 50
+_MANY = 8  # items of a list, from which `ItemTexts` pays
+_MAX_REMEMBERED = 4 << 20  # bytes of items, besides those of the list that is being hashed
 _EMPTY = ("null", "false", "0", "0.0", '""', "[]", "{}")
 _TAG = re.compile(r"Literal\[[^,]*\]$")  # the type of a field that identifies a member of a union
 
@@ -90,7 +92,44 @@ class Fingerprint(NamedTuple):
     opaque: list[object]  # those that neither hash covers
 
 
-def fingerprint_arguments(args: tuple[object, ...], directories: Mapping[str, Path]) -> Fingerprint:
+class ItemTexts:
+    """Remembers how the items of long lists are described, since a loop passes the same messages to every step.
+
+    An item is recognized by its contents, which `marshal` reads in C, so one that has changed is described again.
+    """
+
+    def __init__(self) -> None:
+        self._texts: dict[tuple[int, bytes], str] = {}  # by depth and contents
+        self._size = 0
+
+    def describe(self, items: Sequence[object], depth: int, describe: Callable[[object], str]) -> list[str]:
+        """Return the text of each item. `describe` handles those that are not plain data."""
+        texts, size = [], 0
+        for item in items:
+            try:
+                key = depth, marshal.dumps(item)  # type: ignore[arg-type]
+                texts.append(self._texts.get(key) or self._add(key))
+                size += len(key[1])
+            except (TypeError, ValueError, RecursionError):
+                texts.append(describe(item))
+        if self._size > _MAX_REMEMBERED + 2 * size:
+            self._texts, self._size = {}, 0
+        return texts
+
+    def _add(self, key: tuple[int, bytes]) -> str:
+        def refuse(value: object) -> str:
+            raise ValueError("it is nested too deeply")
+
+        depth, contents = key
+        json.dumps(item := marshal.loads(contents))  # raises for bytes, which `marshal` also makes of any array
+        self._texts[key] = text = _canonical(item, (0,) * depth, refuse, True)
+        self._size += len(contents)
+        return text
+
+
+def fingerprint_arguments(
+    args: tuple[object, ...], directories: Mapping[str, Path], known: ItemTexts | None = None
+) -> Fingerprint:
     """Hash a step's arguments. A task's `directories` differ between lenders, so paths in them count as relative."""
     others: list[object] = []
 
@@ -105,28 +144,42 @@ def fingerprint_arguments(args: tuple[object, ...], directories: Mapping[str, Pa
                     return repr((name, str(Path(os.fsdecode(value)).relative_to(directory))))
         return _describe_path(value)
 
-    data = _hash(args, collect, True) if args else ""
+    data = _hash(args, collect, True, known) if args else ""
     opaque = [value for value in others if not isinstance(value, os.PathLike)]
-    return Fingerprint(data, _hash(args, describe_relative, True)[:16] if len(others) > len(opaque) else "", opaque)
+    paths = _hash(args, describe_relative, True, known)[:16] if len(others) > len(opaque) else ""
+    return Fingerprint(data, paths, opaque)
 
 
 def _describe_path(value: object) -> str:
     return repr(os.fspath(value)) if isinstance(value, os.PathLike) else "?"
 
 
-def _hash(args: tuple[object, ...], describe_other: Callable[[object], str], with_defaults: bool) -> str:
+def _hash(
+    args: tuple[object, ...],
+    describe_other: Callable[[object], str],
+    with_defaults: bool,
+    known: ItemTexts | None = None,
+) -> str:
     import hashlib
 
-    return hashlib.sha256(_canonical(args, (), describe_other, with_defaults).encode()).hexdigest()[:32]
+    return hashlib.sha256(_canonical(args, (), describe_other, with_defaults, known).encode()).hexdigest()[:32]
 
 
 def _canonical(
-    value: Any, enclosing: tuple[int, ...], describe_other: Callable[[object], str], with_defaults: bool
+    value: Any,
+    enclosing: tuple[int, ...],
+    describe_other: Callable[[object], str],
+    with_defaults: bool,
+    known: ItemTexts | None = None,
 ) -> str:
     """Describe a value, independently of the order of its sets and dictionaries.
 
     `describe_other` handles paths, and objects without a JSON form, such as API clients.
     """
+    if type(value) is str:
+        return json.encoder.encode_basestring_ascii(value)
+    if type(value) is int:
+        return repr(value)
     if value is None or isinstance(value, (str, int, float)):
         return json.dumps(value)
     if isinstance(value, (bytes, bytearray)):
@@ -138,7 +191,12 @@ def _canonical(
     if len(enclosing) > _MAX_DEPTH:
         return describe_other(value)
     enclosing = (*enclosing, id(value))
-    describe = partial(_canonical, enclosing=enclosing, describe_other=describe_other, with_defaults=with_defaults)
+
+    def describe(part: object) -> str:
+        return _canonical(part, enclosing, describe_other, with_defaults, known)
+
+    if known is not None and type(value) is list and len(value) >= _MANY and type(value[-1]) in (dict, list, tuple):
+        return f"[{','.join(known.describe(value, len(enclosing), describe))}]"
     if isinstance(value, (list, tuple)):
         return f"[{','.join(map(describe, value))}]"
     if isinstance(value, (set, frozenset)):

@@ -79,7 +79,7 @@ async def run_step(context: TaskContext, step: Step, runner: Runner) -> Any:
         refuse_generator(step.name, step.function)
     is_strict = step.once or (context.is_strict if step.strict is None else step.strict)
     step = step._replace(result_type=result_type_of(step.function, step.result_type), strict=is_strict)
-    fingerprint = fingerprint_arguments(step.args, context.directories)
+    fingerprint = fingerprint_arguments(step.args, context.directories, context.item_texts)
     if step.may_repeat:
 
         def hash_data() -> str:

@@ -19,6 +19,7 @@ from dataclasses import MISSING
 from enum import Enum
 from functools import cached_property, lru_cache, partial
 from itertools import count
+from operator import attrgetter, itemgetter
 from types import FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -41,6 +42,7 @@ _STREAMING_PROTOCOL = 4  # the first one that writes its output in pieces, so th
 _MAX_EXPANDED = 32 << 20  # bytes. In larger data, a part that occurs in many places is hashed only once
 _LONG = 1 << 10  # characters of a text that is such a part
 _SMALL = 16 << 10  # bytes. Settings are smaller, so larger data is not searched for keys such as "password"
+_TINY = 1 << 10  # bytes. Smaller data is not worth a pass that finds out how carefully it must be read
 _MANY = 32  # objects in a list, from which it pays to read all their attributes in one call
 _VALUE_MODULES = ("datetime", "decimal", "fractions", "uuid", "ipaddress", "zoneinfo")
 _ARRAY_PACKAGES = ("numpy", "pandas", "polars", "pyarrow", "torch")  # the `__array__` of others may start a download
@@ -80,6 +82,9 @@ class Hasher:
         self.process = process
         self._own_texts = own_texts
         self._digests: dict[tuple[int, int], Digest] = {}  # by the checksums of a quick pass
+        self._tables: dict[
+            tuple[type, int, int], Digest
+        ] = {}  # likewise, for a pass over the columns of many records
         self._clients: dict[int, object] = {}  # the objects of libraries that cannot be pickled
 
     @cached_property
@@ -115,10 +120,19 @@ class Hasher:
             full = zlib.crc32(_encode(self.normalize(value) if type(value) is str else _show_scalar(value)))
             return Digest(f"{full & 0xFFFF:04x}", full)
         try:
-            return self._digest_object(value, [] if functions is None else functions)
+            return self._digest_table(value, [] if functions is None else functions)
         except Exception as error:
             is_changing = type(error) is RuntimeError and "during iteration" in str(error)  # by another thread
             return Digest(UNKNOWN, int.from_bytes(os.urandom(4), "big") if is_changing else 0)
+
+    def _digest_table(self, value: object, functions: list[object]) -> Digest:
+        """Recognize a list of records by its columns, which is quicker because they repeat no attribute's name."""
+        if type(value) is list and (columns := _read_columns(value)):
+            with suppress(ValueError, RecursionError):
+                key = type(value[0]), (walk := _Walk(self, columns)).measure(), walk.digest.full
+                if walk.has_only_values:
+                    return self._tables.get(key) or self._tables.setdefault(key, self._digest_object(value, []))
+        return self._digest_object(value, functions)
 
     def _digest_object(self, value: object, functions: list[object]) -> Digest:
         walk = _Walk(self, value)
@@ -137,11 +151,14 @@ class Hasher:
         return self._digests[key]
 
     def _digest_portably(self, value: object, size: int) -> Digest:
-        if size >= _SMALL:
+        pickler: type[_Pickler] = _CarefulPickler
+        if size >= _TINY:
             data = (walk := _Walk(self, value)).dump(_Pickler)
             if not (walk.has_set or any(_encode(one) in data for one in self.replacements)):
-                return walk.digest
-        (walk := _Walk(self, value)).dump(_CarefulPickler)
+                if size >= _SMALL:
+                    return walk.digest
+                pickler = _DictionaryPickler if walk.has_only_values else _CarefulPickler
+        (walk := _Walk(self, value)).dump(pickler)
         return walk.digest
 
     def normalize(self, text: str) -> str:
@@ -189,6 +206,11 @@ class _Walk:
     @property
     def digest(self) -> Digest:
         return Digest(f"{self.checksum & 0xFFFF:04x}", zlib.crc32(self.foreign, self.checksum))
+
+    @property
+    def has_only_values(self) -> bool:
+        """Whether the pass has met no object besides containers, and values such as dates."""
+        return not self._seen
 
     def dump(self, kind: type[_Pickler]) -> bytes:
         data = kind.dumps(self, self._read_root())
@@ -300,6 +322,13 @@ class _CarefulPickler(_Pickler):
         return self.walk.replace(value)
 
 
+class _DictionaryPickler(_Pickler):
+    """Like `_CarefulPickler`, for data in which only a dictionary can need a substitute."""
+
+    def persistent_id(self, value: object) -> object:
+        return self.walk.replace(value) if type(value) is dict else None
+
+
 @lru_cache(maxsize=4096)
 def _classify(kind: type) -> str:
     if (module := str(kind.__module__)) == "unittest.mock":  # a mock also poses as a path
@@ -396,6 +425,24 @@ def _read_rows(rows: list[Any]) -> list[Any]:
         return rows
     is_plain = not (is_not_stored(rows[0]) or _list_caches(kind) or find_credentials(tuple(read_namespace(rows[0]))))
     return list(map(vars, rows)) if is_plain and read_namespace(rows[0]) and len(set(map(type, rows))) == 1 else rows
+
+
+def _read_columns(rows: list[Any]) -> list[tuple[str, list[object]]]:
+    """Return each attribute of many flat records of one class, with all its values. Otherwise, return nothing."""
+    kind: Any = type(rows[0]) if len(rows) >= _MANY else list
+    is_record = not issubclass(kind, _CONTAINERS) and _classify(kind) == "open"
+    if not is_record or kind.__getattribute__ is not object.__getattribute__:
+        return []
+    with suppress(AttributeError, KeyError):  # the records have different attributes
+        slots, first = _list_slots(kind), read_namespace(rows[0])
+        kinds: list[Any] = [type(one) for one in (*first.values(), *(getattr(rows[0], name) for name in slots))]
+        if len(set(map(type, rows))) > 1 or not all(one in SCALARS or _classify(one) == "value" for one in kinds):
+            return []
+        namespaces = list(map(attrgetter("__dict__"), rows)) if kind.__dictoffset__ else []
+        if len(set(map(len, namespaces))) <= 1:
+            columns = [(name, list(map(attrgetter(name), rows))) for name in slots]
+            return columns + [(name, list(map(itemgetter(name), namespaces))) for name in first]
+    return []
 
 
 def _encode(text: str) -> bytes:

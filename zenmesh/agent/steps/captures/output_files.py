@@ -14,7 +14,11 @@ Listing = dict[str, tuple[int, int]]  # the size and the modification time of ea
 
 def list_files(directory: Path) -> Listing:
     listing: Listing = {}
-    for parent, _, names in os.walk(directory):
+    try:
+        is_empty = not os.listdir(directory)  # it usually is, and this is much cheaper than a walk
+    except OSError:  # a shared process has not created it
+        is_empty = True
+    for parent, _, names in () if is_empty else os.walk(directory):
         relative = parent[len(str(directory)) + 1 :]
         for name in names:
             with suppress(OSError):  # other code has removed it
@@ -25,9 +29,9 @@ def list_files(directory: Path) -> Listing:
 
 def describe_written(directory: Path, before: Listing) -> dict[str, str]:
     """Return the sizes of the first few files that have changed, by their description."""
-    written = sorted(
-        (path, status[0]) for path, status in list_files(directory).items() if before.get(path) != status
-    )
+    if (after := list_files(directory)) == before:
+        return {}
+    written = sorted((path, status[0]) for path, status in after.items() if before.get(path) != status)
     return {f"{_PREFIX}{path}{_SUFFIX}": str(size) for path, size in written[:_MAX_NOTED]}
 
 
