@@ -62,6 +62,16 @@ def test_missing_repository_is_reported(tmp_path):
         files.send_repository(tmp_path, MemoryChunks(), pytest.fail)
 
 
+@pytest.mark.parametrize(
+    ("exclude", "include", "omitted"),
+    [([], ["*"], ["report.pdf"]), (["scans"], ["scans/1.png", "scans/absent.png"], ["scans/1.png"]), ([], [], [])],
+)
+def test_an_included_file_is_never_left_out_silently(tmp_path, exclude, include, omitted):
+    sh(tmp_path, "mkdir scans; touch report.pdf scans/1.png; echo '*.pdf' > .zenmeshignore")
+    files.send_directory(tmp_path, MemoryChunks(), (told := []).append, exclude, include)
+    assert [(one.split()[0], code_in(one)) for one in told] == [(path, "left_out") for path in omitted]
+
+
 def test_directory_send_omits_git_and_lists_what_is_not_sent(loan):
     sh(loan.directory, 'mkdir .venv; ln -s /usr/bin/python3 .venv/python; mkfifo pipe; ln -s "$PWD/app.py" main')
     root = files.send_directory(loan.directory, loan.store, loan.told.append, exclude=[".env"], include=["*"])

@@ -6,6 +6,7 @@ import os
 import stat
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from zenmesh.codes import Code, Coded, Serious
@@ -47,6 +48,7 @@ _SECRET = Coded(
     "is not sent, because it looks like a private key or an .env file. Use `git add` or `--include PATTERN` to send"
     " it",
 )
+_OVERRIDDEN = Coded(Code.LEFT_OUT, f"is not sent although --include matches it, because it {Refusal.EXCLUDED}")
 _HIDDEN = Coded(
     Code.LEFT_OUT,
     "is not sent, because it has edits that are hidden from git. Use `--include PATTERN` to send it with those edits",
@@ -219,9 +221,16 @@ class _WholeDirectory:
         # `--include '*'` does not send the history, and `--include .git` does not send git-crypt's keys.
         sends_git = matcher([pattern for pattern in rules.include if ".git" in pattern])
         sends_keys = matcher([pattern for pattern in rules.include if "git-crypt" in pattern])
+        in_ignore_file = replace(rules, exclude=()).exclusion()
+        for named in (os.fsencode(pattern).removeprefix(b"./").strip(b"/") for pattern in rules.include):
+            if self._excluded(named) and os.path.lexists(survey.place / os.fsdecode(named)):
+                omitted[named] = _OVERRIDDEN  # the walk does not enter an excluded directory
         for found, ignored_as in self._walk(survey.place, top):
             path = found.path + b"/" * found.is_directory
-            if found.name == b".git" and not sends_git(path):
+            if not found.enter:
+                if self._included(path) and in_ignore_file(path):
+                    omitted[found.path] = _OVERRIDDEN
+            elif found.name == b".git" and not sends_git(path):
                 found.enter, omitted[found.path] = False, _HISTORY
             elif found.path == KEYS and not sends_keys(path):
                 found.enter, omitted[found.path] = False, _KEYS
@@ -248,7 +257,7 @@ class _WholeDirectory:
         return found.path not in self._held and not self._excluded(found.path + b"/" * found.is_directory)
 
     def _walk(self, place: Path, top: int) -> Iterator[tuple[Found, bytes | None]]:
-        """Yield each entry that is not excluded, with the outermost path of it that git ignores.
+        """Yield each entry outside the excluded directories, with the outermost path of it that git ignores.
 
         Git knows the rules from outside the directory. The `.gitignore` files inside it also count without git, and
         in nested repositories.
@@ -260,6 +269,7 @@ class _WholeDirectory:
         for found in walk(top, without={STAGING.encode()}):
             found.enter = self.takes(found)
             if not found.enter:
+                yield found, None
                 continue
             if found.path not in tracked and ignores.match(found.path, found.is_directory):
                 ignored.add(found.path)
