@@ -29,7 +29,7 @@ class Values:
     """A state machine whose snapshot, a map from index to value, is durable as soon as it changes."""
 
     def __init__(self, fleet, peer, log):
-        self.fleet, self.log, self.values = fleet, log, fleet.snapshots[peer]
+        self.fleet, self.peer, self.log, self.values = fleet, peer, log, fleet.snapshots[peer]
 
     def lead(self, term, now, out):
         self.fleet.terms.append(term)
@@ -46,6 +46,9 @@ class Values:
     def outdated_entry(self):
         return b"outdated"
 
+    def is_incomplete(self):
+        return self.peer in self.fleet.incomplete
+
     def covers(self, index):
         return len(self.values) >= index
 
@@ -59,7 +62,7 @@ class LogFleet(Fleet):
     def __init__(self, swarms, expect, founders=None, *, autopilot=False):
         super().__init__(swarms, expect, founders or expect)
         self.scenario = structs.replace(self.scenario, autopilot=autopilot)
-        self.snapshots, self.terms, self.copies = defaultdict(dict), [], 0
+        self.snapshots, self.terms, self.copies, self.incomplete = defaultdict(dict), [], 0, set()
         self.rules.booted = self._attach
         self.settle(*list(self.hosts)[:expect])
 
@@ -251,6 +254,19 @@ def test_autopilot_replaces_every_voter_with_one_that_has_copied_the_snapshot() 
         fleet.until(lambda new=new: fleet.status(new)["readiness"]["ready"])
     assert fleet.values(fleet.leader()) == [b"s1", b"more", b"s2", b"more", b"s3", b"more"]
     assert fleet.copies >= 3
+
+
+def test_a_new_voter_counts_for_the_log_only_once_it_has_what_the_entries_refer_to() -> None:
+    fleet = LogFleet(2, expect=1)
+    fleet.settle("s2")
+    fleet.write(fleet.begin(), b"a task with files")
+    fleet.incomplete.add(successor := fleet.hosts["s2"].peer)
+    assert isinstance(fleet.do("s1", Admit(swarm="s2")), Success)
+    fleet.wait(20)
+    assert fleet.values("s2") == [b"a task with files"]
+    assert successor not in fleet.log("s1").storage.voters.everyone
+    fleet.incomplete.clear()
+    fleet.until(lambda: successor in fleet.log("s1").storage.voters.current)
 
 
 @pytest.mark.parametrize("how", ["leave", "expel"])

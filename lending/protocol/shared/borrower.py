@@ -7,7 +7,7 @@ clock is the `FleetClock`. Its records, replies and messages do not leave it dir
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import count, islice
@@ -34,7 +34,8 @@ from lending.protocol.shared.former_leaders import FormerLeaders
 from lending.protocol.shared.mesh_access import MeshAccess
 from lending.protocol.shared.messages import FleetEnvelope, unwrap
 from lending.protocol.shared.restored import RestoredTasks
-from lending.protocol.shared.restrictions import refusal
+from lending.protocol.shared.restrictions import files_of, refusal
+from lending.protocol.shared.task_files import FleetTaskFiles
 from lending.protocol.shared.to_lenders import FleetDirect, Message
 from lending.protocol.shared.upgrade import FleetUpgrade
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, TaskWrite
@@ -51,6 +52,7 @@ from mesh.protocol.node.registry import Services
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.parsing import BadRequest, parse
 from mesh.protocol.peers.links import Link
+from mesh.protocol.shared_log.service import SharedLog
 from wire.errors import RemoteError
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -89,6 +91,8 @@ class FleetBorrower:
         archive: TaskArchive,
         mesh: MeshAccess,
         metrics: TaskMetrics,
+        log: SharedLog,
+        task_files: Collection[bytes],
         now: Instant,
     ) -> None:
         me = replace(node.me, swarm=FLEET_SWARM, name=FLEET_NAME, peer=FLEET_PEER)
@@ -106,9 +110,9 @@ class FleetBorrower:
         self.former_leaders = FormerLeaders(context, self.store)
         self.tasks = borrower.tasks
         self.restored = RestoredTasks(self.store, self.tasks)
-        self.services = Services(
-            (ledger, self.restored, *borrower.services, self._receipts, self.former_leaders, mesh, FleetUpgrade())
-        )
+        self.task_files = FleetTaskFiles(context, log, self.store, files, task_files)
+        own = self._receipts, self.former_leaders, self.task_files, mesh, FleetUpgrade()
+        self.services = Services((ledger, self.restored, *borrower.services, *own))
         metrics.held = []
         self.namespace = b""  # as restored from the log
         self._batch = Batch()
@@ -149,7 +153,7 @@ class FleetBorrower:
 
     @property
     def has_output(self) -> bool:
-        batch, has_messages = self._batch, bool(self.direct.unsent or self.files.unlogged)
+        batch, has_messages = self._batch, bool(self.direct.unsent or self.files.unlogged or self.task_files.unlogged)
         return has_messages or bool(
             batch.records or batch.effects or batch.write or batch.wants_snapshot or batch.mesh_calls
         )
@@ -233,13 +237,18 @@ class FleetBorrower:
     def notify(self, notice: Struct, now: Instant, out: Outbox) -> None:
         out.notify(notice)
 
-    def execute(self, call: bytes, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:
+    def execute(
+        self, caller: PeerId, call: bytes, request_id: int, operation: Operation, now: Instant, out: Outbox
+    ) -> None:
         """Execute a forwarded call. `call` is the same in each of its repetitions."""
+        execute = partial(refusable(partial(self._receipts.execute, call)), request_id, operation)
         if self._awaits_offers(operation, now):
-            again = partial(self.execute, call, request_id, operation)
+            again = partial(self.execute, caller, call, request_id, operation)
             self.context.timers.set(("await offers", request_id), now + LOOK_FOR_OFFERS, again)
+        elif (root := files_of(operation)) is not None:
+            self.task_files.replicate(request_id, root, caller, execute, now, out)
         else:
-            refusable(partial(self._receipts.execute, call))(request_id, operation, now, out)
+            execute(now, out)
 
     def _awaits_offers(self, operation: Operation, now: Instant) -> bool:
         """Whether it is too early in the term to tell if anyone lends the type that a submission needs."""
@@ -249,6 +258,7 @@ class FleetBorrower:
 
     def withdraw(self, request_id: int, now: Instant, out: Outbox) -> None:
         self.context.timers.cancel(("await offers", request_id))
+        self.task_files.withdraw(request_id)
         out.notify(RequestWithdrawn(request_id))
 
     def _execute(self, request_id: int, operation: Operation, now: Instant, out: Outbox) -> None:

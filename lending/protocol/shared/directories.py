@@ -1,4 +1,4 @@
-"""Copies the saved progress of shared tasks to the other voters.
+"""Copies the saved progress of shared tasks to the other voters, and keeps their files (see `task_files.py`).
 
 Saved progress is a directory, which can be too large for the log. The leader logs only its root hash, and each voter
 fetches it from the leader. The task keeps its previous progress until the connected voters have the new one.
@@ -44,7 +44,9 @@ class SharedDirectories(Service):
         self._older: dict[bytes, None] = {}
         self._erasing = 0  # the number of snapshots that must still delete the directories that they drop
         self._fetching: set[bytes] = set()
-        self._offered: set[tuple[bytes, PeerId]] = set()
+        self._offered: dict[PeerId, set[bytes]] = {}
+        self.stored: set[bytes] = set()  # the directories that are known to be complete on this node
+        self.on_copied: Callable[[bytes, PeerId, Instant, Outbox], None] = lambda *_: None
         self._awaited: dict[Call, tuple[bytes, set[PeerId]]] = {}  # the voters that have not confirmed a root
         files.keep_found("shared tasks", self._needed)
 
@@ -55,15 +57,16 @@ class SharedDirectories(Service):
         """Take the next committed change."""
         if change.kind == ChangeKind.SNAPSHOT:
             dropped, self._older, self._recent = self._older, self._recent, {}
+            self.stored.intersection_update(self._older)
             if self._erasing:
                 self._erasing -= 1
                 self._offer(now, out)  # an offered directory cannot be deleted
                 self._files.delete(dropped, None, now, out)  # except those that are still needed
-        elif change.kind == ChangeKind.DIRECTORIES:
-            roots = _roots_in(change)
+        elif change.kind in (ChangeKind.DIRECTORIES, ChangeKind.TASK_FILES):
+            roots = roots_in(change)
             self._recent |= dict.fromkeys(roots)
             if (leader := self._log.leader()) is not None and leader.peer != self._context.me.peer:
-                for root in roots:
+                for root in roots if change.kind == ChangeKind.DIRECTORIES else ():
                     self._fetching.add(root)
                     self._files.fetch(root, leader.peer, partial(self._confirm, root, leader.peer), now, out)
             self._offer(now, out)
@@ -76,10 +79,7 @@ class SharedDirectories(Service):
     def _needed(self, now: Instant) -> Iterator[bytes]:
         """Yield the directories to keep. After a restart, no entry counts as committed until there is a leader."""
         yield from self._older | self._recent
-        reader, log = ChangeReader(), self._log
-        for index in range(log.commit + 1, log.last + 1):
-            if (change := reader.add(index, log.entry(index))) is not None and change.kind == ChangeKind.DIRECTORIES:
-                yield from _roots_in(change)
+        yield from uncommitted_roots(self._log, ChangeKind.DIRECTORIES, ChangeKind.TASK_FILES)
 
     def check(self, root: bytes, done: Arrived, now: Instant, out: Outbox) -> None:
         """Call `done` with an error if this node lacks part of the directory."""
@@ -88,31 +88,39 @@ class SharedDirectories(Service):
         else:
             self._files.fetch(root, self._context.me.peer, done, now, out)
 
-    def await_copies(self, root: bytes, done: Call, now: Instant, out: Outbox) -> None:
-        """Call `done` when the connected voters have fetched a directory that this leader is about to log."""
+    def offer_new(self, root: bytes, now: Instant, out: Outbox) -> None:
+        """Keep and offer a complete directory that this leader is about to log."""
         self._recent[root] = None
+        self.stored.add(root)
         self._offer(now, out)
+
+    def await_copies(self, root: bytes, done: Call, now: Instant, out: Outbox) -> None:
+        """Call `done` when the connected voters have fetched a new directory."""
         self._awaited[done] = root, (voters := set(self._log.followers()))
         wait = WAIT_FOR_VOTERS if voters else 1
         self._context.timers.set(("progress copies", done), now + wait, partial(self._end_wait, done))
 
     def _offer(self, now: Instant, out: Outbox) -> None:
-        voters = self._log.followers()
-        wanted = {(root, peer) for root in self._older | self._recent for peer in voters}
-        for root, peer in sorted(self._offered - wanted):
-            self._files.withdraw(root, peer)
-        for root, peer in sorted(wanted - self._offered):
-            self._files.offer(root, peer)
+        roots = {*self._older, *self._recent}
+        wanted = {link.peer: roots for link in self._context.links.members() if self._log.is_replica(link)}
+        for peer in self._offered | wanted:
+            before, after = self._offered.get(peer, set()), wanted.get(peer, set())
+            for root in sorted(before - after):
+                self._files.withdraw(root, peer)
+            for root in sorted(after - before):
+                self._files.offer(root, peer)
         self._offered = wanted
-        if self._log.is_leading and (self._older or self._recent):
+        if roots:
             self._context.timers.set("offer progress", now + OFFER_EVERY, self._offer)
 
     def _confirm(self, root: bytes, leader: PeerId, error: str, now: Instant, out: Outbox) -> None:
         self._fetching.discard(root)
         if not error:
+            self.stored.add(root)
             out.send(leader, Channel.MESH, MessageType.PROGRESS_COPIED, ProgressCopied(root))
 
     def _on_copied(self, link: Link, copied: ProgressCopied, now: Instant, out: Outbox) -> None:
+        self.on_copied(copied.root, link.peer, now, out)
         for done, (root, voters) in list(self._awaited.items()):
             if root == copied.root:
                 voters.discard(link.peer)
@@ -142,10 +150,19 @@ class FleetFiles:
             if error:
                 done(error, then, late)
             else:
-                self.unlogged.append(root)
+                self.announce(root, then, late)
                 self._directories.await_copies(root, partial(self._enter, partial(done, "")), then, late)
 
-        self._files.fetch(root, peer, self._as_step(arrived), now, out, limit)
+        self.fetch_here(root, peer, arrived, now, out, limit)
+
+    def fetch_here(self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int) -> None:
+        """Fetch a directory without copying it to the other voters."""
+        self._files.fetch(root, peer, self._as_step(done), now, out, limit)
+
+    def announce(self, root: bytes, now: Instant, out: Outbox) -> None:
+        """Make the other voters fetch a directory that this node has."""
+        self._directories.offer_new(root, now, out)
+        self.unlogged.append(root)
 
     def check(self, root: bytes, done: Arrived, now: Instant, out: Outbox) -> None:
         self._directories.check(root, self._as_step(done), now, out)
@@ -189,5 +206,13 @@ class FleetFiles:
             done(now, out)
 
 
-def _roots_in(change: Change) -> list[bytes]:
-    return [change.data[at : at + ROOT_BYTES] for at in range(0, len(change.data), ROOT_BYTES)]
+def uncommitted_roots(log: SharedLog, *kinds: ChangeKind) -> Iterator[bytes]:
+    reader = ChangeReader()
+    for index in range(log.commit + 1, log.last + 1):
+        if (change := reader.add(index, log.entry(index))) is not None and change.kind in kinds:
+            yield from roots_in(change)
+
+
+def roots_in(change: Change) -> list[bytes]:
+    data = change.data
+    return [data[at : at + ROOT_BYTES] for at in range(0, len(data), ROOT_BYTES)]

@@ -34,7 +34,8 @@ class ChangeKind(IntEnum):
     RECORDS = 1  # the next records of the borrower's journal
     SNAPSHOT = 2  # records that replace all earlier ones
     ARCHIVE = 3  # a `WriteArchive`, which every voter applies to its own archive
-    DIRECTORIES = 4  # the concatenated root hashes of saved progress, which every voter fetches from the leader
+    DIRECTORIES = 4  # the concatenated root hashes of directories, which every voter fetches from the leader
+    TASK_FILES = 5  # the same for the files of accepted tasks, which every voter must have
 
 
 class Change(NamedTuple):

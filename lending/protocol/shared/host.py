@@ -26,6 +26,7 @@ from lending.protocol.shared.borrower import FleetBorrower
 from lending.protocol.shared.clock import FleetClock
 from lending.protocol.shared.directories import WAIT_FOR_VOTERS, FleetFiles, SharedDirectories
 from lending.protocol.shared.entries import Change, ChangeReader, Record, journal_in, records_in, restored_entry
+from lending.protocol.shared.file_repair import FileRepair
 from lending.protocol.shared.lenders import FleetLending
 from lending.protocol.shared.mesh_access import MeshAccess
 from lending.protocol.shared.messages import FleetEnvelope, FleetHosting
@@ -86,6 +87,8 @@ class FleetHost(Service):
         self.copies = ArchiveCopies(context, log, archive, self.replica)
         self.repair = ArchiveRepair(context, log, archive, self.replica, self.copies)
         self.directories = SharedDirectories(context, log, files)
+        self.directories.on_copied = self._on_copied
+        self.file_repair = FileRepair(context, log, files, self.directories)
         self.replica.on_erasure = self._erase_progress
         self.metrics = TaskMetrics()  # of all terms that this node has led
         self._reader = ChangeReader()
@@ -108,7 +111,9 @@ class FleetHost(Service):
 
     # API calls
 
-    def execute(self, identity: bytes, operation: Operation, reply: OnOutcome, now: Instant, out: Outbox) -> int:
+    def execute(
+        self, caller: PeerId, identity: bytes, operation: Operation, reply: OnOutcome, now: Instant, out: Outbox
+    ) -> int:
         """Execute an operation on the shared tasks, and return the call's ID. Requires `is_serving`.
 
         Calls with the same `identity` have one effect. `reply` is called later: when a majority has the state that
@@ -116,7 +121,7 @@ class FleetHost(Service):
         """
         assert self._term is not None, "only the serving leader executes operations on shared tasks"
         self._replies[call := next(self._call_ids)] = reply
-        self._term.run(partial(self._term.borrower.execute, identity, call, operation), now, out)
+        self._term.run(partial(self._term.borrower.execute, caller, identity, call, operation), now, out)
         return call
 
     def withdraw(self, call: int, now: Instant, out: Outbox) -> None:
@@ -129,6 +134,10 @@ class FleetHost(Service):
         if (reply := self._replies.pop(call, None)) is not None:
             reply(outcome, now, out)
 
+    def _on_copied(self, root: bytes, voter: PeerId, now: Instant, out: Outbox) -> None:
+        if self._term is not None:
+            self._term.run(partial(self._term.borrower.task_files.on_copied, root, voter), now, out)
+
     # the log's callbacks
 
     def committed(self, now: Instant, out: Outbox) -> None:
@@ -138,6 +147,7 @@ class FleetHost(Service):
             if (change := self._reader.add(index, log.entry(index))) is not None:
                 self.replica.apply(change, now, out)
                 self.directories.apply(change, now, out)
+                self.file_repair.apply(change, now, out)
                 if self._is_restored and self._is_from_another_leader(index):
                     self._forget_restore(out)
 
@@ -183,12 +193,16 @@ class FleetHost(Service):
     def covers(self, index: int) -> bool:
         return self.replica.position >= index
 
+    def is_incomplete(self) -> bool:
+        return self.file_repair.lacks_files
+
     def fetch(self, peer: PeerId, index: int, done: Fetched, now: Instant, out: Outbox) -> None:
         self.copies.fetch(peer, index, done, now, out)
 
     def lead(self, term: int, now: Instant, out: Outbox) -> None:
         self._starting = term
         self.committed(now, out)
+        self.file_repair.fetch_due(now, out)
         self.replica.advance(self._log.commit, lambda written, then, late: self._serve(term, then, late), now, out)
 
     def step_down(self, now: Instant, out: Outbox) -> None:
@@ -214,6 +228,8 @@ class FleetHost(Service):
                 self._archive,
                 MeshAccess(context, self._core, self.clock, now),
                 self.metrics,
+                log,
+                self.file_repair.roots,
                 now,
             )
         except StoreError:

@@ -1,4 +1,4 @@
-"""Refuses what a shared task cannot do. The voters replicate a task's records, but no files."""
+"""Refuses what a shared task cannot do. The voters replicate a task's records and the files of --dir."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from mesh.protocol.parsing import name_of
 from zenmesh.codes import Code, Coded
 
 _CONVERSATION = "be part of a conversation"
-_FILES = "have a repository or files"
+_FILES = "have a repository, return files, or send any except with --dir"
 _PROJECTS = "work with projects"
 
 _OPERATIONS = {
@@ -19,7 +19,7 @@ _OPERATIONS = {
 }
 _FIELDS = {
     **dict.fromkeys(("continues", "handover", "settings_of", "charge_to", "checks", "plan"), _CONVERSATION),
-    **dict.fromkeys(("repo", "files", "want_files", "attachments", "personal", "made_from"), _FILES),
+    **dict.fromkeys(("repo", "want_files", "attachments", "personal", "made_from"), _FILES),
     **dict.fromkeys(("read_only", "ask", "request_changes", "trial"), _PROJECTS),
     **dict.fromkeys(("after", "merge"), "wait for other tasks"),
     "lease": "run on an agent that this node has leased",
@@ -33,6 +33,19 @@ def refusal(operation: Operation) -> Failure | None:
         return None
     message = f"a shared task cannot {what}: use a task that was submitted without --shared"
     return Failure(kind=FailureKind.USAGE, message=Coded(Code.NOT_SHAREABLE, message))
+
+
+def files_of(operation: Operation) -> bytes | None:
+    """Return the root of the directory that a submission brings, if any."""
+    root = operation.files if isinstance(operation, TaskSubmit | TaskSubmitMany) else None
+    return bytes.fromhex(root) if root else None
+
+
+def too_old_for_files(voter: str) -> Failure:
+    why = (
+        f"{voter} runs zenmesh 0.11, which cannot store a shared task's files: upgrade the voters, or use --no-shared"
+    )
+    return Failure(kind=FailureKind.USAGE, message=Coded(Code.NODE_TOO_OLD, why))
 
 
 def _unsupported_option(operation: Operation) -> str:

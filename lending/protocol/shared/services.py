@@ -32,8 +32,9 @@ def shared_services(
     lender = find_service(Conversations, work), find_service(Runs, work), lending, find_service(Arrivals, work)
     fleet_lending = FleetLending(context, direct, core.log, lending, lender)
     host = core.log.machine = FleetHost(context, direct, core.log, archive, files, lending, fleet_lending, core)
-    forwarding = Forwarding(context, direct, core.log)
+    forwarding = Forwarding(context, direct, core.log, files)
     choice = KeyChoice(context, find_service(TaskStore, work), forwarding.commands()[Shared])
     find_service(Submission, work).divert = choice.divert
     calls = forwarding, choice, CallServer(context, direct, core.log, host)
-    return [fleet_lending, host, host.clock, host.replica, host.copies, host.repair, host.directories, *calls, direct]
+    copies = host.replica, host.copies, host.repair, host.directories, host.file_repair
+    return [fleet_lending, host, host.clock, *copies, *calls, direct]

@@ -142,10 +142,12 @@ class Term:
             changes.append(self._snapshot(now))
         elif batch.records:
             changes.append(self._change(ChangeKind.RECORDS, encode_records(batch.records)))
-        files = self.borrower.files
-        if files.unlogged:
-            changes.append(self._change(ChangeKind.DIRECTORIES, b"".join(files.unlogged)))
-            files.unlogged = []
+        borrower = self.borrower
+        lists = {ChangeKind.DIRECTORIES: borrower.files.unlogged, ChangeKind.TASK_FILES: borrower.task_files.unlogged}
+        for kind, roots in lists.items():
+            if roots:
+                changes.append(self._change(kind, b"".join(dict.fromkeys(roots))))
+                roots.clear()
         if batch.write is not None:
             write = msgpack.encode(self._with_retention(batch.write, now))
             changes.append(self._note_write_index(self._change(ChangeKind.ARCHIVE, write)))
@@ -160,6 +162,7 @@ class Term:
 
     def _after_snapshot(self, now: Instant) -> None:
         self.borrower.files.unlogged += self.borrower.saved_roots()
+        self.borrower.task_files.unlogged += self.borrower.task_files.roots(now)
         due = now + SNAPSHOT_EVERY * (1 + self._snapshot_bytes // _SLOW_SNAPSHOT)
         self.borrower.context.timers.set("snapshot", due, self.borrower.request_snapshot)
 

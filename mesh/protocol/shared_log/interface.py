@@ -55,5 +55,9 @@ class LogMachine(Protocol):
         """Whether the durable snapshot makes the entries up to `index` unnecessary."""
         ...
 
+    def is_incomplete(self) -> bool:
+        """Whether this node lacks data that its entries refer to. It then does not count as having caught up."""
+        ...
+
     def fetch(self, peer: PeerId, index: int, done: Fetched, now: Instant, out: Outbox) -> None:
         """Copy a snapshot that covers `index` from `peer`. Always call `done`, with False after a failure."""

@@ -51,6 +51,7 @@ class _Follower:
     in_flight: deque[int] = field(default_factory=deque)
     leaving: tuple[str, ...] = ()
     reported: int = 0  # the index in its last acknowledgement
+    is_incomplete: bool = False
     copying: int = 0  # the position of the last snapshot that it was sent
 
 
@@ -163,7 +164,7 @@ class Leadership:
         if follower is None or ack.term != self.term or not follower.acked < ack.serial <= follower.asked:
             return
         follower.acked, follower.acked_at, follower.leaving = ack.serial, now, ack.leaving
-        follower.reported = ack.index
+        follower.reported, follower.is_incomplete = ack.index, ack.is_incomplete
         while follower.in_flight and follower.in_flight[0] <= ack.serial:
             follower.in_flight.popleft()
         if ack.matches:
@@ -232,4 +233,5 @@ class Leadership:
 
     def _caught_up(self, now: Instant) -> set[str]:
         needed = max(1, self._recent_commit)
-        return self._responsive(now) - {peer for peer, one in self._followers.items() if one.match < needed}
+        behind = {peer for peer, one in self._followers.items() if one.match < needed or one.is_incomplete}
+        return self._responsive(now) - behind - ({self._context.me.peer} if self._replica.is_incomplete else set())

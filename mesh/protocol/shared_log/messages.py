@@ -129,6 +129,7 @@ class LogAck(Struct, frozen=True, array_like=True):
     index: Natural
     leaving: PeerList = ()
     refuses_older: bool = False
+    is_incomplete: bool = False  # it lacks data that its entries refer to
 
 
 class LogSurvey(Struct, frozen=True, array_like=True):

@@ -54,6 +54,10 @@ class LogReplica:
         """Whether the state machine's snapshot covers the entries that were trimmed."""
         return not self.storage.base or (self.machine is not None and self.machine.covers(self.storage.base))
 
+    @property
+    def is_incomplete(self) -> bool:
+        return self.machine is not None and self.machine.is_incomplete()
+
     def mark_leaving(self, peer: str, until: Instant) -> None:
         self._leaving[peer] = until
 
@@ -102,10 +106,11 @@ class LogReplica:
         self.heard_at = now
         part, matches = append.part, self.accept(append.part, out)
         index = part.after + len(part.entries) if matches else self.storage.retry_point(part)
-        if matches and index >= append.last and self.storage.header.is_doubtful:
+        is_incomplete = self.is_incomplete
+        if matches and index >= append.last and self.storage.header.is_doubtful and not is_incomplete:
             self.storage.update(out, is_doubtful=False)
         # The acknowledgement goes first, because it proves the secret that `fetch_snapshot` relies on.
-        state = matches, index, self.leaving(now), self.storage.header.refuses_older
+        state = matches, index, self.leaving(now), self.storage.header.refuses_older, is_incomplete
         self._peers.send(peer, LogAck, append.term, append.serial, *state, out=out)
         self.fetch_snapshot(peer, None if matches else part, now, out)
         self.is_current = matches and index >= append.commit and self.is_covered

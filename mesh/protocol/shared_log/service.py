@@ -14,7 +14,7 @@ therefore has one instance of the state machine, and one sequence of entries.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 
 from consensus.governance.actions import Expel, SetWeight, read_details
 from consensus.governance.proposals import ProposalBody
@@ -148,6 +148,15 @@ class SharedLog(Service):
     def other_voters(self) -> list[PeerId]:
         return [PeerId(peer) for peer in self._peers.chain_voters() if peer != self._context.me.peer]
 
+    def other_replicas(self) -> list[PeerId]:
+        """Return the other voters of the chain and of the log, which differ while the voters are changing."""
+        of_log = self.storage.voters.everyone if self.storage.voters else ()
+        return [PeerId(peer) for peer in dict.fromkeys((*of_log, *self.voters())) if peer != self._context.me.peer]
+
+    def is_majority(self, peers: Container[str]) -> bool:
+        """Whether these nodes could commit an entry."""
+        return self.storage.voters is not None and self.storage.voters.have_majority(peers)
+
     def prove_secret(self, peer: PeerId, out: Outbox) -> None:
         """Make `is_replica` true for this node at another voter. Once there is a log, this has no other effect."""
         self._peers.send(peer, LogWanted, out=out)
@@ -230,7 +239,8 @@ class SharedLog(Service):
     @property
     def has_copy(self) -> bool:
         """Whether this node could take a vote without first having to copy the log."""
-        return not self._is_in_use or self._is_serving or self._replica.is_current
+        is_current = self._is_serving or self._replica.is_current
+        return not self._is_in_use or (is_current and not self._replica.is_incomplete)
 
     @property
     def is_settled(self) -> bool:

@@ -18,7 +18,8 @@ import msgspec
 from lending.protocol.commands.task_commands import TaskAnswer, TaskSubmit, TaskSubmitMany
 from lending.protocol.shared.calls.messages import STABLE_BYTES, SharedCall, SharedReply
 from lending.protocol.shared.calls.receipts import REPEAT_WITHIN
-from lending.protocol.shared.restrictions import refusal
+from lending.protocol.shared.restrictions import files_of, refusal, too_old_for_files
+from lending.protocol.transfers.files import Files
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
@@ -40,6 +41,7 @@ from zenmesh.common.keys import RANDOM_BYTES, default_key, is_default_key
 FAILOVER = seconds(20)  # how long a call waits for a leader while a majority is reachable
 BRIEFLY = seconds(2)  # the same without a majority, and for a long poll, whose client repeats it and has a timeout
 RESEND = seconds(5)  # after the time that an operation itself may wait
+KEEP_UPLOADS = seconds(3600)  # at least, after a submission: the later parts of a batch have the same files
 FIRST_PAUSE, LAST_PAUSE = seconds(0.05), seconds(0.5)
 
 _FIELDS = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -65,12 +67,15 @@ class _Call:
     digest: bytes | None = None  # of the large result that this call is fetching, also for other calls
     pause: int = FIRST_PAUSE
     problem: str = ""  # the last leader's reason for not serving the call
+    offer: tuple[bytes, PeerId] | None = None  # its files, and the leader that may fetch them
 
 
 class Forwarding(Service):
     """Handles `Shared` operations."""
 
-    def __init__(self, context: Context, direct: Direct, log: SharedLog) -> None:
+    def __init__(self, context: Context, direct: Direct, log: SharedLog, files: Files) -> None:
+        self._files = files
+        self._uploaded: dict[bytes, Instant] = {}  # when each directory was last submitted
         self._context = context
         self._direct = direct
         self._log = log
@@ -143,12 +148,35 @@ class Forwarding(Service):
                 return
             if isinstance(operation, TaskSubmit | TaskSubmitMany):  # it would answer other input with the old result
                 operation = replace(operation, strict_key=True)
+        if (root := files_of(operation)) is not None and call.leader is not None:
+            if self._context.links.runs_previous_release(call.leader):
+                self._finish(call, too_old_for_files(self._context.name_of_peer(call.leader)), out)
+                return
+            self._offer(call, (root, call.leader))
+            self._uploaded[root] = now
+            if self._context.timers.when("erase uploads") is None:
+                self._erase_uploads(now, out)
         if self._tell(call, now, out, *encode(operation)):
             self._plan(call, now + seconds(operation.patience_s()) + RESEND, self._on_silence)
             return
         if leader is not None:  # in a large fleet, a machine is not connected to every voter
             self._context.dialer.visit([leader.peer], out)
         self._pause(call, "", now, out)
+
+    def _offer(self, call: _Call, offer: tuple[bytes, PeerId] | None) -> None:
+        if offer is not None:
+            self._files.offer(*offer)
+        if call.offer is not None:
+            self._files.withdraw(*call.offer)
+        call.offer = offer
+
+    def _erase_uploads(self, now: Instant, out: Outbox) -> None:
+        """Delete this node's copies of submitted files, since it may never learn that their task was removed."""
+        if old := [root for root, since in self._uploaded.items() if now >= since + KEEP_UPLOADS]:
+            self._uploaded = {root: since for root, since in self._uploaded.items() if now < since + KEEP_UPLOADS}
+            self._files.delete(old, None, now, out)  # a voter or a lender keeps those that it needs
+        if self._uploaded:
+            self._context.timers.set("erase uploads", now + KEEP_UPLOADS, self._erase_uploads)
 
     def _tell(
         self, call: _Call, now: Instant, out: Outbox, operation: str = "", body: bytes = b"", offset: int = 0
@@ -232,6 +260,7 @@ class Forwarding(Service):
 
     def _forget(self, call: _Call) -> None:
         self._stop_fetching(call)
+        self._offer(call, None)
         del self._calls[call.id], self._by_request[call.request_id]
         self._context.timers.cancel(("shared call", call.request_id))
 

@@ -104,7 +104,7 @@ def _users_keys(operation: TaskSubmit | TaskSubmitMany) -> list[str]:
 
 
 def _has_users_key(task: Task) -> bool:
-    if task.terms.request or task.started_by or task.in_plan or task.requested or task.files:
+    if task.terms.request or task.started_by or task.in_plan or task.requested or task.want_files:
         return False
     is_generated = task.key == task.id or is_default_key(task.in_batch or task.key)
     return bool(task.terms.session) or not is_generated

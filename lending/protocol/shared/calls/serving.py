@@ -78,7 +78,8 @@ class CallServer(Service):
             if isinstance(operation, TaskRemove):
                 self._removals.add(key)
             identity = sha256(peer.encode(), call.id[:STABLE_BYTES], call.operation.encode())[:16]
-            self._executing[key] = self._host.execute(identity, operation, partial(self._on_outcome, key), now, out)
+            reply = partial(self._on_outcome, key)
+            self._executing[key] = self._host.execute(peer, identity, operation, reply, now, out)
 
     def _admit(self, call: SharedCall) -> Operation | Failure:
         if len(self._executing) >= MAX_CALLS or sum(map(len, self._results.values())) >= MAX_UNSENT:
