@@ -101,8 +101,8 @@ class SharedDirectories(Service):
         self._context.timers.set(("progress copies", done), now + wait, partial(self._end_wait, done))
 
     def _offer(self, now: Instant, out: Outbox) -> None:
-        roots = {*self._older, *self._recent}
-        wanted = {link.peer: roots for link in self._context.links.members() if self._log.is_replica(link)}
+        kept = {*self._older, *self._recent}
+        wanted = {link.peer: kept for link in self._context.links.members() if self._log.is_replica(link)}
         for peer in self._offered | wanted:
             before, after = self._offered.get(peer, set()), wanted.get(peer, set())
             for root in sorted(before - after):
@@ -110,7 +110,7 @@ class SharedDirectories(Service):
             for root in sorted(after - before):
                 self._files.offer(root, peer)
         self._offered = wanted
-        if roots:
+        if kept:
             self._context.timers.set("offer progress", now + OFFER_EVERY, self._offer)
 
     def _confirm(self, root: bytes, leader: PeerId, error: str, now: Instant, out: Outbox) -> None:
