@@ -1,6 +1,6 @@
 """Collects the effects of one step of a node, with helpers for the common effects.
 
-An `Outbox` is created for each event or timer. The services append effects to it in the order in which the
+An `Outbox` is created for each step. The services append effects to it in the order in which the
 interpreter must execute them.
 """
 

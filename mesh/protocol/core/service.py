@@ -123,7 +123,7 @@ class Service:
         """Called after new blocks are appended to the chain. They may have changed members, terms or policies."""
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Called after each event or timer.
+        """Called after each event, and after the timers that were due together.
 
         This hook runs very often, so use a notice or a timer instead where possible.
         """

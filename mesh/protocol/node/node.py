@@ -1,9 +1,9 @@
 """The node: a loop over its services.
 
-A node takes one step for each event and each timer:
+A node takes one step for each event, and one for all the timers that are due together:
 
-1. The services that registered for the event or timer handle it.
-2. The node delivers what those services reported: first that the chain has grown, then notices.
+1. The services that registered for the event or a timer handle it.
+2. After each, the node delivers what they reported: first that the chain has grown, then notices.
 3. Each service may do final work for the step (`Service.end_step`).
 
 A step returns a list of effects, which must be executed in order. The same class runs in the daemon and in the
@@ -76,9 +76,13 @@ class Node:
 
     def tick(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        for call in islice(self.context.timers.due(now), MAX_TIMERS):
+        timers, left = self.context.timers, MAX_TIMERS
+        while left and (at := timers.next_deadline()) is not None and at <= now:  # `end_step` may set another timer
             out = Outbox()
-            call(now, out)
+            for call in islice(timers.due(now), left):
+                left -= 1
+                call(now, out)
+                self._deliver(now, out)
             effects += self._finish(now, out)
         return effects
 
