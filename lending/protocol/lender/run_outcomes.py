@@ -21,7 +21,7 @@ from lending.protocol.messages.task_messages import (
     TaskResult,
 )
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.sendable import Unsendable, sendable
+from mesh.protocol.core.sendable import Unsendable, fitted
 from wire.time import Instant
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, code_in
@@ -132,13 +132,13 @@ def fit_result(result: TaskResult) -> TaskResult:
     why = f"it is {size:,} bytes as JSON, which exceeds the limit of {MAX_VALUE:,}; send large results as files"
     if size <= MAX_VALUE:
         try:
-            return sendable(MessageType.TASK_RESULT, result)[0]
+            return fitted(MessageType.TASK_RESULT, result)
         except Unsendable as error:
             why = str(error)
     failed = replace(
         result, value=None, hints="", output=None, exit_status=None, error=f"the result cannot be sent: {why}"
     )
-    return sendable(MessageType.TASK_RESULT, failed)[0]
+    return fitted(MessageType.TASK_RESULT, failed)
 
 
 def _error_code(run: Run, ended: RunEnded) -> str:

@@ -7,13 +7,14 @@ this node is delivered through a timer, so that no service is re-entered.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
 import msgspec
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.sendable import Unsendable, sendable
+from mesh.protocol.core.sendable import Unsendable, fitted, sendable
 from mesh.protocol.core.service import Inbound
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.declarations import DECLARATIONS
@@ -61,16 +62,14 @@ class Direct:
         """Send a message and return True. Return False if `peer` is unreachable or would reject the message."""
         if not self.reaches(peer):
             return False
+        is_local = peer == self._context.me.peer
         try:
-            body, payload = sendable(kind, body)
+            body, payload = (fitted(kind, body), b"") if is_local else sendable(kind, body)
         except Unsendable as error:
             out.trace(TraceKind.UNSENDABLE, peer=peer, type=kind.name, why=str(error))
             return False
-        if peer == self._context.me.peer:
-            handle = self._local[kind]
-            self._context.timers.set(
-                ("direct", next(self._numbers)), now + 1, lambda then, outbox: handle(peer, body, then, outbox)
-            )
+        if is_local:
+            self._context.timers.set(("direct", next(self._numbers)), now + 1, partial(self._local[kind], peer, body))
             return True
         out.send(peer, Channel.MESH, kind, payload)
         if kind not in DECLARATIONS:

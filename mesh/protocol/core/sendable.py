@@ -28,11 +28,13 @@ class Unsendable(Exception):
 
 def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
     """Return the body, shortened if necessary, and its encoding. Raises Unsendable."""
-    try:
-        return body, _checked(kind, body)
-    except Unsendable:
-        shorter = _shortened(body)
-        return shorter, _checked(kind, shorter)
+    body, fields = _fitted(kind, body)
+    return body, cbor.encode(fields)
+
+
+def fitted(kind: MessageType, body: Body) -> Body:
+    """Like `sendable`, for a body whose encoding is not needed."""
+    return _fitted(kind, body)[0]
 
 
 def clipped(text: str, size: int, *, keep_end: bool = False) -> str:
@@ -44,16 +46,26 @@ def clipped(text: str, size: int, *, keep_end: bool = False) -> str:
     return (data[-size:] if keep_end else data[:size]).decode(errors="ignore")
 
 
-def _checked(kind: MessageType, body: msgspec.Struct) -> bytes:
+def _fitted(kind: MessageType, body: Body) -> tuple[Body, object]:
+    try:
+        return body, _checked(kind, body)
+    except Unsendable:
+        shorter = _shortened(body)
+        return shorter, _checked(kind, shorter)
+
+
+def _checked(kind: MessageType, body: msgspec.Struct) -> object:
+    """Return the fields of a valid body. MessagePack is much faster to measure, and at least half as long as CBOR."""
+    limit = REGISTRY[kind].limit
     try:
         fields = msgspec.to_builtins(body, builtin_types=(bytes,), enc_hook=plain)
         cbor.convert(fields, type(body))
-        payload = cbor.encode(fields)
+        size = len(msgspec.msgpack.encode(fields))
     except (DecodeError, UnicodeError) as error:
         raise Unsendable(str(error)) from error
-    if len(payload) > REGISTRY[kind].limit:
-        raise Unsendable(f"it is {len(payload):,} bytes, which exceeds the limit of {REGISTRY[kind].limit:,}")
-    return payload
+    if 2 * size > limit and (size := len(cbor.encode(fields))) > limit:
+        raise Unsendable(f"it is {size:,} bytes, which exceeds the limit of {limit:,}")
+    return fields
 
 
 def _shortened(body: Body) -> Body:
