@@ -12,7 +12,7 @@ import os
 import sqlite3
 import zlib
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Container, Iterator, Sequence, Set
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -412,8 +412,12 @@ def _totals(database: sqlite3.Connection) -> Totals:
     return Totals(tasks=dict(tasks), sizes=tuple(sizes[retention] for retention in Retention), last_number=last or 0)
 
 
-def _columns(task: ArchivedTask) -> dict[str, object]:
-    return {**task._asdict(), "size": ROW_BYTES + len(task.head) + len(task.body), "head": _with_checksum(task.head)}
+def _columns(task: ArchivedTask, fetched: Container[str]) -> dict[str, object]:
+    columns = task._asdict()
+    columns["size"], columns["head"] = ROW_BYTES + len(task.head) + len(task.body), _with_checksum(task.head)
+    if task.id in fetched:  # marking it afterwards would update its indexes twice
+        columns["retention"] = Retention.FETCHED
+    return columns
 
 
 def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
@@ -423,7 +427,8 @@ def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
     )
     erased = (effect[:2] for effect in order.effects if effect.at_ms == ERASED)
     database.executemany("DELETE FROM effects WHERE (task_key, key) = (?, ?)", erased)
-    database.executemany(_PUT_TASK, map(_columns, order.tasks))
+    fetched = set(order.fetched)
+    database.executemany(_PUT_TASK, (_columns(task, fetched) for task in order.tasks))
     database.executemany(
         "REPLACE INTO bodies SELECT row, ? FROM tasks WHERE id = ?",
         ((_with_checksum(task.body), task.id) for task in order.tasks),
