@@ -26,7 +26,7 @@ import trio
 TRIM_PERIOD_S = 30.0
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8  # M_… of <malloc.h>
 _REUSED = 8 << 20  # bytes of free memory that may stay until the next trim
-_YOUNG_OBJECTS = 5000  # allocations between collections; with the default of 700, a busy node spends 4 % on them
+_YOUNG_OBJECTS = 25_000  # growth between collections; a busy node's tasks in flight must not trigger one
 _COLLAPSE = 25  # MADV_COLLAPSE of <sys/mman.h>
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage")
 _OWN = 1 << 63 | 1 << 56  # present, and exclusively mapped: see proc_pid_pagemap(5)
