@@ -49,6 +49,7 @@ from lending.gateway.model_server import KeyHeader
 from lending.gateway.omissions import Omission, Omissions
 from lending.gateway.own_settings import has_proxy
 from lending.gateway.private.tokens import BUNDLE, JAVA_BUNDLE, JAVA_PASSWORD
+from lending.gateway.progress import is_lasting
 from lending.gateway.requests import OnOmitted
 from lending.protocol.common.task_events import Wait
 from lending.protocol.costs.spending import NO_LIMITS, NO_USAGE, Limits, Usage
@@ -98,6 +99,7 @@ class OpenRun:
         )
         self.is_stopped = trio.Event()  # the agent has been told to stop
         self._scope = trio.CancelScope()
+        self._has_failed = False
         self._hosts: list[str] = []  # the hosts that the run reached; bounded, since only allowed ones are added
         self._refused: list[str] = []  # the refused hosts; the proxy limits their number
         self._refused_packages: set[UpstreamError] = set()
@@ -114,12 +116,12 @@ class OpenRun:
         self.model.waits.close()
         observed, model = self.socket.observed, self.model
         learned = Learned(tokens_per_s=observed.pace.tokens_per_s, other_key_header=observed.key_header.is_other)
-        send_report(
-            Closed(run=self.order.run, trouble=model.trouble, accepted=model.progress.accepted, learned=learned)
-        )
+        trouble = await model.diagnose() if self._has_failed else model.trouble
+        send_report(Closed(run=self.order.run, trouble=trouble, accepted=model.progress.accepted, learned=learned))
 
-    def close(self) -> None:
+    def close(self, *, has_failed: bool) -> None:
         """Abort the run's requests. Its neighbours' requests continue."""
+        self._has_failed = has_failed
         self.socket.remove(self)
         self._scope.cancel()
         self.is_stopped.set()
@@ -250,7 +252,7 @@ class AgentSocket:
                     relay = self.relay
                     await (relay if relay and relay.takes(request) else self._proxy).serve(request, connection)
                 elif (run := self._run_of(request)) is None:
-                    await self._untagged_inference().serve(request, connection)
+                    await self._serve_untagged(request, connection)
                 else:
                     run.nursery.start_soon(self._serve_for, run, request, connection, stream)
                     is_passed = True
@@ -283,11 +285,11 @@ class AgentSocket:
             raise Refused(_UNTAGGED)
         return None
 
-    def _untagged_inference(self) -> Inference:
-        """Return the `Inference` for one untagged request. Its usage counts only toward the borrower's quota.
+    async def _serve_untagged(self, request: h11.Request, connection: Connection) -> None:
+        """Answer a request that names no task. Its usage counts only toward the borrower's quota.
 
-        An error that no retry can fix, such as a rejected key or an exhausted quota, ends all of the socket's runs,
-        because any of them may be waiting for the response.
+        An error that no retry can fix, such as a rejected key or an exhausted quota, applies to all of the socket's
+        runs, because any of them may be waiting for the response.
         """
 
         def report(_: Usage) -> None:
@@ -301,7 +303,12 @@ class AgentSocket:
             lambda _: None,
             lambda kind, name: self._reporter().omitted(kind, name),
         )
-        return model
+        try:
+            await model.serve(request, connection)
+        finally:
+            if (failure := model.trouble) and is_lasting(failure):
+                for progress in (run.model.progress for run in self.runs.values()):
+                    progress.failed(progress.begin(offers_tools=False, model=""), failure)
 
     def _reporter(self) -> OpenRun:
         """Return a run whose reports the node still accepts."""

@@ -62,13 +62,18 @@ APIS: Mapping[str, Api] = {
 
 
 def smallest_request(url: str, model: str) -> dict[str, object]:
-    """Return a minimal inference request that every working server at `url` accepts. It costs about 30 tokens."""
+    """Return a minimal request that every working server at `url` accepts. It costs about 30 tokens."""
     path, prompt, most = urlsplit(url).path, "Say OK.", 16
     messages = [{"role": "user", "content": prompt}]
     if path.endswith("/messages"):
         return {"model": model, "messages": messages, "max_tokens": most}
     if path.endswith("/chat/completions"):
         return {"model": model, "messages": messages, "max_completion_tokens": most}
+    if path.endswith("/embeddings"):
+        return {"model": model, "input": prompt}
+    if path.endswith((":embedContent", ":batchEmbedContents")):
+        embed: dict[str, object] = {"model": f"models/{model}", "content": {"parts": [{"text": prompt}]}}
+        return embed if path.endswith("Content") else {"requests": [embed]}
     if path.endswith("Content"):
         contents = [{"role": "user", "parts": [{"text": prompt}]}]
         return {"contents": contents, "generationConfig": {"maxOutputTokens": most}}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import re
 import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
@@ -55,6 +56,8 @@ ANSWER_S = 60.0  # the timeout for the process to answer an order, including its
 RESTART_S = 1.0
 LAST_USAGE_S = 2.0  # the time allowed for counting the requests that are aborted when the node stops
 LINGER_S = 3.0  # the minimum time that the process stays up after a run, which may reopen its socket for a check
+MAX_REJECTIONS = 3  # attempts of a task that end with a healthy server's error; fewer may be chance
+MAX_REJECTED_TASKS = 10_000
 _STOPPED = UpstreamError(reason="the lender's model gateway stopped")
 
 
@@ -132,6 +135,7 @@ class Gateway:
         self._needed_until = -math.inf if pool.coding_agent or not uses_gateway(pool) else math.inf
         self._need_changed = trio.Event()
         self._learned = Learned()
+        self._rejections: dict[str, int] = {}  # by task, the most recent last
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
 
     @property
@@ -260,18 +264,30 @@ class Gateway:
         if run in self._runs:
             self._orders.send_nowait(Limit(run=run, max_tokens=max_tokens, quota=quota, allowed=allowed))
 
-    async def close(self, run: str) -> UpstreamError | None:
-        """Abort the requests of `run` and report their usage. Return the error that fails the run, if any."""
+    async def close(self, run: str, *, has_failed: bool = False) -> UpstreamError | None:
+        """Abort the requests of `run` and report their usage. Return the error that fails the run, if any.
+
+        Set `has_failed` if the agent did not handle its errors. A server error is then diagnosed.
+        """
         if (state := self._runs.get(run)) is None:
             self.expect(run, comes=False)
             return None
-        self._orders.send_nowait(Close(run=run))
+        self._orders.send_nowait(Close(run=run, has_failed=has_failed))
         try:
             with trio.move_on_after(ANSWER_S):
                 await state.closed.wait()
         finally:
             self._forget(run)
+        if state.trouble and state.trouble.of_request:
+            return msgspec.structs.replace(state.trouble, is_repeated=self._count_rejection(run) >= MAX_REJECTIONS)
         return state.trouble if state.closed.is_set() else _STOPPED
+
+    def _count_rejection(self, run: str) -> int:
+        task = re.sub(r"\.[^@]*", "", run)  # a run is named TASK.ATTEMPT@BORROWER
+        count = self._rejections[task] = self._rejections.pop(task, 0) + 1
+        if len(self._rejections) > MAX_REJECTED_TASKS:
+            del self._rejections[next(iter(self._rejections))]
+        return count
 
     def _forget(self, run: str) -> None:
         self._runs.pop(run, None)
@@ -300,6 +316,7 @@ class Gateway:
             hosts=pool.allow_hosts,
             headers=pool.model_headers,
             takes_turns=pool.mode is Mode.ACP and bool(pool.model_api),
+            is_worker=pool.mode is Mode.LINES,
             preset=bool(pool.preset),
             prices=pool.prices,
             premium_tiers=pool.premium_tiers,
@@ -408,9 +425,9 @@ class Gateway:
             LOGGER.warning("agents of type %s: %s", self._pool.type, failure)
         if _concerns_lender(failure):
             self._trouble = failure
-        elif closed.accepted:
+        elif closed.accepted or (failure and failure.of_request):
             self._trouble = None
 
 
 def _concerns_lender(failure: UpstreamError | None) -> bool:
-    return failure is not None and bool(failure.remedy) and not failure.of_task
+    return failure is not None and bool(failure.remedy) and not (failure.of_task or failure.of_request)

@@ -121,6 +121,7 @@ _STATUS = {
     "timeout_error": 504,
     "overloaded_error": 529,
 }
+_OVERLOADED = (503, 529)  # an overloaded server may still answer a small request
 # The types and codes of error events that are caused by the request. Any other event is a server failure.
 _OF_THE_REQUEST = re.compile(r"invalid|bad.?request|validation|unsupported|image|policy|filter|safety", re.IGNORECASE)
 _NO_CREDIT_CODE = re.compile(
@@ -210,9 +211,16 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
         return UpstreamError(
             reason=f"the lender's model server returned an error (HTTP {status})",
             retry_after_s=wait,
+            suspect_status=0 if wait or status in _OVERLOADED else status,
             remedy="if you run the server, check its log; errors at a vendor are usually temporary",
         )
     return None
+
+
+def blame_request(failure: UpstreamError) -> UpstreamError:
+    """Return the error for a request that got the server error `failure` from a healthy server."""
+    reason = f"the model server rejected a request (HTTP {failure.suspect_status}), although it answers others"
+    return replace(failure, reason=reason, of_request=True, remedy="correct the request, or the server's limits")
 
 
 def _status_of_event(error: Mapping[str, Any]) -> int:

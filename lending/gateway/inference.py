@@ -17,7 +17,15 @@ from lending.gateway.client import failure_of_transport, parsed_proxy, proxy_for
 from lending.gateway.connection import Connection, Refused
 from lending.gateway.endings import Ending
 from lending.gateway.error_pages import is_of_proxy, safe_body
-from lending.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failure_of, is_too_long, sanitize_message
+from lending.gateway.failures import (
+    REFUSES_ALL,
+    REPAIR_S,
+    blame_request,
+    error_in,
+    failure_of,
+    is_too_long,
+    sanitize_message,
+)
 from lending.gateway.keys import renewed
 from lending.gateway.litellm import unwrapped
 from lending.gateway.messages import Access, UpstreamError
@@ -74,11 +82,22 @@ class Inference:
         self._billing = Billing(self._prices, pace)
         self._server = ModelServer(client, key_header)
         self._under_way = under_way
+        self._last_failed: Upstream | None = None
 
     @property
     def trouble(self) -> UpstreamError | None:
         """The error that would fail the run if it ended now, if any."""
         return self.progress.trouble
+
+    async def diagnose(self) -> UpstreamError | None:
+        """Return `trouble` for a run that has failed, after checking whether its request or the server is at fault.
+
+        For example, llama.cpp answers an over-long input with status 500 every time.
+        """
+        trouble, request = self.trouble, self._last_failed
+        if trouble and trouble.suspect_status and request and await self._server.is_healthy(request):
+            return blame_request(trouble)
+        return trouble
 
     async def serve(self, request: h11.Request, connection: Connection) -> None:
         """Answer one request. Raises Refused."""
@@ -144,7 +163,7 @@ class Inference:
                 retry_after_s=REPAIR_S,
             )
         if self._budget.limit.need_a_price:
-            advice = "use --max-tokens, or ask the lender to run `zenmesh lent update`"
+            advice = f"use --max-tokens, or ask the lender to {NAME_A_PRICE}"
             return UpstreamError(reason=f"{unknown}, so --max-usd cannot be enforced; {advice}", of_task=True)
         return None
 
@@ -160,6 +179,7 @@ class Inference:
             if not upstream.most_tokens:  # ignore requests that only count tokens: they are optional
                 return
             if isinstance(result, UpstreamError):
+                self._last_failed = upstream if result.suspect_status else self._last_failed
                 self.progress.failed(asked, failure := result)
             else:
                 self.progress.answered(asked, result)

@@ -32,6 +32,9 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     of_one_model: bool = False  # the run continues despite `retry_after_s`, since its agent may use another model
     never_passes: bool = False  # permanent: this key has no access to this model
     of_quota: bool = False  # the `limit` is the borrower's daily quota, so the task continues later
+    suspect_status: int = 0  # the HTTP status of a server error that the request itself may have caused
+    of_request: bool = False  # the server is healthy, so the pool is not paused
+    is_repeated: bool = False  # with `of_request`: too many of the task's attempts have ended like this
 
     @property
     def summary(self) -> str:
@@ -70,6 +73,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     hosts: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()  # "name: value"
     takes_turns: bool = False  # True for a coding agent, whose turn succeeds only after a complete model response
+    is_worker: bool = False  # True for a `lines` agent, which handles errors itself and expects unchanged requests
     preset: bool = False  # True for a preset agent, which uses tools and selects some models itself
     prices: tuple[str, ...] = ()  # the lender's own prices, as `named_price` parses them
     premium_tiers: bool = False
@@ -124,6 +128,7 @@ class Close(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Close the run's connections and count their usage. The reply is `Closed`."""
 
     run: str
+    has_failed: bool = False  # the gateway then checks whether the model server is healthy
 
 
 class Opened(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -15,9 +15,11 @@ import trio
 from lending.gateway.apis import smallest_request
 from lending.gateway.client import CONNECT_S
 from lending.gateway.failures import error_in
-from lending.gateway.meter import as_object
+from lending.gateway.meter import Meter, as_object
 from lending.gateway.requests import Upstream
 from lending.gateway.timeouts import LOCAL_SILENCE_S, is_local
+
+PROBE_S = 30  # a server that takes longer to answer a minimal request is not healthy
 
 _FOREIGN = b"invalid_encrypted_content"
 _BETAS = b"anthropic-beta"
@@ -65,9 +67,22 @@ class ModelServer:
         if self._probed:
             return False
         self._probed = True
-        body = msgspec.json.encode(smallest_request(refused.url, refused.model))
-        async with aclosing(await self._post(refused, body)) as answer:
+        async with aclosing(await self._post_smallest(refused)) as answer:
             return answer.status_code in (400, 422)
+
+    async def is_healthy(self, failed: Upstream) -> bool:
+        """Return True if the server answers a minimal request for the same model and path. This never raises."""
+        with trio.move_on_after(PROBE_S), suppress(httpx.HTTPError):
+            async with aclosing(await self._post_smallest(failed)) as answer:
+                meter = Meter(0)  # some servers report errors with status 200
+                meter.streamed = "text/event-stream" in answer.headers.get("content-type", "")
+                meter.feed(await answer.aread())
+                meter.finish()
+                return answer.is_success and not meter.error
+        return False
+
+    async def _post_smallest(self, like: Upstream) -> httpx.Response:
+        return await self._post(like, msgspec.json.encode(smallest_request(like.url, like.model)))
 
     async def _post(self, upstream: Upstream, body: bytes) -> httpx.Response:
         """Send a request. If the server rejects the API key, retry with the key in the alternative header."""

@@ -5,6 +5,8 @@ Agents cannot be trusted to report that their model failed: some report success,
 A request that offers the agent's tools is a *work* request. All other requests are *helper* requests, which ask for a
 title, a summary or a model choice. A successful helper request does not clear an earlier failure. A failed helper
 request fails the run only if the agent then stops without finishing its work.
+
+A worker's requests are all work, and a model's errors never stop it: they matter only if the worker then fails.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ class Progress:
         self.final: UpstreamError | None = None  # why the run cannot continue
         self.accepted = False  # the server has answered a request
         self._takes_turns = access.takes_turns
+        self._is_worker = access.is_worker
         self._uses_tools = access.preset  # if a program has no tools, all its requests are work
         self._on_failed = on_failed
         self._answered = False  # the last work request received a response that can end a turn
@@ -58,7 +61,7 @@ class Progress:
     def begin(self, *, offers_tools: bool, model: str, is_embedding: bool = False) -> PendingRequest:
         if is_embedding and self._takes_turns:  # an embedding cannot end a coding agent's turn
             return PendingRequest(False, model, self._failures)
-        self._uses_tools |= offers_tools
+        self._uses_tools |= offers_tools and not self._is_worker
         return PendingRequest(offers_tools or not self._uses_tools, model, self._failures)
 
     def answered(self, asked: PendingRequest, ending: Ending) -> None:
@@ -87,8 +90,8 @@ class Progress:
         self._in_a_row += asked.failures_before == self._failures  # requests that fail together count once
         self._failures += 1
         self._answered, self._of_work, self._failed_model = False, failure, asked.model
-        is_lasting = failure.retry_after_s > PATIENCE_S and not failure.of_one_model
-        if is_lasting or self._in_a_row >= (MAX_REFUSALS if failure.of_task else MAX_FAILURES):
+        is_stuck = is_lasting(failure) or self._in_a_row >= (MAX_REFUSALS if failure.of_task else MAX_FAILURES)
+        if is_stuck and not self._is_worker:
             self.give_up(failure)
 
     def refused(self, why: str) -> None:
@@ -106,3 +109,8 @@ class Progress:
         if not self.final:
             self.final = failure
             self._on_failed(failure)
+
+
+def is_lasting(failure: UpstreamError) -> bool:
+    """Return True if an agent's own retries cannot outlast this error."""
+    return failure.retry_after_s > PATIENCE_S and not failure.of_one_model

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from typing import Any
 
 import h11
@@ -23,7 +24,7 @@ from lending.gateway.reservations import Size, longest_answer, size_of
 from lending.gateway.tiers import premium_tier_in, remove_premium_tiers
 
 MAX_VALUES = 1_000_000  # the maximum number of JSON values in a body; each uses about 100 bytes when decoded
-MAX_SHOWN_PATH = 200  # characters of a refused path that the error message quotes
+MAX_SHOWN = 200  # characters of a refused path or tool that the error message quotes
 
 Json = dict[str, Any]
 OnOmitted = Callable[[Omission, str], None]
@@ -51,7 +52,10 @@ _OPAQUE = frozenset(
     | {"responseschema", "responsejsonschema", "args", "arguments", "response", "metadata"}
 )
 _NO_VENDOR_TOOLS = "the lender does not allow tools that run on the vendor's servers, such as web search"
-_LOCAL_TOOL = re.compile(r"function|custom|namespace|local_shell|apply_patch|(bash|text_editor|memory)_\d+")
+_LOCAL_TOOL = re.compile(
+    r"function|custom|namespace|local_shell|apply_patch|computer|computer_use_preview"
+    r"|(bash|text_editor|memory|wait|computer|computer_toolset|browser_toolset)_\d+"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,7 +94,7 @@ def check_request(
     if request.method != b"POST" or route is None:
         if request.method == b"POST":  # agents use other methods only to probe for features
             on_omitted(Omission.PATH, path)
-        refused = f"the gateway does not forward {request.method.decode()} {path[:MAX_SHOWN_PATH]}"
+        refused = f"the gateway does not forward {request.method.decode()} {path[:MAX_SHOWN]}"
         raise Refused(f"{refused}: only inference requests to the {access.api} API are allowed", 404)
     body = _decode(content)
     model = route.groupdict().get("model", body.get("model"))
@@ -104,6 +108,8 @@ def check_request(
     _check_content(body, access, on_omitted)
     if not access.premium_tiers:
         for tier in remove_premium_tiers(body):
+            if access.is_worker:
+                raise Refused(f"the field {tier} may increase the price: remove it, or lend with --premium-tiers")
             on_omitted(Omission.TIER, tier)
     hide_usage = False
     if path.endswith("/chat/completions") and _fields(body).get("stream"):
@@ -227,7 +233,10 @@ def _check_options(body: Json, access: Access, on_omitted: OnOmitted) -> Json:
 
 
 def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
-    """Reject a request that would make the model server fetch content, and remove vendor-hosted tools."""
+    """Reject a request that would make the model server fetch content.
+
+    Vendor-hosted tools are removed, because coding agents always offer some. A worker's request is rejected instead.
+    """
     for fields in _objects(body):
         if _names_stored(fields):
             raise Refused("access to files and items stored in the lender's account is not allowed")
@@ -242,9 +251,11 @@ def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
         if fields.get("type") == "tool_definition" and not _runs_at_the_agent(fields.get("definition")):
             raise Refused(_NO_VENDOR_TOOLS)
         if tools := fields.get("tools"):
-            for tool in map(_fields, tools if isinstance(tools, list) else ()):
-                if not _runs_at_the_agent(tool):
-                    on_omitted(Omission.TOOL, str(tool.get("type") or next(iter(tool))))
+            for tool in filterfalse(_runs_at_the_agent, map(_fields, tools if isinstance(tools, list) else ())):
+                name = str(tool.get("type") or ", ".join(tool))[:MAX_SHOWN]
+                if access.is_worker:
+                    raise Refused(f"the tool {name} may run at the vendor: remove it, or lend with --vendor-tools")
+                on_omitted(Omission.TOOL, name)
             if not isinstance(tools, list) or not any(map(_runs_at_the_agent, tools)):
                 raise Refused(_NO_VENDOR_TOOLS)
             tools[:] = filter(_runs_at_the_agent, tools)
@@ -298,7 +309,9 @@ def _objects(body: Json) -> Iterator[Json]:
 def _runs_at_the_agent(tool: object) -> bool:
     fields = _fields(tool)
     if fields.get("type") is None:  # Anthropic's and Gemini's functions
-        return "inputschema" in fields or fields.keys() <= {"functiondeclarations"}
-    if fields["type"] == "tool_search":
+        return "inputschema" in fields or fields.keys() <= {"functiondeclarations", "computeruse"}
+    if fields["type"] == "shell":
+        return fields.get("environment") is None or _fields(fields["environment"]).get("type") == "local"
+    if fields["type"] in ("tool_search", "video_read"):
         return fields.get("execution") == "client"
     return _LOCAL_TOOL.fullmatch(str(fields["type"])) is not None

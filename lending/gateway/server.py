@@ -51,7 +51,7 @@ class _Server:
             case Stopping(run=name) if name in self._runs:
                 self._nursery.start_soon(self._runs[name].note_stopping)
             case Close(run=name) if name in self._runs:
-                (run := self._runs.pop(name)).close()
+                (run := self._runs.pop(name)).close(has_failed=order.has_failed)
                 if run.order.tag and not run.socket.runs:
                     del self._shared[run.order.directory]
 

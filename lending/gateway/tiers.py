@@ -12,19 +12,18 @@ from typing import Any
 
 _CHOICES = {"servicetier": "service_tier", "speed": "speed", "inferencegeo": "inference_geo"}
 _NON_PREMIUM_TIERS = ("default", "standard", "standard_only", "flex", "global")
+_DEFAULTS: tuple[object, ...] = (None, "auto", "unspecified", {})  # the same as omitting the field
 _ROUTING = "provider"  # OpenRouter has several sellers of one model, each with its own price
 
 
 def remove_premium_tiers(body: dict[str, Any]) -> list[str]:
-    """Remove the fields of a request that may raise its price, and return their names."""
+    """Remove the fields of a request that may raise its price. Return the names of those that had an effect."""
     names = [
         name
         for name, value in body.items()
         if name == _ROUTING or (_choice(name) and value not in _NON_PREMIUM_TIERS)
     ]
-    for name in names:
-        del body[name]
-    return names
+    return [name for name in names if body.pop(name) not in _DEFAULTS]
 
 
 def premium_tier_in(body: Mapping[str, Any]) -> dict[str, str]:

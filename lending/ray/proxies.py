@@ -53,12 +53,12 @@ class GatewayProxy(Gateway):
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(listen(directory / SOCKET)))
         self._nursery.start_soon(self._forward, listener, scope)
 
-    async def close(self, run: str) -> UpstreamError | None:
+    async def close(self, run: str, *, has_failed: bool = False) -> UpstreamError | None:
         """Close the gateway on the worker and on the node. Return the error that fails the run, if any."""
         if run not in self._open:
             return None
         self._open.pop(run)[0].cancel()
-        failure = await self._channel.ask(Close(run=run))
+        failure = await self._channel.ask(Close(run=run, has_failed=has_failed))
         return msgspec.convert(failure, UpstreamError) if failure else None
 
     def fail(self, failed: Failed) -> None:

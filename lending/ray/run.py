@@ -62,7 +62,7 @@ class RemoteRun(Run):
                 with suppress(FileNotFoundError):  # only a gateway with hosts or indexes has certificates
                     return (sockets / BUNDLE).read_bytes()
             case Close() if shared.gateway:
-                return await shared.gateway.close(self.order.run)
+                return await shared.gateway.close(self.order.run, has_failed=request.has_failed)
             case _:
                 raise RemoteError(f"this run does not support {type(request).__name__}")
         return None

@@ -129,7 +129,7 @@ class AgentDriver:
         self._runs += 1
         names = {"run": f"r{self._runs}", "task": f"t{self._runs}", "key": f"k{self._runs}"}
         self.order(RunTask(**{"agent": agent, "input": msgspec.json.encode(value), **names, **fields}))
-        return names["run"]
+        return str(fields.get("run", names["run"]))
 
     async def ended(self, run: str) -> RunEnded:
         return await self.heard(RunEnded, run=run)

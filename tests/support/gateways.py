@@ -30,7 +30,7 @@ class Run:
         self.socket = str(directory / SOCKET)
         transport = httpx.HTTPTransport(uds=self.socket, verify=False)
         self.http = httpx.Client(transport=transport, base_url="http://gateway", timeout=30, trust_env=False)
-        self.close = partial(portal.call, gateway.close, name)
+        self.close = lambda **options: portal.call(partial(gateway.close, name, **options))
         self.limit = partial(portal.call, gateway.limit, name)
         options |= {
             "on_usage": self._on_usage,

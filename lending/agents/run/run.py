@@ -472,12 +472,12 @@ class Run:
         """Close the socket and the gateway, and report the last output and usage. This is idempotent."""
         if self.socket is not None:
             self.socket.close()
-        gateway = self._context.shared.gateway
-        if gateway is not None and (failure := await gateway.close(self.order.run)):
+        gateway, has_failed = self._context.shared.gateway, not self._has_handled_errors()
+        if gateway is not None and (failure := await gateway.close(self.order.run, has_failed=has_failed)):
             if failure.of_task:
                 needs_no_model = self.is_command or self._commands.trial
                 self._unanswered = "" if needs_no_model and failure == NOT_ASKED else failure.reason
-            elif failure.limit or not self._has_handled_errors():
+            elif failure.limit or has_failed:
                 self._on_upstream_error(failure)
         self.live.flush()
 
@@ -836,6 +836,8 @@ class Run:
         ended = replace(ended, value=None, error=failure.reason)
         if failure.never_passes and self._may_have_chosen_model():
             return replace(ended, lost=False)
+        if failure.of_request:
+            return replace(ended, lost=not failure.is_repeated)
         ended = replace(ended, retry_after_s=failure.retry_after_s, never_passes=failure.never_passes)
         return replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
 
@@ -854,7 +856,7 @@ class Run:
 
     def _on_upstream_error(self, failure: UpstreamError) -> None:
         if not failure.of_task:
-            self._upstream_error = self._upstream_error or failure
+            self._upstream_error = failure if failure.of_request else self._upstream_error or failure
         self.is_out_of_quota |= failure.of_quota
         self.stop(failure.reason, is_failure=not failure.of_quota)
 

@@ -18,7 +18,7 @@ from lending.gateway.connection import MAX_BODY
 from lending.gateway.control import key_problem
 from lending.gateway.inference import MAX_REQUESTS
 from lending.gateway.progress import MAX_FAILURES
-from lending.protocol.effects.agent_io import Pool
+from lending.protocol.effects.agent_io import Mode, Pool
 from tests.support.gateways import gateway
 from tests.support.outcomes import mentions, raises
 from tests.support.processes import patiently
@@ -256,6 +256,52 @@ def test_agent_may_retry_a_few_times(open_run, model, failures, recovers):
     run = open_run()
     answers = [run.http.post(CHAT, json=ASK) for _ in range(failures + 1)]
     assert (answers[-1].is_success, run.close() is None) == (recovers, recovers)
+
+
+@pytest.fixture(scope="module")
+def open_worker(server, key_file):
+    with gateway(model_api="openai", model_url=server.url, key_file=str(key_file), mode=Mode.LINES) as open_run:
+        yield open_run
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("answer", [failure(500), failure(429, {"retry-after": "3600"}), failure(402)])
+def test_a_worker_is_never_stopped_by_its_models_errors(open_worker, model, answer):
+    model.queue.extend([answer] * 2 * MAX_FAILURES)
+    run = open_worker()
+    assert {run.http.post(CHAT, json=ASK).status_code for _ in range(2 * MAX_FAILURES)} == {answer.status}
+    assert (run.http.post(CHAT, json=ASK).status_code, run.close(), run.ended_by) == (200, None, [])
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("status", "probes", "of_request"),
+    [
+        (500, [Raw(200, [b'{"data": []}'])], True),
+        (500, [failure(500)], False),
+        (500, [failure(200, code=500)], False),
+        (503, [], False),
+        (429, [], False),
+    ],
+)
+def test_a_request_is_at_fault_only_if_its_server_is_healthy(open_worker, model, status, probes, of_request):
+    model.queue.extend([Say("done"), failure(status, message="account 4711"), *probes])
+    run = open_worker()
+    run.http.post(CHAT, json=WORK)
+    run.http.post("/v1/embeddings", json={"model": "small", "input": "word " * 1000})
+    trouble = run.close(has_failed=True)
+    assert (trouble.of_request, f"HTTP {status}" in trouble.reason) == (of_request, True)
+    assert ("4711" in trouble.reason, "4711" in trouble.summary) == (False, True)
+    assert [(one.path, len(one.body["input"]) < 99) for one in model.requests[2:]] == [
+        ("/v1/embeddings", True) for _ in probes
+    ]
+
+
+def test_an_untagged_requests_lasting_error_is_reported_without_stopping_the_worker(open_worker, model):
+    model.queue.append(failure(402))
+    run = open_worker(tag="a")
+    assert run.http.post(CHAT, json=ASK).status_code == 402
+    assert ("credit" in run.close(has_failed=True).reason, run.ended_by) == (True, [])
 
 
 def test_wait_reason_is_reported_to_the_borrower(open_run, model):

@@ -119,6 +119,36 @@ def test_agents_own_tools_are_kept():
 
 
 @pytest.mark.parametrize(
+    "tool",
+    [
+        {"type": "shell"},
+        {"type": "shell", "environment": {"type": "local"}},
+        {"type": "computer"},
+        {"type": "video_read", "execution": "client"},
+        {"type": "computer_20251124", "name": "computer"},
+        {"type": "browser_toolset_20260801"},
+        {"computerUse": {"environment": "ENVIRONMENT_BROWSER"}},
+    ],
+)
+def test_vendor_defined_tools_that_the_agent_runs_are_kept(tool):
+    assert json.loads(checked({"tools": [FUNCTION, tool]}).body)["tools"] == [FUNCTION, tool]
+
+
+@pytest.mark.parametrize(
+    ("body", "remedy"),
+    [
+        ({"tools": [FUNCTION, {"type": "shell", "environment": {"type": "container_auto"}}]}, "shell.*--vendor"),
+        ({"tools": [FUNCTION, {"type": "web_search", "execution": "client"}]}, "web_search.*--vendor-tools"),
+        ({"inference_geo": "us"}, "inference_geo.*--premium-tiers"),
+    ],
+)
+def test_a_workers_request_is_refused_instead_of_altered(body, remedy):
+    with pytest.raises(Refused, match=remedy):
+        checked(body, is_worker=True)
+    assert checked({"service_tier": "auto", "speed": None, "tools": [FUNCTION]}, is_worker=True)
+
+
+@pytest.mark.parametrize(
     "body",
     [
         {"previous_response_id": "resp_1"},

@@ -10,7 +10,7 @@ import pytest
 
 from lending.protocol.effects.agent_io import Mode
 from tests.support.agents import bubblewrap, shell, working
-from tests.support.scripted_model import Raw, ScriptedModel
+from tests.support.scripted_model import Raw, Say, ScriptedModel
 
 pytestmark = [pytest.mark.long, pytest.mark.sandbox]
 
@@ -42,10 +42,20 @@ async def test_a_projects_settings_may_have_chosen_the_model(tmp_path):
     assert [one.never_passes for one in ends] == [True, False]
 
 
-async def test_a_lines_agent_may_handle_an_error_unless_the_key_is_rejected(tmp_path):
+async def test_a_lines_agent_may_handle_any_error(tmp_path):
     with ScriptedModel() as model:
         pool = shell(Mode.LINES, closed=True, model_api="openai", model_url=model.url)
         model.queue.extend([MISSING, Raw(503), Raw(401), Raw(401)])
         async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
             ends = [await driver.script(f"{ASK} echo fallback") for _ in range(3)]
-    assert [(one.value, one.trouble) for one in ends] == [(b'"fallback"', False)] * 2 + [(None, True)]
+    assert [(one.value, one.trouble) for one in ends] == [(b'"fallback"', False)] * 3
+
+
+async def test_the_third_rejection_by_a_healthy_server_fails_the_task(tmp_path):
+    with ScriptedModel() as model:
+        pool = shell(closed=True, model_api="openai", model_url=model.url)
+        model.queue.extend([Raw(500), Raw(500), *[Raw(500), Say("healthy")] * 3])
+        async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
+            ends = [await driver.script(ASK, run=f"task.{attempt}") for attempt in range(4)]
+    assert all("HTTP 500" in one.error for one in ends)
+    assert [(one.lost, one.trouble) for one in ends] == [(True, True), (True, False), (True, False), (False, False)]
