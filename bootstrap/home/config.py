@@ -263,6 +263,12 @@ _variables = _each(
     _VARIABLE.fullmatch,
     "expected a name such as OPENAI_API_KEY; ZENMESH_* variables are reserved",
 )
+_environment = _each(
+    64,
+    "environment variables",
+    lambda entry: _VARIABLE.fullmatch(entry.partition("=")[0]) and "\0" not in entry,
+    "expected NAME or NAME=VALUE; ZENMESH_* variables are reserved",
+)
 _swarms = _each(
     256,
     'swarm names, or ["*"] for all members',
@@ -582,7 +588,7 @@ POOL_FIELDS: dict[str, _Field] = {
         "Programs to make available in the sandbox, with their dependencies. System programs are always available.",
     ),
     "environment": _Field(
-        _variables, [], "Environment variables to pass from the node to the agent, such as an API key."
+        _environment, [], "The agent's environment variables, each as NAME=VALUE, or NAME for the node's value."
     ),
     "closed": _Field(_switch, False, "Run in a closed sandbox, with no access to your files or the network."),
     "knows": _Field(
@@ -617,6 +623,9 @@ POOL_FIELDS: dict[str, _Field] = {
         _optional(_variables, "expected an environment variable name"),
         "",
         "The node's environment variable containing the API key, as an alternative to key_file.",
+    ),
+    "uses_model": _Field(
+        _switch, True, "False declares that the agent calls no model, so that it may run tasks with a spending limit."
     ),
     "model_api": _Field(_one_of(APIS), "", "The API that the model server implements."),
     "model_url": _Field(_model_url, "", "The model server's URL. Default: the vendor's server."),
@@ -711,7 +720,8 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
     if repository := checked["works_on"] or checked["knows"]:
         checked["project"] = checked["project"] or default_name(repository)
     checked |= {"sets_concurrency": "concurrency" in table, "has_default_borrowers": "lend_to" not in given}
-    pool = Pool(cost_milli=checked.pop("cost"), **checked)
+    entries = checked.pop("environment")
+    pool = Pool(cost_milli=checked.pop("cost"), **checked).with_environment(entries)
     for name, rule in _conflicts(pool):
         raise ConfigError(f"{place}.{name}", given.get(name), rule)
     if pool.model_api and not pool.model_url:
@@ -807,8 +817,17 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
         yield "images", '"*" is only allowed for agents that are not lent: list each registry, such as "docker.io"'
     if pool.key_file and pool.key_env:
         yield "key_env", "cannot be used with key_file"
-    if pool.key_env in pool.environment:
+    if pool.key_env in (*pool.environment, *dict(pool.variables)):
         yield "environment", f"{pool.key_env} contains the API key, which only the gateway may access"
+    own = {
+        "PATH",
+        *(("HOME", "TMPDIR") if pool.closed else ()),
+        *(APIS[pool.model_api].environment if pool.model_api else ()),
+    }
+    for name in sorted(own.intersection(dict(pool.variables))):
+        yield "environment", f"zenmesh sets {name} for this agent, so you cannot give it a value"
+    if pool.model_api and not pool.uses_model:
+        yield "uses_model", "an agent with a model gateway cannot declare that it uses no model"
     if not pool.model_api and (pool.key_file or pool.key_env or pool.models or pool.model_url or pool.model_headers):
         yield (
             "model_api",

@@ -746,6 +746,6 @@ def without_terms(pool: Pool) -> Pool:
     longest_s = pool.max_duration_s if pool.preset else 0  # a preset uses this as its agent's command timeout
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=longest_s, keep_mib=0)
     pool = replace(pool, sets_concurrency=False, about="", review_days=0, notify=(), blocked=())
-    pool = replace(pool, declared=False, force=False, has_default_borrowers=False, exempt=())
+    pool = replace(pool, declared=False, force=False, has_default_borrowers=False, exempt=(), uses_model=True)
     pool = replace(pool, hosted=False, subtask_depth=0, memory_prefix="", topic_prefix="", requests_per_day=0)
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -335,7 +335,8 @@ class Setup:
 
     def _inherited(self) -> dict[str, str]:
         wanted = {*INHERITED, *self.pool.environment} - {self.pool.key_env}
-        return {name: value for name, value in os.environ.items() if name in wanted or name.startswith("LC_")}
+        passed = {name: value for name, value in os.environ.items() if name in wanted or name.startswith("LC_")}
+        return passed | dict(self.pool.variables)
 
     def _environment(self, space: Workspace, view: View) -> dict[str, str]:
         """Return a process's full environment. The lender's pass-through variables override the defaults."""

@@ -49,7 +49,7 @@ def environment_warnings(helper: Helper | None, pool: Mapping[str, Any]) -> Iter
     """
     for name in pool.get("environment", ()):
         if helper is not None and helper.environment.get(name) != os.environ.get(name):
-            yield f"agents will not see the current value of {name}: set it before starting the local federation"
+            yield f"agents will not see the current value of {name}: pass it as env={{{name!r}: VALUE}}"
 
 
 def command_of(worker: Worker) -> Sequence[str]:
@@ -85,12 +85,16 @@ def command_of(worker: Worker) -> Sequence[str]:
     return [f"{module}:{name if name in names else names[0]}"]
 
 
-def as_list(value: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | None) -> list[str] | None:
+def as_list(
+    value: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | Mapping[str, str] | None,
+) -> list[str] | None:
     """Convert an option's value to a list of strings for the CLI.
 
     An empty list is converted to `[""]`, because the CLI uses an empty string to clear a list. None is returned
-    unchanged.
+    unchanged, and a mapping becomes NAME=VALUE strings.
     """
+    if isinstance(value, Mapping):
+        value = [f"{name}={text}" for name, text in value.items()]
     if value is None:
         return None
     return [os.fspath(one) for one in ([value] if isinstance(value, str | os.PathLike) else value)] or [""]

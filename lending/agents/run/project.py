@@ -247,6 +247,7 @@ class ProjectSteps:
         pool, image = self._context.setup.pool, self._context.setup.image
         variables = [os.environb.get(os.fsencode(name)) for name in pool.environment]
         parts: list[object] = [image.name if image else pool.tools, pool.readable, pool.indexes, variables]
+        parts += pool.variables
         parts += pool.allow_hosts  # the setup may have skipped what it could not fetch
         for path in () if image else ("/etc/os-release", *pool.tools):
             with suppress(OSError):

@@ -10,6 +10,7 @@ detected.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -101,6 +102,7 @@ class Pool:
     has_default_borrowers: bool = False  # the table has no `lend_to`, so the pool also serves this node's fleet
     runs_code: bool = False  # the agent executes code sent by the borrower
     environment: tuple[str, ...] = ()  # names of the node's environment variables to pass to the agent
+    variables: tuple[tuple[str, str], ...] = ()  # the names and values of further environment variables
     readable: tuple[str, ...] = ()  # paths that are readable in the sandbox
     preset: str = ""  # the name of a known coding agent; runs and conversations can only migrate within a preset
     closed: bool = False  # the sandbox exposes none of the lender's files and has no network
@@ -111,6 +113,7 @@ class Pool:
     key_env: str = ""  # the node's environment variable with that key, instead of a file
     model_url: str = ""
     model_api: str = ""
+    uses_model: bool = True  # False: the lender declares that no spending limit can be exceeded without a gateway
     models: tuple[str, ...] = ()  # models that the gateway allows
     vendor_tools: bool = False  # the gateway allows tools that run at the vendor, such as web search
     allow_hosts: tuple[str, ...] = ()  # hosts that the gateway allows connections to
@@ -162,6 +165,16 @@ class Pool:
     declared: bool = False  # it comes from the pools file instead of config.toml
     force: bool = False  # the pools file deploys it even if that affects its unfinished tasks
     hold: Hold | None = None  # why its agents are not started; it is still offered, so that its tasks wait
+
+    def with_environment(self, entries: Iterable[str]) -> Pool:
+        """Return a copy with more variables, each NAME=VALUE, or NAME for the node's value. The last entry wins."""
+        values: dict[str, str | None] = {**dict.fromkeys(self.environment), **dict(self.variables)}
+        values |= {name: value if sign else None for name, sign, value in (one.partition("=") for one in entries)}
+        return replace(
+            self,
+            environment=tuple(name for name, value in values.items() if value is None),
+            variables=tuple((name, value) for name, value in values.items() if value is not None),
+        )
 
     @property
     def confined(self) -> bool:

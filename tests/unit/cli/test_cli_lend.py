@@ -141,6 +141,8 @@ def test_alternative_toml_syntax_can_be_edited(home, pools):
         ("x --key-file key -- cat", "--model-api: this field is required when other model settings"),
         (f"x --key-file lost --model-url {URL} -- cat", "lost cannot be read"),
         (f"x --key-env KEY --env KEY --model-url {URL} -- cat", "only the gateway may access"),
+        (f"x --env OPENAI_BASE_URL=u --model-url {URL} -- cat", "--env: zenmesh sets OPENAI_BASE_URL"),
+        ("x --env ZENMESH_TYPE=y -- cat", "--env: "),
         ("x --model-url localhost:11434 -- cat", "--model-url: expected a URL"),
         ("x --index pypi=https://ada:password@packages.test/simple -- cat", "without a password"),
         ("x --index https://packages.test/simple -- cat", "--index: expected KIND=URL"),
