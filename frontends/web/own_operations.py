@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from frontends.web import diffs, markdown, waiting
+from frontends.web import diffs, forms, markdown, waiting
 from zenmesh import Client
 
 
@@ -24,5 +24,6 @@ OWN_OPERATIONS: Mapping[str, OwnOperation] = {
     "review/files": OwnOperation(diffs.GetReviewFiles, diffs.ReviewFiles, diffs.review_files),
     "task/size": OwnOperation(diffs.GetSize, diffs.Size, diffs.size),
     "conversation/waiting": OwnOperation(waiting.GetWaiting, waiting.WaitingList, waiting.answer),
+    "question/form": OwnOperation(forms.FillForm, forms.FilledForm, lambda _, body: forms.fill(body)),
     "markdown": OwnOperation(markdown.ParseMarkdown, markdown.Documents, lambda _, body: markdown.documents(body)),
 }

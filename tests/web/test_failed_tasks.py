@@ -99,6 +99,6 @@ def test_failures_are_found_explained_and_rerun(tmp_path, monkeypatch) -> None:
             expect(page.locator("tbody .badge").first).to_have_text("cleanup done")
 
             page.goto(f"{web.page}/#/tasks/{node.submit('trial', {'parts': 0}).id}")
-            press("Undo steps", "Undo")
+            press("Cancel and undo", "Cancel and undo")
             expect(page.get_by_text("This task has a cleanup.")).to_contain_text("handlers have run")
         assert (faults, refunds.read_text().split()) == ([], list(currencies))

@@ -235,16 +235,14 @@ def test_agent_output_cannot_inject_active_content(scene: Scene) -> None:
     assert scene.fits_a_phone()
 
 
-def test_message_is_kept_and_sent_once_if_the_response_is_lost(scene: Scene) -> None:
+def test_message_is_sent_once_if_the_response_is_lost(scene: Scene) -> None:
     page, task = scene.page, scene.begin("hello")
     scene.ended(1)
     page.route("**/v1/task/say", lambda route: (route.fetch(), route.abort()), times=1)
     scene.field.fill("only once")
     scene.field.press("Enter")
-    expect(page.locator(".dock")).to_contain_text("The action failed")
+    expect(page.locator(".dock")).to_contain_text("Confirmed.")
     scene.ended(2)
-    expect(scene.field).to_have_value("only once")
-    scene.field.press("Enter")
     expect(scene.field).to_have_value("")
     assert scene.node.conversation(task.id)["turn_count"] == 2
 
@@ -312,7 +310,7 @@ def test_answer_a_workers_typed_question_from_the_inbox(scene: Scene) -> None:
     due.fill("01/02/2027")
     cents.fill("many")
     cents.press("Enter")
-    expect(page.locator("main")).to_contain_text("cents: expected an integer")
+    expect(page.locator("main")).to_contain_text("Cents – expected an integer")
     cents.fill("1250")
     cents.press("Enter")
     expect(page.locator("main")).to_contain_text("type 2027-01-02 or 2027-02-01")

@@ -42,6 +42,8 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/input": (task_data.TaskInput,),
     "task/steps": (task_steps.TaskSteps,),
     "task/retry": (task_data.Retried,),
+    "task/dismiss": (task_data.Dismissed,),
+    "task/counts": (status.TaskCounts,),
     "task/submit-many": (tasks.TaskList,),
     "task/wait-many": (tasks.TaskList,),
     "task/standby": (task_data.StandbyAsked,),

@@ -151,8 +151,8 @@ class Sync(TypedDict):
     """The total number of write batches to receive. Both counts are 0 when no sync is in progress."""
 
 
-class Work(TypedDict):
-    """Counts of this node's tasks and agents."""
+class TaskCounts(TypedDict):
+    """The number of tasks in each state."""
 
     tasks_queued: int
     """The number of submitted tasks that are waiting to start."""
@@ -164,6 +164,11 @@ class Work(TypedDict):
     """The number of submitted tasks that failed."""
     tasks_cancelled: int
     """The number of submitted tasks that were cancelled."""
+
+
+class Work(TaskCounts):
+    """Counts of this node's tasks and agents."""
+
     agents: int
     """The number of agents on this node."""
     agents_busy: int

@@ -82,6 +82,13 @@ class Retried(WorkChange):
     """One entry for each selected task."""
 
 
+class Dismissed(WorkChange):
+    """The result of dismissing tasks."""
+
+    dismissed: int
+    """How many of the tasks are now dismissed. The others had not failed."""
+
+
 class TaskEvents(TypedDict):
     """The events that a task has produced after a given cursor."""
 

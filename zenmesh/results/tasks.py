@@ -483,7 +483,7 @@ class TaskInfo(TypedDict):
     read: bool
     """Whether an attached client has received the task's failure or its unanswered questions."""
     dismissed: bool
-    """Whether the task was dismissed with `conversation/dismiss`."""
+    """Whether the task was dismissed with `task/dismiss` or `conversation/dismiss`."""
     read_only: bool
     """Whether the task is a question, which changes no files."""
     commit: str | None

@@ -1,6 +1,6 @@
 // Actions that change state. Each `…Button` function returns false if the login lacks the required scope.
 
-import { call, may, parse } from "./api.js";
+import { call, carryOut, may, parse } from "./api.js";
 import { h, render } from "./dom.js";
 import { distinct, number, plural, shortId } from "./format.js";
 import { SETTINGS } from "./settings.js"; // the server makes it from the table of settings
@@ -15,35 +15,34 @@ export const submitButton = () => may("tasks") && button("New task", newTask, "p
 export function cancelButton(task) {
     if (task.warning_codes?.includes("cancel_unconfirmed")) {
         const risk = h("p", {}, `The task will end here, but ${task.swarm} may still complete it.`);
-        const abandon = () => call("task/cancel", { task: task.id, abandon: true });
+        const abandon = cancellation(task, { abandon: true });
         return may("tasks") && button("Abandon task", () => ask("Stop waiting for the outcome?", risk, "Abandon", abandon));
     }
     const text = h("p", {}, "The agent will stop, and the task will end without a result.");
-    const cancel = () => call("task/cancel", { task: task.id });
+    const cancel = cancellation(task);
     return (
         may("tasks") &&
         button("Cancel task", () => ask(`Cancel task ${shortId(task.id)}?`, text, "Cancel task", cancel))
     );
 }
 
-export function undoButton(task) {
-    const text = h("p", {}, "The task's on_cancel handlers will run, if it has any. It then cannot be run again.");
-    const cancel = () => call("task/cancel", { task: task.id });
-    return may("tasks") && button("Undo steps", () => ask("Cancel this failed task?", text, "Undo", cancel));
-}
+/** Returns the action that cancels a task. Its repetition is refused if the first request has ended the task. */
+const cancellation = ({ id }, options) => (_, isRepeated) =>
+    call("task/cancel", { task: id, ...options }).catch(async (error) => {
+        if (!isRepeated || (await call("task/show", { task: id, peek: true })).state !== "CANCELLED") throw error;
+    });
 
 export function abandonButton(task) {
     const text = h("p", {}, "The remaining on_cancel handlers will not run, so their steps will not be undone.");
-    const abandon = () => call("task/cancel", { task: task.id, abandon_cleanup: true });
+    const abandon = cancellation(task, { abandon_cleanup: true });
     return may("tasks") && button("Abandon cleanup", () => ask("Abandon the cleanup?", text, "Abandon", abandon));
 }
 
 export function dismissButton(conversation) {
-    const dismiss = () =>
-        call("conversation/dismiss", { conversation }).then(
-            () => dispatchEvent(new Event("acted")),
-            (error) => toast(error.message),
-        );
+    const dismiss = async () => {
+        await carryOut(() => call("conversation/dismiss", { conversation }), toastOutcome);
+        dispatchEvent(new Event("acted"));
+    };
     return may("tasks") && button("Dismiss", dismiss);
 }
 
@@ -114,7 +113,8 @@ export function moveButton(agent, swarms) {
         if (started.state === "ABORTED") throw new Error(started.cause);
         toast(`${agent} is moving.`);
     };
-    return may("admin") && button("Move", () => ask(`Move ${agent}`, form(), "Move", move));
+    const isRepeatable = false; // the agent may have another task by then
+    return may("admin") && button("Move", () => ask(`Move ${agent}`, form(), "Move", move, isRepeatable));
 }
 
 export function drainButton(draining) {
@@ -125,16 +125,18 @@ export function drainButton(draining) {
     return may("admin") && button(verb, () => ask(`${verb} this swarm?`, h("p", {}, text), verb, drain));
 }
 
-export function voteButton(proposal, verb) {
+/** `summary` returns the elements that identify the proposal. */
+export function voteButton({ proposal, action }, verb, summary) {
     const form = () => [
+        summary(),
         h("p", {}, "You are voting on behalf of your swarm. Votes cannot be changed."),
         field("Reason (optional)", h("input", { name: "reason" })),
     ];
     const vote = async ({ reason }) => {
-        await call("vote", { proposal: proposal.proposal, choice: verb.toLowerCase(), reason });
+        await call("vote", { proposal, choice: verb.toLowerCase(), reason });
         toast("Your vote was submitted.");
     };
-    return may("admin") && button(verb, () => ask(`${verb}: ${proposal.action}`, form(), verb, vote));
+    return may("admin") && button(verb, () => ask(`${verb}: ${action} (${shortId(proposal)})`, form(), verb, vote));
 }
 
 async function newTask() {
@@ -179,7 +181,8 @@ async function newTask() {
             name,
             bounds ? Number(given[name]) : given[name],
         ]);
-        const task = await call("task/submit", { ...content, ...Object.fromEntries(settings), type, key, shared: false });
+        const fields = { ...content, ...Object.fromEntries(settings), type, key, rerun: false, shared: false };
+        const task = await call("task/submit", fields);
         if (task.warnings.length) toast(task.warnings.join("; "));
         location.hash = `#/tasks/${task.id}`;
     });
@@ -197,22 +200,19 @@ const field = (label, control) => h("label", {}, h("span", {}, label), control);
 const base64 = (text) =>
     btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
 
-/** Opens a form in a dialog, and calls `act` with its values. If that throws, the dialog shows the error. */
-export function ask(title, content, verb, act) {
+/** Opens a form in a dialog, and calls `act` with its values, as `carryOut` does. It closes once that succeeds. */
+export function ask(title, content, verb, act, isRepeatable = true) {
     const problem = h("div", { role: "alert" });
     const confirm = h("button.primary", {}, verb);
+    const report = (outcome) => (dialog.open ? render(problem, outcome && notice(...outcome)) : toastOutcome(outcome));
     const onsubmit = async (event) => {
         event.preventDefault();
+        const values = Object.fromEntries(new FormData(event.target));
         confirm.disabled = true;
-        try {
-            await act(Object.fromEntries(new FormData(event.target)));
-            dialog.close();
-            dispatchEvent(new Event("acted"));
-        } catch (error) {
-            render(problem, notice("bad", "The action failed.", error.message));
-        } finally {
-            confirm.disabled = false;
-        }
+        const mayRepeat = () => isRepeatable && dialog.open;
+        if (await carryOut((isRepeated) => act(values, isRepeated), report, mayRepeat)) dialog.close();
+        confirm.disabled = false;
+        dispatchEvent(new Event("acted"));
     };
     const footer = h(
         "footer.row",
@@ -226,6 +226,8 @@ export function ask(title, content, verb, act) {
     document.body.append(dialog);
     dialog.showModal();
 }
+
+export const toastOutcome = (outcome) => outcome && toast(outcome.slice(1).join(" "));
 
 export function toast(text) {
     const element = document.getElementById("toast");

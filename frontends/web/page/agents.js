@@ -6,6 +6,7 @@ import { directory } from "./directory.js";
 import { h } from "./dom.js";
 import { distinct, duration, visible } from "./format.js";
 import { lanes } from "./lanes.js";
+import { listTasks } from "./listing.js";
 import { badge, card, empty, heading, meter, muted, notice, table } from "./widgets.js";
 
 const MAX_REPEATS = 8;
@@ -13,7 +14,7 @@ const MAX_REPEATS = 8;
 export async function agents({ status, query }) {
     const [pools, { tasks }, { migrations }, { members }] = await Promise.all([
         call("agents"),
-        call("task/list", { limit: 200, results: false }),
+        listTasks(status, {}, 200),
         call("migrations"),
         call("federation/agents"),
     ]);
@@ -31,7 +32,7 @@ export async function agents({ status, query }) {
                 problem && notice("bad", `${type} has no sandbox.`, [problem, remedy].filter(Boolean).join("; ")),
         ),
         pools.pools?.map(({ type, notes = [] }) => notes.map((note) => notice("idle", `${type}:`, note))),
-        lanes(status.swarm, { ...pools, agents: rows.filter((row) => !row.last) }, tasks, query.window),
+        lanes(status.swarm, { ...pools, agents: rows.filter((row) => !row.last) }, tasks.toReversed(), query.window),
         card("Your agents", null, own({ ...pools, agents: rows }, status)),
         migrations.length > 0 && card("Moves", null, moves(migrations)),
         pools.projects?.length > 0 &&

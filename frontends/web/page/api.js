@@ -2,12 +2,16 @@
 
 const SCOPES = ["read", "tasks", "admin"];
 const TIMEOUT_MS = 30_000;
+const CONFIRM_MS = 60_000;
+const REPEAT_MS = 2000;
+// Other responses contain no user data, and the UI needs their numbers as plain numbers.
+const EXACT = ["task/show", "question/list", "shared/get", "memory/get", "proposals", "decisions"];
 
 /** A failed call. `kind` is a failure kind of the node, "no_server" or "logged_out". */
 export class ApiError extends Error {
-    constructor(kind, message) {
+    constructor(kind, message, code) {
         super(message);
-        this.kind = kind;
+        Object.assign(this, { kind, code });
     }
 }
 
@@ -31,15 +35,50 @@ export async function call(operation, fields = {}, signal = null) {
         await (renewal ??= renew().finally(() => (renewal = null)));
         answer = await post(operation, token.access_token, fields, signal);
     }
-    if (!answer.body.ok) throw new ApiError(answer.body.error.kind, answer.body.error.message);
-    return answer.body.result;
+    const { ok, error, result } = answer.body;
+    if (!ok) throw new ApiError(error.kind, error.message, error.error_code);
+    return result;
 }
 
-/** Parses JSON. Integers too large for a double keep their exact digits, if the browser supports that. */
+const mayHaveHappened = ({ kind, code, message }) =>
+    ["no_server", "not_running", "busy"].includes(kind) ||
+    code === "shared_unavailable" ||
+    message.startsWith("the node did not respond");
+
+/**
+ * Runs `act`, and returns whether it is known to have succeeded. `report` receives the arguments of a notice, or null.
+ * If the reply is lost, `act` is repeated while `mayRepeat()`, so a repetition must not have a second effect.
+ */
+export async function carryOut(act, report, mayRepeat = () => true) {
+    const deadline = Date.now() + CONFIRM_MS;
+    const doubt = (text) => report(["warn", "The outcome is unconfirmed.", text]);
+    for (let isRepeated = false; ; isRepeated = true) {
+        try {
+            await act(isRepeated);
+            report(isRepeated ? ["good", "Confirmed.", "The node has carried out the action."] : null);
+            return true;
+        } catch (error) {
+            if (!mayHaveHappened(error)) {
+                if (isRepeated) doubt(`The first reply was lost, and the node now says: ${error.message}`);
+                else report(["bad", "The action failed.", error.message]);
+                return false;
+            }
+            if (mayRepeat()) {
+                doubt(`Asking the node again… (${error.message})`);
+                await new Promise((resolve) => setTimeout(resolve, REPEAT_MS));
+            }
+            if (mayRepeat() && Date.now() < deadline) continue;
+            doubt(`The action may have been carried out, so check before you repeat it. (${error.message})`);
+            return false;
+        }
+    }
+}
+
+/** Parses JSON. Numbers that a double would round keep their exact digits, if the browser supports that. */
 export function parse(text) {
-    if (!JSON.rawJSON || !/[:[,\s-]\d{16}|^\d{16}/.test(text)) return JSON.parse(text);
-    const inexact = (value) => typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER;
-    return JSON.parse(text, (_, value, { source }) => (inexact(value) ? JSON.rawJSON(source) : value));
+    if (!JSON.rawJSON || !/[\d.]{16}/.test(text)) return JSON.parse(text);
+    const inexact = (value, source) => /^-?[\d.]{16,}$/.test(source) && String(value) !== source;
+    return JSON.parse(text, (_, value, { source }) => (inexact(value, source) ? JSON.rawJSON(source) : value));
 }
 
 async function renew() {
@@ -57,9 +96,7 @@ async function post(operation, bearer, fields, signal) {
             signal: AbortSignal.any([AbortSignal.timeout(TIMEOUT_MS), signal].filter(Boolean)),
         });
         const text = await response.text();
-        // Other responses contain no user data, and the UI needs their numbers as plain numbers.
-        const exact = ["task/show", "shared/get", "memory/get"].includes(operation);
-        return { status: response.status, body: exact ? parse(text) : JSON.parse(text) };
+        return { status: response.status, body: EXACT.includes(operation) ? parse(text) : JSON.parse(text) };
     } catch {
         throw new ApiError("no_server", "The web server is not responding.");
     }

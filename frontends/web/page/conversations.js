@@ -1,6 +1,7 @@
 // The list of conversations, and one of them as a thread.
 
-import { call } from "./api.js";
+import { toastOutcome } from "./actions.js";
+import { call, carryOut } from "./api.js";
 import { composer } from "./composer.js";
 import { taskDiff } from "./diff.js";
 import { cached, h } from "./dom.js";
@@ -42,7 +43,7 @@ export async function conversation({ id, memo, signal, redraw }) {
     thread.follow(signal, redraw);
     const turns = thread.shown.map((turn) => [{ ...turn }, blocksOf(turn)]);
     const trees = (memo.trees = await parsed(markdownOf(turns.flatMap(([, blocks]) => blocks)), memo.trees));
-    const act = (operation, fields) => perform(operation, fields, memo, redraw);
+    const act = (operation, fields) => perform(() => call(operation, fields), memo, redraw);
     const { info, changes } = thread;
     const draw = ([turn, blocks]) => {
         const { task, complete, settled } = turn;
@@ -63,7 +64,7 @@ export async function conversation({ id, memo, signal, redraw }) {
         info.requested?.map(requestedChange),
         thread.last.state === "DONE" && hasPlan(thread.last) && lateVerdict(thread.last, act),
     );
-    const problem = h("div", { role: "alert" }, memo.problem && notice("bad", "The action failed.", memo.problem));
+    const problem = h("div", { role: "alert" }, memo.outcome && notice(...memo.outcome));
     return h(
         "div.chat",
         {},
@@ -88,21 +89,23 @@ async function updateList(memo) {
     memo.listAt = performance.now();
 }
 
-/** Sends one operation at a time, and returns whether it worked. The view shows its result, or its error. */
-export async function perform(operation, fields, memo, redraw) {
+/** Carries out one action at a time, and returns whether it worked. The view shows `memo.outcome`. */
+export async function perform(act, memo, redraw) {
     if (memo.busy) return false;
     memo.busy = true;
-    memo.problem = await call(operation, fields).then(
-        () => null,
-        (error) => error.message,
-    );
+    const view = location.hash;
+    const isDone = await carryOut(act, (outcome) => {
+        memo.outcome = outcome;
+        if (location.hash !== view) toastOutcome(outcome);
+        redraw();
+    });
     memo.busy = false;
     memo.listAt = null;
     memo.thread?.expire();
     const messages = document.querySelector(".messages");
     messages?.scrollTo(0, messages.scrollHeight);
     redraw();
-    return !memo.problem;
+    return isDone;
 }
 
 function changed({ task, ...changes }, { events }) {

@@ -31,6 +31,11 @@ export const headline = (task) => (/^[[{]/.test(task.summary) && keyOf(task)) ||
 export const briefError = ({ error }) =>
     visible(shorten(error.replace(/(TaskFailed: )?the call to '(.+?)' \(task \w+\) failed/g, "$2"), 200));
 
+/** Describes a task's slow or failing step. */
+export const stepOf = ({ current_step, waiting_for, waiting_since_ms }) =>
+    current_step &&
+    `step ${current_step} ${waiting_for === "retry" ? "failing" : "running"} for ${duration(Date.now() - waiting_since_ms)}`;
+
 export function duration(ms) {
     const seconds = Math.max(0, ms) / 1000;
     if (seconds < 1) return `${Math.round(seconds * 1000)} ms`;

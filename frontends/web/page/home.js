@@ -1,4 +1,4 @@
-// The home view: items that need the user's attention, then running tasks, then recently finished ones.
+// The home view: stuck tasks and items that need the user's attention, then running tasks, then recently finished ones.
 
 import { dismissButton } from "./actions.js";
 import { call, may } from "./api.js";
@@ -6,7 +6,7 @@ import { hasPlan } from "./conversations.js";
 import { size } from "./diff.js";
 import { h } from "./dom.js";
 import { ago, briefError, cost, duration, headline, keyOf, plural, pretty } from "./format.js";
-import { requestOf, shortId, shorten, sum, title, visible } from "./format.js";
+import { requestOf, shortId, shorten, stepOf, sum, title, visible } from "./format.js";
 import { fromBoth, listTasks, sharedProblem } from "./listing.js";
 import { alarms } from "./overview.js";
 import { checkBadge, stateBadge, subject } from "./reviews.js";
@@ -18,7 +18,8 @@ const SEARCHED = 200; // running tasks, for their questions
 const MAX_QUESTIONS = 20;
 const MAX_FAILURES = 200; // counted
 const SLOW_MS = 10_000; // refresh interval for expensive queries
-const RESTING = ["waits_for_answer", "waits_for_message", "waits_for_session", "sleeping", "delayed"]; // they need no agent yet
+const MAX_TROUBLED = 5; // of each kind
+const STUCK_S = 60; // without an agent
 const LEFT = {
     not_applied: ["queued", "to apply"],
     failed: ["failed", "failed"],
@@ -32,12 +33,15 @@ addEventListener("acted", () => acts++, { capture: true });
 
 export async function home({ status, memo, redraw }) {
     const slowly = (name, version, ask) => remembered(memo, name, [version, Math.floor(Date.now() / SLOW_MS)], ask);
-    const [requests, asked, failures, newest, running] = await Promise.all([
+    const [requests, asked, failures, newest, running, failing, stuck, ...queues] = await Promise.all([
         openRequests(),
         openQuestions(status),
         unresolvedFailures(status),
         listTasks(status, {}, MAX_RUNNING).then(({ tasks }) => tasks.toReversed()),
         listTasks(status, { state: "RUNNING" }, SEARCHED).then(({ tasks }) => tasks.toReversed()),
+        listTasks(status, { waiting_for: "retry" }, MAX_TROUBLED),
+        listTasks(status, { waiting_for: "agent", min_wait_s: STUCK_S }, MAX_TROUBLED),
+        ...["agent", "owner"].map((waiting_for) => listTasks(status, { waiting_for }, MAX_RUNNING)),
     ]);
     const stages = requests.map((one) => one.id + one.state);
     const [{ runs }, { reviews = [] }, { proposals = [] }, { waiting: left }] = await Promise.all([
@@ -55,7 +59,7 @@ export async function home({ status, memo, redraw }) {
         ...reviews.map(reviewItem),
         ...asking.map(questionItem),
         ...asked.questions.map(workerQuestionItem),
-        ...(asked.more > 0 ? [moreQuestions(asked.more)] : []),
+        ...(asked.more > 0 ? [moreItem("waiting=answer", `and ${plural(asked.more, "more question")}`)] : []),
         ...[...Map.groupBy(failures.tasks, (task) => task.type).values()].map((of) => failureItem(of, failures.older)),
         ...left.filter(({ kind }) => kind !== "question").map(leftItem),
         ...proposals
@@ -64,8 +68,13 @@ export async function home({ status, memo, redraw }) {
             .map(voteItem),
         ...[...(status.pairings ?? []), ...applicants].map(requestItem),
     ];
-    const queued = newest.filter((task) => task.state === "QUEUED" && !RESTING.includes(task.reason_code));
-    const own = [...running.toReversed(), ...queued].slice(0, MAX_RUNNING);
+    const troubled = [...failing.tasks, ...stuck.tasks];
+    const isListed = new Set(troubled.map((task) => task.id));
+    const open = [...running.toReversed(), ...queues.flatMap(({ tasks }) => tasks)].filter(
+        ({ id }) => !isListed.has(id) && isListed.add(id),
+    );
+    const own = open.slice(0, MAX_RUNNING);
+    const hasMore = open.length > MAX_RUNNING || queues.some(({ older }) => older);
     const lent = runs.filter((run) => run.state === "running" && run.borrower !== status.swarm).slice(-MAX_RUNNING);
     const ended = newest
         .filter((task) => task.ended_ms && !task.parent)
@@ -78,10 +87,20 @@ export async function home({ status, memo, redraw }) {
         heading("Home", `${status.swarm}, in the federation ${status.federation_name}`),
         alarms(status),
         sharedProblem(failures.problem),
-        list("Waiting for you", waiting, "Nothing needs your attention."),
+        troubled.length > 0 &&
+            list("Not making progress", [
+                troubled.map(row),
+                failing.older && moreItem("waiting=retry", "More tasks keep failing"),
+                stuck.older && moreItem("waiting=agent", "More tasks are waiting for an agent"),
+            ]),
+        list("Waiting for you", waiting, troubled.length ? "Nothing else." : "Nothing needs your attention."),
         requests.length > 0 && list("Change requests", requests.map(changeRequestItem)),
         isNew && firstSteps(status, await call("agents")),
-        list("Running", [...own.map(row), ...lent.map(lentItem)], "No tasks are running for you or on your agents."),
+        list(
+            "Running",
+            [...own.map(row), ...lent.map(lentItem), ...(hasMore ? [moreItem("", "More tasks are in progress")] : [])],
+            `No ${troubled.length ? "other " : ""}tasks are running for you or on your agents.`,
+        ),
         ended.length > 0 &&
             card("Recently finished", h("a", { href: "#/tasks" }, "All tasks"), h("div.items", {}, ended.map(row))),
     ];
@@ -178,7 +197,7 @@ async function openQuestions(status) {
     return { questions, more: sum(pages, ({ total = 0 }) => total) - questions.length };
 }
 
-/** Returns the newest failed tasks that have not been rerun. */
+/** Returns the newest failed tasks that have not been rerun or dismissed. */
 const unresolvedFailures = (status) => listTasks(status, { unresolved: true }, MAX_FAILURES);
 
 /** One item for the failed tasks of an agent type, which describes the newest of them. */
@@ -196,8 +215,7 @@ function workerQuestionItem({ task, type, swarm, summary, text, asked_ms, caller
     return item(`#/tasks/${task}`, badge("queued", "question"), text, about);
 }
 
-const moreQuestions = (count) =>
-    item(null, badge("queued", "question"), `and ${plural(count, "more question")}`, h("code", {}, "zenmesh task questions"));
+const moreItem = (query, text) => item(`#/tasks?${query}`, badge("more"), text, "Show them in Work");
 
 /** A follow-up item from a finished turn. The UI cannot write the user's files, so it shows the command. */
 function leftItem({ conversation, title, repository, kind, text, since_ms, command }) {
@@ -241,9 +259,10 @@ function taskItem(task, work) {
         agent,
         ago(task.ended_ms ?? task.submitted_ms),
         cost(task),
-        task.state === "QUEUED" && task.reason,
+        stepOf(task) || (task.state === "QUEUED" && task.reason),
     );
-    const state = task.review ? stateBadge(task.review) : badge(task.state);
+    const isFailing = task.waiting_for === "retry";
+    const state = task.review ? stateBadge(task.review) : isFailing ? badge("failed", "retrying") : badge(task.state);
     const change = task.review ?? work;
     return item(placeOf(task), state, headline(task), about, branchOf(change), sizeOf(change), checkOf(task));
 }

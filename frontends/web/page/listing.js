@@ -16,6 +16,10 @@ export const hasShared = (status) => Boolean(status.shared_tasks?.leader);
 
 const sourcesOf = (status) => (hasShared(status) ? [{}, { shared: true }] : [{}]);
 
+/** Only the node has requests to hosted agents, and a 0.11 leader would refuse `with_requests`. */
+const listFrom = (source, fields, signal) =>
+    call("task/list", { ...fields, ...source, with_requests: source.shared ? undefined : true, results: false }, signal);
+
 /** Returns the result for the node and the result for the fleet. If only the fleet fails, its result is `{problem}`. */
 export function fromBoth(status, ask) {
     const [own, shared] = sourcesOf(status);
@@ -34,6 +38,7 @@ function askFleet(ask) {
             outage = null;
             return result;
         } catch (error) {
+            if (error.kind === "usage") return { problem: error.message }; // other requests may succeed
             return (outage = { problem: signal.aborted ? "The fleet's leader is not responding." : error.message });
         }
     };
@@ -41,6 +46,10 @@ function askFleet(ask) {
     probe ??= attempt().finally(() => (probe = null));
     return outage;
 }
+
+/** Returns the numbers of the fleet's shared tasks, named as in `status.work`, or `{problem}`. */
+export const countShared = (status) =>
+    hasShared(status) ? askFleet((signal) => call("task/counts", { shared: true }, signal)) : {};
 
 export const sharedProblem = (problem) => problem && notice("warn", "Shared tasks are not shown.", problem);
 
@@ -53,7 +62,7 @@ export async function listTasks(status, fields, limit, query = {}) {
     const read = async (source, signal, index, count = limit) => {
         if (cursors[index] === END) return { tasks: [], next: null };
         const before = cursors[index] ? Number(cursors[index]) : undefined;
-        return call("task/list", { ...fields, ...source, before, limit: count, results: false }, signal);
+        return listFrom(source, { ...fields, before, limit: count }, signal);
     };
     const pages = await fromBoth(status, read);
     const rest = pages.map(({ tasks = [] }) => [...tasks]);
@@ -78,7 +87,7 @@ export function matchingIds(status, fields) {
     const readAll = async (source) => {
         let [ids, before] = [[], undefined];
         do {
-            const page = await call("task/list", { ...fields, ...source, before, limit: MAX_PAGE, results: false });
+            const page = await listFrom(source, { ...fields, before, limit: MAX_PAGE });
             [ids, before] = [[...page.tasks.map(({ id }) => id), ...ids], page.next];
         } while (before);
         return [source, ids];

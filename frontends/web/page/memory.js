@@ -16,11 +16,12 @@ export async function memory({ query }) {
     const entries = Object.entries(listing.keys)
         .flatMap(([group, keys]) => keys.map((key) => ({ key, group })))
         .sort((a, b) => a.key.localeCompare(b.key));
-    const chosen = entries.find(({ key, group }) => key === query.key && group === query.group) ?? entries[0];
+    const chosen = query.key ? { key: query.key, group: query.group } : entries[0]; // it may be beyond this page
+    const isChosen = ({ key, group }) => key === chosen.key && group === chosen.group;
     const item = (entry) =>
         h(
             "a",
-            { key: entry.key, href: withQuery(entry), "aria-current": entry === chosen && "true" },
+            { key: entry.key, href: withQuery(entry), "aria-current": isChosen(entry) && "true" },
             h("span.clip.mono", {}, entry.key),
             muted(entry.group),
         );
@@ -50,12 +51,13 @@ export async function memory({ query }) {
                     ["swarms", "By swarm"],
                 ],
                 space,
+                { key: "", group: "" },
             ),
         ),
         h(
             "div",
             { class: chosen && "pair top-aligned" },
-            card("Keys", search, chosen ? keys : nothing),
+            card("Keys", search, entries.length ? keys : nothing),
             chosen && (await value(family, chosen)),
         ),
     ];
@@ -64,7 +66,7 @@ export async function memory({ query }) {
 async function value(family, { key, group }) {
     const content = await call(`${family}/get`, family === "memory" ? { key, swarm: group } : { key }).then(
         (entry) => h("pre", { tabindex: 0 }, shorten(JSON.stringify(entry.value, null, 2), MAX_VALUE)),
-        (error) => empty(error.message), // it was removed meanwhile
+        (error) => empty(error.message), // it does not exist
     );
-    return card("Value", h("code", {}, key), content);
+    return card("Value", h("code", {}, key, family === "memory" && group && ` at ${group}`), content);
 }

@@ -3,16 +3,18 @@
 import { call } from "./api.js";
 import { h } from "./dom.js";
 import { ago, number, shorten, sum, title } from "./format.js";
+import { countShared, listTasks, sharedProblem } from "./listing.js";
 import { map } from "./map.js";
 import { badge, card, empty, heading, meter, muted, notice, table } from "./widgets.js";
 
 const RECENT_MOVE_MS = 10_000;
 
 export async function overview({ status, memo }) {
-    const [federation, pools, { tasks }, { leases, lent }, { migrations }] = await Promise.all([
+    const [federation, pools, { tasks }, shared, { leases, lent }, { migrations }] = await Promise.all([
         call("federation/status"),
         call("agents"),
-        call("task/list", { limit: 20, results: false }),
+        listTasks(status, {}, 20),
+        countShared(status),
         call("leases"),
         call("migrations"),
     ]);
@@ -28,7 +30,8 @@ export async function overview({ status, memo }) {
     return [
         heading(status.federation_name, `The federation as seen by ${status.swarm}`),
         alarms(status),
-        figures(swarms, federation.totals),
+        sharedProblem(shared.problem),
+        figures(swarms, (name) => federation.totals[name] + (shared[name] ?? 0)),
         h("div.split", {}, map(swarms, leaseFlows(swarms, borrowed, lent), moves), newest(tasks)),
         card("Swarms", null, swarmTable(swarms)),
     ];
@@ -51,7 +54,7 @@ function describe(member, report, status, pools) {
     const offered = sum(offers, (offer) => offer.total);
     const agents = Math.max(offered, report?.status?.agents ?? 0);
     let state = member.health?.state ?? "active"; // health is not tracked while the creator governs alone
-    if (state === "suspected") state = "offline";
+    if (["suspected", "failed"].includes(state)) state = "offline"; // a node that was stopped looks the same
     // In a very large federation, a node keeps links to some members only, and does not dial the others.
     const peer = status.peers.find((row) => row.peer_id === member.peer_id);
     if (state === "active" && peer && !member.connected) state = "unreachable";
@@ -114,7 +117,8 @@ function recentMoves({ attempts = [] }) {
         .filter(({ cause_code, ended_ms }) => cause_code === "moved" && Date.now() - ended_ms < RECENT_MOVE_MS);
 }
 
-function figures(swarms, totals) {
+function figures(swarms, total) {
+    const besides = (state) => total(`tasks_${state}`) > 0 && `and ${number(total(`tasks_${state}`))} ${state}`;
     const figure = (label, value, rest) =>
         h("div.card", {}, muted(label), h("p", {}, h("strong", {}, number(value)), " ", muted(rest)));
     return h(
@@ -126,16 +130,8 @@ function figures(swarms, totals) {
             sum(swarms, (swarm) => swarm.busy),
             `of ${number(sum(swarms, (swarm) => swarm.agents))}`,
         ),
-        figure(
-            "Tasks running",
-            totals.tasks_running,
-            totals.tasks_queued > 0 && `and ${number(totals.tasks_queued)} queued`,
-        ),
-        figure(
-            "Tasks done",
-            totals.tasks_done,
-            totals.tasks_failed > 0 && `and ${number(totals.tasks_failed)} failed`,
-        ),
+        figure("Tasks running", total("tasks_running"), besides("queued")),
+        figure("Tasks done", total("tasks_done"), besides("failed")),
     );
 }
 
@@ -150,7 +146,7 @@ function newest(tasks) {
             task.state === "RUNNING" && meter([task.progress, "busy"]),
         );
     const list = tasks.length
-        ? h("div.list", {}, tasks.slice(-7).reverse().map(item))
+        ? h("div.list", {}, tasks.slice(0, 7).map(item))
         : empty("This swarm has not submitted a task yet.");
     return card("Newest tasks", h("a", { href: "#/tasks" }, "All tasks"), list);
 }

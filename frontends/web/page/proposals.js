@@ -30,10 +30,9 @@ function open(proposal, status) {
         .sort();
     const ballot = (swarm, choice = ballots.get(swarm) ?? "no vote yet") =>
         badge(choice, `${swarm}: ${choice.toLowerCase()}`);
-    const details = Object.entries(proposal.details).map(([name, value]) => [
-        visible(name),
-        visible(pretty(value)) || '""',
-    ]);
+    const details = () =>
+        facts(Object.fromEntries(Object.entries(proposal.details).map(([name, value]) => [name, pretty(value) || '""'])));
+    const summary = () => [h("p.muted", {}, `Proposed by ${proposal.proposer}`), details()];
     const votes = h(
         "div.stack.padded",
         {},
@@ -52,7 +51,7 @@ function open(proposal, status) {
             h(
                 "div.row",
                 {},
-                ["Approve", "Reject", "Abstain"].map((verb) => voteButton(proposal, verb)),
+                ["Approve", "Reject", "Abstain"].map((verb) => voteButton(proposal, verb, summary)),
             ),
     );
     const about = muted(
@@ -61,7 +60,7 @@ function open(proposal, status) {
     return h(
         "div",
         { key: proposal.proposal },
-        card(proposal.action, about, h("div.pair", {}, facts(Object.fromEntries(details)), votes)),
+        card(proposal.action, about, h("div.pair", {}, details(), votes)),
     );
 }
 

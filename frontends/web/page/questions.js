@@ -1,16 +1,17 @@
-// An agent's question or plan in a thread. The argument `task` is false once the question is closed.
+// An agent's question or plan. The argument `task` is false once the question is closed.
 
-import { may } from "./api.js";
+import { call, may, parse } from "./api.js";
 import { h } from "./dom.js";
 import { visible } from "./format.js";
-import { badge } from "./widgets.js";
+import { badge, button } from "./widgets.js";
 
 const UNATTENDED = "nobody is attached"; // the adapter closes a question with this text
+const ASKED_AGAIN = "\n\nThe previous answer was invalid: "; // a worker appends this to its question
 
 /** Returns whether this is a yes/no consent request from the user's node. No text reaches the agent. */
 export const isConsent = (id) => id.startsWith("allow-");
 
-export function questionCard({ id, text, fields, answer, schema, optional = [], expires_ms }, task, act) {
+export function questionCard({ id, text, fields, answer }, task, act) {
     const lead = !fields.some((field) => field.text === text) && text && h("p", {}, visible(text));
     const card = (state, ...content) => panel("Question", task, state, lead, content);
     if (!task || !may("tasks")) {
@@ -30,16 +31,46 @@ export function questionCard({ id, text, fields, answer, schema, optional = [], 
     }
     const onsubmit = (event) => {
         event.preventDefault();
-        const data = new FormData(event.target);
-        const answers = Object.fromEntries(fields.map((field, index) => [field.name, chosen(field, index, data) ?? []]));
-        const missing = fields.findIndex(({ name }) => !answers[name].length && !optional.includes(name));
-        if (missing >= 0) [...event.target.querySelectorAll("fieldset")[missing].elements].at(-1).focus();
-        else act("task/answer", { task: task.id, id, answers });
+        const entries = entriesOf(fields, event.target);
+        const missing = entries.findIndex((entry) => !entry.length);
+        if (missing >= 0) return markMissing([...event.target.querySelectorAll("fieldset")[missing].elements].at(-1));
+        const answer = ({ name, multiple }, index) => [name, multiple ? entries[index] : entries[index][0]];
+        act("task/answer", { task: task.id, id, answers: Object.fromEntries(fields.map(answer)) });
     };
+    const inputs = fields.map((field, index) => fieldset({ ...field, label: field.text }, index, true));
+    const footer = h("footer.row", {}, h("button.primary", {}, "Answer"));
+    return card(null, fields.length > 0 && h("form", { onsubmit }, inputs, footer));
+}
+
+function markMissing(input) {
+    input.setCustomValidity("Answer this question too.");
+    input.reportValidity();
+    input.form.addEventListener("input", () => input.setCustomValidity(""), { once: true });
+}
+
+/** Returns the form for a worker's typed question. `perform` carries out the function that sends the answer. */
+export async function typedQuestionCard(question, memo, perform) {
+    const { id, task, text, schema, expires_ms } = question;
+    if (!may("tasks")) return questionCard(question, true);
+    const form = (memo[id] ??= await call("question/form", { schema }));
+    const subject = JSON.stringify([task, schema, text.split(ASKED_AGAIN)[0]]);
+    form.draft ??= (text.includes(ASKED_AGAIN) && memo[subject]) || form.fields.map((field) => field.initial);
+    const onsubmit = async (event) => {
+        event.preventDefault();
+        const { target } = event;
+        const entries = (memo[subject] = entriesOf(form.fields, target));
+        const isSent = await perform(async () => {
+            const { value } = Object.assign(form, await call("question/form", { schema, entries }));
+            if (value === null) throw new Error("Nothing was sent. Correct the marked fields.");
+            await call("task/answer", { task, id, value: parse(value) });
+        });
+        const invalid = isSent ? -1 : form.fields.findIndex((field) => field.problem);
+        target.querySelectorAll("fieldset")[invalid]?.elements[0].focus();
+    };
+    const inputs = form.fields.map((field, index) => fieldset({ ...field, initial: form.draft[index] }, index, false));
     const expiry = expires_ms && h("small.muted", {}, `Times out on ${new Date(expires_ms).toLocaleString()}`);
     const footer = h("footer.row", {}, expiry, h("button.primary", {}, "Answer"));
-    const inputs = fields.map((field, index) => choices(field, index, !schema, optional.includes(field.name)));
-    return card(null, fields.length > 0 && h("form", { onsubmit }, inputs, footer));
+    return panel("Question", true, null, h("p", {}, text), h("form", { onsubmit }, inputs, footer));
 }
 
 export function planCard({ id, answer }, plan, task, act) {
@@ -56,7 +87,8 @@ export function lateVerdict(task, act) {
 function verdict(task, id, act) {
     const judge = (form, approve) => {
         const text = form.elements.comment.value.trim() || undefined;
-        act("task/answer", { task: task.id, id, approve, text });
+        const key = id ? undefined : crypto.randomUUID(); // so that a repetition does not start a second turn
+        act("task/answer", { task: task.id, id, approve, text, key });
     };
     const onsubmit = (event) => {
         event.preventDefault();
@@ -83,34 +115,47 @@ function panel(title, open, state, ...content) {
 const reply = (answer) => Boolean(answer?.text) && h("p.reply", {}, visible(answer.text));
 
 /** A typed answer must be one of its options, so it gets no text input besides them (`isFree` is false). */
-function choices({ text, options, multiple }, index, isFree, isOptional) {
+function fieldset({ label, hint, options, multiple, initial = [], template, problem }, index, isFree) {
+    const type = multiple ? "checkbox" : "radio";
     const option = ({ label, description }, value) =>
         h(
             "label.option",
             {},
-            h("input", { type: multiple ? "checkbox" : "radio", name: `choice ${index}`, value }),
-            h("div", {}, h("span", {}, visible(label)), description && h("small.muted", {}, visible(description))),
+            h("input", { type, name: `choice ${index}`, value, checked: initial.includes(label) }),
+            h("div", {}, h("span", {}, label), description && h("small.muted", {}, description)),
         );
-    const words = options.length ? "Something else" : "Your answer";
-    const other = h("input", {
-        name: `other ${index}`,
-        "aria-label": words,
-        placeholder: words,
-        autocomplete: "off",
-    });
+    const prompt = options.length ? "Something else" : "Your answer";
+    const text = { name: `other ${index}`, "aria-label": prompt, autocomplete: "off", "aria-invalid": problem && "true" };
+    // `h` would spell out control characters, which would change the answer.
+    const area = () => h("textarea.mono", { ...text, rows: 6 }, new Text(initial[0] ?? ""));
+    const other =
+        template || initial[0]?.includes("\n")
+            ? area()
+            : h("input", { ...text, value: initial[0], placeholder: (isFree || !label) && prompt });
+    const insert = ({ target }) => (target.form.elements[text.name].value = template);
     // One answer is one option or one text: the last that was touched.
     const oninput = ({ target, currentTarget }) => {
-        for (const input of multiple ? [] : currentTarget.elements) {
+        for (const input of multiple ? [] : currentTarget.querySelectorAll("input")) {
             if (input.type === "radio") input.checked = input === target;
             else if (input !== target) input.value = "";
         }
     };
-    const legend = h("legend", {}, visible(text), isOptional && h("small.muted", {}, " (optional)"));
-    return h("fieldset", { oninput }, legend, options.map(option), (isFree || !options.length) && other);
+    return h(
+        "fieldset",
+        { oninput },
+        h("legend", {}, label, problem && h("span.problem", {}, label && " – ", problem)),
+        hint && h("small.muted", {}, hint),
+        options.map(option),
+        (isFree || !options.length) && other,
+        template && button("Insert a template", insert),
+    );
 }
 
-function chosen({ options, multiple }, index, data) {
-    const labels = data.getAll(`choice ${index}`).map((value) => options[value].label);
-    const all = [...labels, data.get(`other ${index}`)?.trim()].filter(Boolean);
-    return multiple ? all : all[0];
+/** Returns the selected options and the text of each field. */
+function entriesOf(fields, form) {
+    const data = new FormData(form);
+    return fields.map(({ options }, index) => {
+        const labels = data.getAll(`choice ${index}`).map((value) => options[value].label);
+        return [...labels, data.get(`other ${index}`)].filter((text) => text?.trim());
+    });
 }

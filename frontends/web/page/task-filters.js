@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { distinct } from "./format.js";
 import { FIRST_PAGE } from "./listing.js";
-import { select, withQuery } from "./widgets.js";
+import { facts, select, withQuery } from "./widgets.js";
 
 const PERIODS = [
     ["", "Any time"],
@@ -21,21 +21,54 @@ const SUBTASKS = [
     ["", "With subtasks"],
     ["hide", "Without subtasks"],
 ];
+const WAITS = [
+    ["", "Any wait"],
+    ["answer", "Has a question"],
+    ["retry", "Keeps failing"],
+    ["agent", "Waits for an agent"],
+    ["owner", "Waits for its host"],
+    ["caller", "Waits for its caller"],
+];
 const MAX_KEY = 128; // characters
 
-/** Returns the fields of `task/list` for the URL's parameters. Unused filters are undefined. */
-export function fieldsOf({ state, type, swarm, caller, key, match, period, since, until, subtasks }) {
-    const at = (text) => (period === "range" && Date.parse(text) >= 0 ? Date.parse(text) : undefined);
+/** Returns the fields of `task/list` for the URL's parameters. Unused filters are undefined, and invalid times NaN. */
+export function fieldsOf(query) {
+    const { state, type, swarm, caller, key, match, period, subtasks, waiting } = query;
+    // A date without a time includes that whole day.
+    const at = (name, days) => {
+        const [date, time] = [query[name], query[`${name}_time`]];
+        if (period !== "range" || !(date || time)) return undefined;
+        const moment = new Date(`${date}T${time ?? "00:00"}`);
+        return Math.max(0, time ? moment.getTime() : moment.setDate(moment.getDate() + days));
+    };
     return {
         ...(state === "unresolved" ? { unresolved: true } : { state }),
         type,
         swarm,
         caller,
+        waiting_for: waiting,
         top_level: subtasks === "hide" || undefined,
         [match === "exact" ? "key" : "key_prefix"]: key,
-        since_ms: Number(period) > 0 ? Math.max(0, Math.round(Date.now() - 1000 * period)) : at(since),
-        until_ms: at(until),
+        since_ms: period && period !== "range" ? Math.max(0, Math.round(Date.now() - 1000 * period)) : at("since", 0),
+        until_ms: at("until", 1),
     };
+}
+
+/** Describes the tasks that `fields` select among those that need attention. */
+export function describeFilters({ state, type, swarm, caller, key, key_prefix, since_ms, until_ms }) {
+    const time = (ms) => ms !== undefined && new Date(ms).toLocaleString();
+    const isNarrowed = type || swarm || caller || key || key_prefix || time(since_ms) || time(until_ms);
+    return facts({
+        State: state === "CANCELLED" ? "cancelled" : "failed",
+        "Other filters": !isNarrowed && "none",
+        Type: type,
+        Swarm: swarm,
+        Caller: caller,
+        "Key is": key,
+        "Key starts with": key_prefix,
+        "Ended since": time(since_ms),
+        "Ended before": time(until_ms),
+    });
 }
 
 export function filterBar(query, types, swarms, hasCallers) {
@@ -45,12 +78,18 @@ export function filterBar(query, types, swarms, hasCallers) {
         choice(name, `Filter by ${name}`, [["", `Any ${name}`], ...distinct([...known, query[name]].filter(Boolean))]);
     const input = (name, label, attributes) =>
         h("input", { key: name, name, "aria-label": label, value: query[name], oninput: onchange, ...attributes });
-    const key = { type: "search", placeholder: "Search by key", maxlength: MAX_KEY, autocomplete: "off" };
-    const time = { type: "datetime-local" };
-    const range = ["Ended between", input("since", "Ended after", time), "and", input("until", "Ended before", time)];
+    const key = { type: "search", placeholder: "Search by key or ID", maxlength: MAX_KEY, autocomplete: "off" };
+    const moment = (name, label) =>
+        h(
+            "div.row",
+            {},
+            h("span", {}, label),
+            input(name, `${label}: date`, { type: "date" }),
+            input(`${name}_time`, `${label}: time (optional)`, { type: "time" }),
+        );
     // A redraw keeps what the user has entered, but a link may have changed the URL since.
     for (const control of document.querySelectorAll(".filters [name]:not(:focus)")) {
-        control.value = query[control.name] ?? "";
+        if (!control.validity.badInput) control.value = query[control.name] ?? "";
     }
     return h(
         "div.row.filters",
@@ -59,8 +98,9 @@ export function filterBar(query, types, swarms, hasCallers) {
         oneOf("type", types),
         oneOf("swarm", swarms),
         (hasCallers || Boolean(query.caller)) && oneOf("caller", swarms),
+        choice("waiting", "Filter by what it waits for", WAITS),
         choice("period", "Filter by end time", PERIODS),
         choice("subtasks", "Subtasks", SUBTASKS),
-        query.period === "range" && h("div.row", {}, range),
+        query.period === "range" && h("div.row.range", {}, moment("since", "Ended from"), moment("until", "Ended until")),
     );
 }

@@ -1,16 +1,16 @@
 // One task: why it waits, its input, its tree, its live output, its result and its changes.
 
-import { abandonButton, cancelButton, undoButton } from "./actions.js";
+import { abandonButton, cancelButton } from "./actions.js";
 import { call, parse } from "./api.js";
 import { comparison } from "./comparison.js";
 import { perform } from "./conversations.js";
 import { hasChanges, taskDiff } from "./diff.js";
 import { h } from "./dom.js";
 import { eventsCard, merged } from "./events.js";
+import { failureNotice, resolveButtons } from "./failures.js";
 import { clock, cost, dollars, duration, headline, keyOf, number, plain, pretty } from "./format.js";
 import { requestOf, shortId, shorten, visible } from "./format.js";
-import { questionCard } from "./questions.js";
-import { rerunButton } from "./rerun.js";
+import { typedQuestionCard } from "./questions.js";
 import { askedReview } from "./reviews.js";
 import { tracebackCard, treeCard } from "./tree.js";
 import { badge, card, empty, facts, heading, meter, notice } from "./widgets.js";
@@ -26,7 +26,9 @@ export async function task({ id, memo, redraw }) {
     const { task, events } = await follow(id, memo);
     const [tree, input] = await Promise.all([treeOf(task, memo), inputOf(task, memo)]);
     const { questions } = task.question?.schema ? await call("question/list", { task: id }) : { questions: [] };
-    const act = (operation, fields) => perform(operation, fields, memo, redraw);
+    const form = async (question) =>
+        h("div", { key: question.id }, await typedQuestionCard(question, memo, (act) => perform(act, memo, redraw)));
+    const forms = await Promise.all(questions.map(form));
     const ended = task.ended_ms !== null;
     const result = task.result ?? task.output ?? null;
     const standsAlone = !(task.parent || task.continues || task.repo || task.works_on);
@@ -38,14 +40,13 @@ export async function task({ id, memo, redraw }) {
             task.conversation && h("a.button", { href: `#/conversations/${task.id}` }, "Open conversation"),
             task.parent && h("a.button", { href: `#/tasks/${task.parent}` }, "Open parent"),
             !ended && (task.cleans_up ? abandonButton(task) : cancelButton(task)),
-            canRerun && standsAlone && rerunButton(task),
-            canRerun && standsAlone && task.state === "FAILED" && !task.cleans_up && undoButton(task),
+            canRerun && standsAlone && resolveButtons(task),
         ),
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
         task.caller && notice("idle", "Hosted.", `This task serves a ${requestOf(task)}.`),
         task.hosted && notice("idle", "Hosted.", `${task.swarm} runs this task, and keeps its steps, log and subtasks.`),
-        questions.map((question) => h("div", { key: question.id }, questionCard(question, task, act))),
-        memo.problem && h("div", { role: "alert" }, notice("bad", "The answer was refused.", memo.problem)),
+        forms,
+        memo.outcome && h("div", { key: "outcome", role: "alert" }, notice(...memo.outcome)),
         task.state === "QUEUED" &&
             task.reason_code !== "waits_for_answer" &&
             (task.reason_code === "sleeping" && task.wakes_ms
@@ -60,10 +61,10 @@ export async function task({ id, memo, redraw }) {
         task.expected_ms > 0 &&
             notice("warn", "An agent will be free by", new Date(task.expected_ms).toLocaleString()),
         task.cleanup_state ? cleanupNotice(task) : task.retried_as && rerunNotice(task),
-        task.state === "FAILED" && notice("bad", "Failed:", visible(task.error)),
-        [...(task.warnings ?? []), ...(memo.changes?.warnings ?? [])].map((warning) =>
-            notice("warn", "Warning.", warning),
-        ),
+        task.state === "FAILED" && failureNotice(task, canRerun && standsAlone),
+        [...(task.warnings ?? []), ...(memo.changes?.warnings ?? [])]
+            .filter((warning) => !task.error?.includes(warning))
+            .map((warning) => notice("warn", "Warning.", warning)),
         comparison(task),
         tree && tracebackCard(tree),
         tree && !task.comparison && treeCard(tree),

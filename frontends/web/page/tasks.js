@@ -3,12 +3,12 @@
 import { call } from "./api.js";
 import { h } from "./dom.js";
 import { ago, briefError, cost, distinct, duration, keyOf, number, shortId, title, tokens } from "./format.js";
-import { requestOf, visible } from "./format.js";
-import { FIRST_PAGE, hasShared, listTasks, sharedProblem } from "./listing.js";
-import { rerunAllButton } from "./rerun.js";
+import { requestOf, stepOf, visible } from "./format.js";
+import { FIRST_PAGE, countShared, hasShared, listTasks, sharedProblem } from "./listing.js";
+import { resolveAllButtons } from "./failures.js";
 import { stateBadge } from "./reviews.js";
 import { fieldsOf, filterBar } from "./task-filters.js";
-import { badge, empty, heading, muted, table, tabs, withQuery } from "./widgets.js";
+import { badge, card, empty, heading, muted, table, tabs, withQuery } from "./widgets.js";
 
 const PAGE = 50;
 const STATES = ["Queued", "Running", "Done", "Failed", "Cancelled"];
@@ -16,8 +16,11 @@ const RERUNNABLE = ["unresolved", "FAILED", "CANCELLED"];
 
 export async function tasks({ status, query, memo }) {
     const fields = fieldsOf(query);
-    const [page, pools] = await Promise.all([
-        listTasks(status, fields, PAGE, query),
+    const isInvalid = Object.values(fields).some(Number.isNaN);
+    const [page, counts, named, pools] = await Promise.all([
+        isInvalid ? { tasks: [] } : listTasks(status, fields, PAGE, query),
+        countShared(status),
+        taskWithId(query.key),
         memo.types ? [] : call("agents").then(({ agents, offers }) => [...agents, ...offers]),
     ]);
     memo.hosts ||= page.tasks.some((row) => row.caller) || pools.some((row) => row.agent && row.hosted);
@@ -25,25 +28,27 @@ export async function tasks({ status, query, memo }) {
     const isPaged = Object.keys(FIRST_PAGE).some((name) => query[name]);
     const { state, unresolved, ...others } = fields;
     const isNarrowed = Object.values(others).some(Boolean);
-    const showsCounts = !isNarrowed && !hasShared(status); // `status` counts all of this node's own tasks
+    const count = (name) => (status.work?.[name] ?? 0) + (counts[name] ?? 0);
     const tab = (name) => [
         name.toUpperCase(),
-        [name, showsCounts && [" ", muted(number(status.work?.[`tasks_${name.toLowerCase()}`] ?? 0))]],
+        [name, !isNarrowed && !counts.problem && [" ", muted(number(count(`tasks_${name.toLowerCase()}`)))]],
     ];
-    const nothing =
-        unresolved && !isNarrowed
-            ? empty("No failed task is waiting to be rerun.")
-            : state || isNarrowed || isPaged
-              ? empty("No tasks match these filters.")
-              : empty(
-                    "No tasks yet. Choose New task, or send a repository from a terminal.",
-                    'zenmesh task submit --type coder --repo . --text "fix the test"',
-                );
+    const nothing = isInvalid
+        ? empty("The time filter is incomplete: enter a date.")
+        : unresolved && !isNarrowed
+          ? empty("No failed task needs attention.")
+          : state || isNarrowed || isPaged
+            ? empty(named ? "No task has such a key." : "No tasks match these filters.")
+            : empty(
+                  "No tasks yet. Choose New task, or send a repository from a terminal.",
+                  'zenmesh task submit --type coder --repo . --text "fix the test"',
+              );
+    const states = [["", "All"], ["unresolved", "Needs attention"], ...STATES.map(tab)];
     const header = h(
         "header",
         {},
-        tabs("state", [["", "All"], ["unresolved", "Needs attention"], ...STATES.map(tab)], query.state ?? ""),
-        RERUNNABLE.includes(query.state) && page.tasks.length > 0 && rerunAllButton(status, fields),
+        tabs("state", states, query.state ?? "", FIRST_PAGE),
+        RERUNNABLE.includes(query.state) && page.tasks.length > 0 && resolveAllButtons(status, fields),
     );
     const swarms = status.members.map((row) => row.swarm);
     const older = page.older && withQuery(await page.older());
@@ -58,6 +63,7 @@ export async function tasks({ status, query, memo }) {
             filterBar(query, memo.types, swarms, memo.hosts),
             page.tasks.length ? taskTable(page.tasks) : nothing,
         ),
+        named && card("Task with this ID", null, taskTable([named])),
         h(
             "footer.row",
             {},
@@ -65,6 +71,13 @@ export async function tasks({ status, query, memo }) {
             older && h("a.button", { href: older, onclick: () => scrollTo(0, 0) }, "Older"),
         ),
     ];
+}
+
+/** Returns the task whose ID starts with `text`, if there is exactly one. */
+async function taskWithId(text = "") {
+    const task = text.trim().toLowerCase();
+    if (!/^[0-9a-f]{8,32}$/.test(task)) return null;
+    return call("task/show", { task, peek: true }).catch(() => null);
 }
 
 function taskTable(rows) {
@@ -81,25 +94,24 @@ function taskTable(rows) {
                   ? badge("rerun", `${task.state.toLowerCase()}, rerun`)
                   : task.waiting_for === "retry"
                     ? badge("QUEUED", "retrying")
-                    : badge(task.state, ["sleeping", "delayed"].find((code) => code === task.reason_code));
+                    : task.waiting_for === "answer"
+                      ? badge("QUEUED", "question")
+                      : badge(task.state, ["sleeping", "delayed"].find((code) => code === task.reason_code));
     const key = (task) =>
         task.parent
             ? h("span.clip.muted", {}, `subtask of ${shortId(task.parent)}`)
             : task.started_by
               ? h("span.clip.muted", {}, `started by ${shortId(task.started_by)}`)
               : h("span.clip", { title: keyOf(task) }, keyOf(task) || muted(shortId(task.id)));
-    const stepOf = ({ current_step, waiting_for, waiting_since_ms }) => {
-        const age = duration(Math.max(0, Date.now() - waiting_since_ms));
-        return `step ${visible(current_step)} ${waiting_for === "retry" ? "failing" : "running"} for ${age}`;
-    };
     const about = (task) => [
         h("a", { href: `#/tasks/${task.id}` }, title(task)),
         task.caller && h("small.clip.muted", {}, requestOf(task)),
         task.hosted && h("small.clip.muted", {}, `hosted by ${task.swarm}`),
         task.session && h("small.clip.muted", {}, `session ${visible(task.session)}`),
         task.current_step && h("small.clip.muted", {}, stepOf(task)),
+        task.question && h("small.clip", {}, task.question.text),
         task.state === "FAILED" &&
-            h("small.clip", { class: task.retried_as ? "muted" : "error" }, briefError(task)),
+            h("small.clip", { class: task.retried_as || task.dismissed ? "muted" : "error" }, briefError(task)),
     ];
     return table(rows, (task) => task.id, [
         ["Key or ID", key, "key mono"],

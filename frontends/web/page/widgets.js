@@ -86,13 +86,9 @@ export function withQuery(changes) {
     return `${path}?${new URLSearchParams(merged.filter(([, value]) => value))}`;
 }
 
-/** Links that choose one value of a parameter. Each option is `[value, text]`. */
-export function tabs(parameter, options, chosen) {
+/** Links that choose one value of a parameter, and make the `changes` to others. Each option is `[value, text]`. */
+export function tabs(parameter, options, chosen, changes) {
     const tab = ([value, text]) =>
-        h(
-            "a",
-            { href: withQuery({ [parameter]: value, before: "", shared_before: "" }), "aria-current": value === chosen && "true" },
-            text,
-        );
+        h("a", { href: withQuery({ [parameter]: value, ...changes }), "aria-current": value === chosen && "true" }, text);
     return h("div.tabs", {}, options.map(tab));
 }

@@ -23,7 +23,7 @@ from zenmesh.codes import Code, Coded
 # These wait for a healthy backup, but never fail, so that an operator can inspect a queen that is cut off.
 READS = (
     *("task/show", "task/list", "task/find", "task/input", "task/output", "task/logs", "task/events", "task/steps"),
-    *("task/stream", "task/stream-many", "task/tree", "task/messages", "task/review", "task/standby"),
+    *("task/stream", "task/stream-many", "task/tree", "task/messages", "task/review", "task/standby", "task/counts"),
     *("question/list", "session/show", "session/list", "conversation/show", "conversation/list"),
     *("plan/show", "plan/list", "request/sent", "project/askable", "agents", "agents/schema", "leases"),
     *("shared/get", "shared/list"),

@@ -162,6 +162,12 @@ class TasksRemoved(Struct, frozen=True):
     tasks: frozenset[str]
 
 
+class OwnerAsks(Struct, frozen=True):
+    """The owner of a failed task's hosted agent has rerun the request, which now has a question for this node."""
+
+    task: Task
+
+
 class ChangeRequested(Struct, frozen=True):
     """A task has been identified as a change request to another project, or as a later turn of such a request."""
 

@@ -351,8 +351,8 @@ class TaskList(ServiceOperation):
     top_level: bool = False
     """Omit subtasks, best-of attempts and checks."""
     unresolved: bool = False
-    """Only list failures that need attention: those that `task/retry` applies to, and that have not been run again.
-    `state` defaults to `FAILED`, and may also be `CANCELLED`."""
+    """Only list failures that need attention: those that `task/retry` applies to, unless they were run again or
+    dismissed. `state` defaults to `FAILED`, and may also be `CANCELLED`."""
     caller: Type | None = None
     """Only list this swarm's requests to hosted agents. `key` and `key_prefix` then refer to `caller_key`."""
     waiting_for: WaitingFor | None = None
@@ -363,6 +363,14 @@ class TaskList(ServiceOperation):
     """Only list this user's tasks, and those that they started. Requests to hosted agents need `caller`."""
     session: SessionName | None = None
     """Like `user`, for the tasks in sessions with this name."""
+    with_requests: bool = False
+    """Let `key` and `key_prefix` also match the `caller_key` of any swarm's requests to hosted agents."""
+
+
+@operation("task/counts")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CountTasks(ServiceOperation):
+    """Count the tasks in each state."""
 
 
 @operation("task/rm")

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from lending.protocol.borrower.api.same_input import MAX_SEARCHED, has_once_records
 from lending.protocol.borrower.leases.offers import ReceivedOffers, Requirements, too_old_for_files
 from lending.protocol.borrower.mailbox.service import Mailboxes
-from lending.protocol.borrower.notices import TaskEnded
+from lending.protocol.borrower.notices import OwnerAsks, TaskEnded
 from lending.protocol.borrower.records.store import RETRY_AFTER, TaskStore
 from lending.protocol.borrower.records.task import YEAR_S, Task
 from lending.protocol.borrower.records.upgrade import confirms_removal_without_id
@@ -509,6 +509,10 @@ class HostedCalls(Service):
         owner = self._context.swarm_of(peer)
         if owner is None or (channel := self._channel(owner)).peer != peer:
             return
+        if report.rerun_key:
+            with suppress(StoreError):  # the owner repeats the message
+                self._on_rerun(owner, report.rerun_key, out)
+            return
         if self._costs.take(owner, report, now, out):
             return
         if (call := channel.calls.get(report.id)) is None:
@@ -533,6 +537,13 @@ class HostedCalls(Service):
             self._context.timers.set(("hosted", call.id), now + RETRY_AFTER, partial(self._ask_again, call))
         if not had_room or call.is_cancelled or report.status in REFUSALS:
             self._tasks.may_begin(now, out)
+
+    def _on_rerun(self, owner: SwarmId, key: str, out: Outbox) -> None:
+        choice, task = load_choice(self._store, key), self._store.with_key(key)
+        if choice is None or choice.owner != owner or task is None or key in self._calls:
+            return
+        if task.state is TaskState.FAILED and task.code != Code.KEY_REUSED:
+            out.notify(OwnerAsks(task))
 
     def _cancel_lost_turn(self, call: Call, report: HostedReport, now: Instant, out: Outbox) -> bool:
         """Return True if the request is repeated, so that the owner cancels a turn that this node is not following.

@@ -204,3 +204,5 @@ class HostedReport(Struct, frozen=True, array_like=True, kw_only=True):
     blockage: Blockage | None = None
     hints: Hints = ""  # of `value`
     may_have_acted: bool = False  # the request was cancelled before its once-only action had an outcome
+    # If set, the report only says that the owner has rerun the request with this key, and has a question.
+    rerun_key: Annotated[str, Meta(max_length=128)] = ""

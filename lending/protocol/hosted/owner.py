@@ -54,6 +54,7 @@ from lending.protocol.lender.notices import Reconfigured
 from lending.protocol.messages.senders import guarded
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.fleet_borrower import FLEET_PEER, FLEET_SWARM
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
@@ -65,6 +66,7 @@ from zenmesh.common.consent import DURABLE
 
 REPORT_WITHIN = seconds(0.05)  # a quick task then needs only one report
 REPEAT_AFTER = seconds(3)
+INVITE_EVERY = seconds(20)
 MAX_REFUSED = 50_000
 REPORTS_PER_STEP = 64
 MAX_EARLIER = 16  # how many earlier requests with one key are recognized
@@ -147,6 +149,7 @@ class Hosting(Service):
 
     def begin(self, now: Instant, out: Outbox) -> None:
         """Cancel the work of blocked callers. Their cleanups still run."""
+        self._plan_invitations(now, REPEAT_AFTER)
         open_ = [task for task in self._store.all_active() if task.terms.caller and not task.cleans_up]
         callers = dict.fromkeys(SwarmId(task.terms.caller) for task in open_)
         blocked = [caller for caller in callers if self._lending.entitlement.is_blocked(caller)]
@@ -358,10 +361,30 @@ class Hosting(Service):
             watch.task = task
             is_urgent = task.ended or bool(self._store.live(task).stream)
             self._report_soon(watch, now, 1 if is_urgent else REPORT_WITHIN)
+        elif task.reuses_key and any(one.is_forwarded for one in self._tasks.questions.of(task.id)):
+            self._plan_invitations(now, REPORT_WITHIN)
         if self._tasks.sessions.holder(task.session_key) is task:  # the waiting requests report it as their blocker
             for other in self._tasks.sessions.open_tasks(task.session_key)[1:]:
                 if other.id in self._watches:
                     self._report_soon(self._watches[other.id], now, REPORT_WITHIN)
+
+    def _plan_invitations(self, now: Instant, within: int) -> None:
+        if (planned := self._context.timers.when("hosted invitations")) is None or planned > now + within:
+            self._context.timers.set("hosted invitations", now + within, self._invite)
+
+    def _invite(self, now: Instant, out: Outbox) -> None:
+        """Tell callers about the questions of this node's own reruns, which they are not watching."""
+        asking = dict.fromkeys(one.task for one in self._tasks.questions if one.is_forwarded)
+        for task in filter(None, map(self._store.active, asking)):
+            if not task.reuses_key or task.id in self._watches or task.terms.request is None:
+                continue
+            self._plan_invitations(now, INVITE_EVERY)
+            member = self._context.chain.member(SwarmId(task.terms.caller))
+            peer = FLEET_PEER if task.terms.caller == FLEET_SWARM else member and member.peer
+            if peer and not self._context.links.runs_previous_release(peer):
+                key = task.terms.request.key
+                report = HostedReport(id=bytes(16), token=b"", version=0, status=Status.UNKNOWN, rerun_key=key)
+                self._direct.send(peer, MessageType.HOSTED_REPORT, report, now, out)
 
     def _on_waits(self, waits: Waits, now: Instant, out: Outbox) -> None:
         watches = [one for one in self._watches.values() if one.is_awaited]

@@ -83,7 +83,7 @@ def _stands_alone(store: TaskStore, turn: Task) -> bool:
 
 def is_unresolved(store: TaskStore, task: Task, now: Instant) -> bool:
     """Return True if a task is waiting for someone to retry it. Raises StoreError."""
-    return not why_not_retryable(store, task, now) and rerun_of(store, task) is None
+    return not (task.terms.is_set_aside or why_not_retryable(store, task, now)) and rerun_of(store, task) is None
 
 
 def keep_resolved(store: TaskStore, removed: Sequence[Task], now: Instant) -> None:

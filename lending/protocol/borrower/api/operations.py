@@ -24,6 +24,7 @@ from lending.protocol.borrower.streams.reading import StreamPages
 from lending.protocol.commands.task_commands import (
     MAX_PAGE,
     CancelBatch,
+    CountTasks,
     TaskEvents,
     TaskGetOutput,
     TaskList,
@@ -76,6 +77,7 @@ class TaskOperations(Service):
             TaskWait: self._wait,
             TaskWaitMany: self.wait_many,
             TaskList: self.list_page,
+            CountTasks: lambda id_, _, now, out: self._answers.reply(id_, self._store.workload(), now, out),
             TaskLogs: self._logs,
             TaskEvents: self._events,
             TaskStream: StreamPages(self._store, self._tasks, self._answers).read,
@@ -149,16 +151,24 @@ class TaskOperations(Service):
             search = subject.narrow(search)
         if operation.caller is not None and (not has_subject or operation.key or operation.key_prefix):
             search = self._of_caller(operation.caller, search, tests)
-        if operation.waiting_for is not None or operation.min_wait_s is not None:
-            found = self._search_waiting(operation, search, tests, now)
-        else:
-            found = self._search(search, tests, operation.limit + 1)
+        found = self._find(operation, search, tests, now)
+        if operation.with_requests and operation.caller is None and (key := operation.key or operation.key_prefix):
+            requests = replace(search, key=None, key_prefix=KEY_PREFIX, mentions=key.encode())
+            found += self._find(operation, requests, [partial(_has_callers_key, search), *tests], now)
+            found = sorted({task.id: task for task in found}.values(), key=lambda task: -task.number)
         page: Iterable[Task] = found[: operation.limit]
         if operation.results:
             page = _within(room, (self._store.whole(task) or task for task in page))
         rows = [self._answers.row(task, now, results=operation.results) for task in page]
         cursor = found[len(rows) - 1].number if len(rows) < len(found) else None
         self._answers.reply(request_id, results.TaskList(tasks=rows[::-1], next=cursor), now, out)
+
+    def _find(
+        self, operation: TaskList, search: Search, tests: Sequence[Callable[[Task], bool]], now: Instant
+    ) -> list[Task]:
+        if operation.waiting_for is None and operation.min_wait_s is None:
+            return self._search(search, tests, operation.limit + 1)
+        return self._search_waiting(operation, search, tests, now)
 
     def _search(self, search: Search, tests: Sequence[Callable[[Task], bool]], count: int) -> list[Task]:
         """Return the newest `count` tasks that match `search` and pass all `tests`."""
@@ -202,14 +212,7 @@ class TaskOperations(Service):
         if (unclear := ambiguity(self._context.chain, text)) is not None:
             raise Refused(unclear.kind, unclear.message)
         caller = swarm_named(self._context.chain, text)
-
-        def matches(task: Task) -> bool:
-            if task.terms.request is None or task.terms.caller != caller:
-                return False
-            key = task.terms.request.key
-            return search.key in (None, key) and key.startswith(search.key_prefix or "")
-
-        tests.append(matches)
+        tests.append(lambda task: task.terms.caller == caller and _has_callers_key(search, task))
         if caller == FLEET_SWARM:  # its keys have a namespace of their own, which can change
             return replace(search, key=None, key_prefix=KEY_PREFIX)
         return replace(search, key=search.key and owner_key(caller, search.key), key_prefix=key_prefix(caller))
@@ -325,6 +328,13 @@ class TaskOperations(Service):
         for task in sorted(tasks, key=lambda task: task.state is TaskState.RUNNING):
             self._tasks.cancel(task, error, now, out)
         self._answers.reply(request_id, results.CancelledBatch(batch=name, cancelled=len(tasks)), now, out)
+
+
+def _has_callers_key(search: Search, task: Task) -> bool:
+    """Return True if a task serves a request whose caller's key matches the key filters of `search`."""
+    if (request := task.terms.request) is None:
+        return False
+    return search.key in (None, request.key) and request.key.startswith(search.key_prefix or "")
 
 
 def _within(room: int, tasks: Iterable[Task]) -> Iterator[Task]:

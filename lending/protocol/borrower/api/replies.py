@@ -199,7 +199,7 @@ class Answers:
             "start_in": task.start_in or None,
             "decided_alone": list(task.decided_alone),
             "read": task.read,
-            "dismissed": task.dismissed,
+            "dismissed": task.dismissed or task.terms.is_set_aside,
             "read_only": task.read_only,
             "commit": task.commit or None,
             "requests": list(task.requests),

@@ -1,4 +1,4 @@
-"""Finds a task by its key, returns its input, and runs it again.
+"""Finds a task by its key, returns its input, and runs it again or dismisses it.
 
 `task/retry` submits a new task with the failed task's key, input and settings. Steps, once-only effects and the keys
 of subtasks all derive from the key, so the new task continues where the failed one stopped. Only the newest task of a
@@ -9,15 +9,18 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from lending.protocol.borrower.api.derivation import derive_rerun
 from lending.protocol.borrower.api.failures import rerun_of, why_no_input, why_not_retryable
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.api.submission import Submission
+from lending.protocol.borrower.notices import OwnerAsks
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.obstacles import LEASE_ENDED
@@ -29,7 +32,7 @@ from lending.protocol.effects.agent_io import StepResult
 from lending.protocol.effects.archive_io import Search
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
 from wire.errors import StoreError
 from wire.time import Instant
@@ -38,6 +41,7 @@ from zenmesh.agent_contract import ACCEPTED, MAX_STEPS, warning_id
 from zenmesh.codes import Code, Coded
 
 MAX_RETRIED = 100  # tasks per request; each may have 1 MiB of input to read
+MAX_FOLLOWED = 16  # tasks with one key, so that an owner cannot create any number of them
 _ACCEPTED_FOR_KEY = ". Its warning has been accepted for the next task with its key"
 
 
@@ -76,8 +80,17 @@ class TaskRetry(ServiceOperation):
     """Continue after the replay warnings that have stopped these tasks or their subtasks."""
 
 
+@operation("task/dismiss")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskDismiss(ServiceOperation):
+    """Remove failed tasks from the `unresolved` filter. They can still be retried or cancelled by their IDs."""
+
+    tasks: Annotated[tuple[Id, ...], Meta(max_length=MAX_RETRIED)]
+    """The IDs of the tasks, or prefixes of them."""
+
+
 class Reruns(Service):
-    """Handles `task/find`, `task/input` and `task/retry`."""
+    """Handles `task/find`, `task/input`, `task/retry` and `task/dismiss`."""
 
     def __init__(
         self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers, submission: Submission, steps: Steps
@@ -94,7 +107,11 @@ class Reruns(Service):
             TaskFind: refusable(self._find),
             TaskGetInput: refusable(self._input),
             TaskRetry: refusable(self._retry),
+            TaskDismiss: refusable(self._dismiss),
         }
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {OwnerAsks: self._follow_owner}
 
     def _find(self, request_id: int, operation: TaskFind, now: Instant, out: Outbox) -> None:
         if (task := self._store.with_key(operation.key)) is None:
@@ -121,6 +138,29 @@ class Reruns(Service):
         self._tasks.may_begin(now, out)
         result = results.Retried(started=sum(row["started"] for row in rows), tasks=rows)
         self._answers.reply(request_id, result, now, out)
+
+    def _dismiss(self, request_id: int, operation: TaskDismiss, now: Instant, out: Outbox) -> None:
+        found = {task.id: task for task in map(self._answers.find, operation.tasks)}
+        failed = [task for task in found.values() if task.state is TaskState.FAILED]
+        for task in map(self._answers.whole, failed):
+            task.terms = replace(task.terms, is_set_aside=True)
+            self._store.save(task, now)
+        self._answers.reply(request_id, results.Dismissed(dismissed=len(failed)), now, out)
+
+    def _follow_owner(self, notice: OwnerAsks, now: Instant, out: Outbox) -> None:
+        """Retry a failed request. The new task follows the owner's rerun, and so receives its question."""
+        with suppress(Refused, StoreError):  # the owner repeats its message
+            failed = notice.task
+            # In a session with open tasks, the retry would get its turn only after the owner's rerun has lost it.
+            may_follow = not self._tasks.sessions.count(failed.session_key)
+            may_follow &= len(self._store.search(Search(key=failed.key), MAX_FOLLOWED)) < MAX_FOLLOWED
+            if may_follow and self._retry_one(failed, TaskRetry(tasks=()), now, out)["retried_as"]:
+                self._tasks.may_begin(now, out)
+                return
+            why = f"{failed.at} has rerun the request, which now has a question for you: retry to receive it"
+            if why not in failed.own_warnings:
+                (whole := self._answers.whole(failed)).warn(Code.LENDER_WARNING, why)
+                self._store.save(whole, now)
 
     def _retry_one(self, failed: Task, operation: TaskRetry, now: Instant, out: Outbox) -> results.RetriedTask:
         row = results.RetriedTask(id=failed.id, key=failed.key, started=False, retried_as=None, reason=None)

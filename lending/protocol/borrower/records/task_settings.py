@@ -60,6 +60,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     # The code and text of a cancellation that waits for a hosted agent's owner, or for a once-only action.
     cancellation: tuple[str, str] | None = None
     while_trusted: tuple[bytes, ...] = ()  # those of its `swarms` that may run it only as long as they are trusted
+    is_set_aside: bool = False  # not a setting: `task/dismiss` has marked its failure as needing no attention
 
 
 NO_TERMS = Terms()

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct, msgpack
 
 from lending.protocol.borrower.api.replies import Refused
-from lending.protocol.borrower.api.reruns import TaskRetry
+from lending.protocol.borrower.api.reruns import TaskDismiss, TaskRetry
 from lending.protocol.borrower.mailbox.operations import TaskSend
 from lending.protocol.borrower.notices import TasksRemoved
 from lending.protocol.borrower.records.store import TaskStore
@@ -45,6 +45,7 @@ CHANGES = (
     TaskAnswer,
     TaskSend,
     TaskRetry,
+    TaskDismiss,
     TaskRemove,
     RemoveSession,
 )
