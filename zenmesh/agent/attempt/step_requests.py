@@ -6,9 +6,11 @@ import itertools
 import json
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from zenmesh.agent.attempt.lifetime import Attempt
+from zenmesh.agent.attempt.read_ahead import ReadAhead
 from zenmesh.agent.common.waiting import Runner, Signal
 from zenmesh.agent.errors import Failed, unstored
 from zenmesh.agent_contract import CANCELLING, HISTORY, SESSION_STATE, SUPERSEDED, is_reserved, page_name
@@ -58,6 +60,7 @@ class StepRequests:
         self._found: set[str] = set()  # those that this attempt has read
         self._indices: dict[int, bool] = {}  # their indices, and whether each is a page of the history
         self._answered: dict[str, Answer] = {}  # the lookups that the node has answered in advance
+        self._read_ahead = ReadAhead(partial(self.send, "get_step"))
         attempt.on_stop.append(self._send_queued)
         self._is_cancelling = False  # the borrower waits only for the function to return
 
@@ -96,11 +99,18 @@ class StepRequests:
 
         After this attempt has read all earlier attempts' steps, a new step needs no lookup, and costs one round trip.
         """
+        self._attempt.check_running()
         if len(self._found) == self._inherited and name not in self._sent and not self._is_cancelling:
-            self._attempt.check_running()
             return None
-        answer = await self.request("get_step", name, runner)
-        return answer if answer["found"] else None
+        with self._attempt.changes:
+            if (answer := self._read_ahead.take(name)) is not None:
+                self._note_found(name, answer)
+        answer = answer or await self.request("get_step", name, runner)
+        if not answer["found"]:
+            return None
+        with self._attempt.changes:
+            self._read_ahead.follow(answer, 0 if self._is_cancelling else self._inherited or 0)
+        return answer
 
     async def peek(self, name: str, runner: Runner) -> Answer | None:
         """Like `find`, but the step does not count as read."""
@@ -169,11 +179,15 @@ class StepRequests:
                 self._inherited = answer.get("count")
             self._is_cancelling |= answer.get("count") == CANCELLING
             is_lookup = request.op != "put_step" and not (request.fields.get("once") or request.is_peek)
-            if is_lookup and answer.get("found") and answer["index"] < (self._inherited or 0):
-                self._found.add(request.name)
-                self._indices[answer["index"]] = request.name.startswith(HISTORY)
+            if is_lookup and answer.get("found"):
+                self._note_found(request.name, answer)
             request.on_answer(answer)
             self._send_queued()
+
+    def _note_found(self, name: str, answer: Answer) -> None:
+        if answer["index"] < (self._inherited or 0):
+            self._found.add(name)
+            self._indices[answer["index"]] = name.startswith(HISTORY)
 
     def _send_queued(self) -> None:
         """Send requests while there is room. An attempt that is stopping sends all its results, and nothing new."""

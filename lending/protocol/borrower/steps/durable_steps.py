@@ -29,6 +29,7 @@ from lending.protocol.borrower.steps.replay_warnings import (
     add_reported_warning,
     call_warnings_name,
 )
+from lending.protocol.borrower.steps.step_pages import StepPages
 from lending.protocol.borrower.steps.step_parts import StepParts
 from lending.protocol.effects.agent_io import MAX_STEP_VALUE, StepQuestion, StepResult, SubtaskRequest
 from lending.protocol.effects.archive_io import STEP_PREFIX
@@ -51,6 +52,7 @@ from zenmesh.agent_contract import (
     HISTORY,
     MESSAGE,
     SESSION_STATE,
+    STEPS_FROM,
     SUPERSEDED,
     TIMER,
     WARNING,
@@ -81,6 +83,7 @@ class Steps(Service):
         self._cancellations = cancellations
         self._parts = StepParts(store)
         self._places = StepPlaces(store)
+        self._pages = StepPages(store)
         self._tallies: dict[tuple[str, str], Tally] = {}  # by task ID and run
         # Opens the question for a step that has no result, or withdraws it. It raises StepLimit.
         self.on_question: Callable[[Task, str, StepQuestion | None, Instant, Outbox], None] = lambda *_: None
@@ -216,6 +219,9 @@ class Steps(Service):
         if request.name.startswith(AT_PLACE):
             names, count = self._places.find(task, request.name.removeprefix(AT_PLACE)), self._tally(task).repeatable
             return StepAnswer(request.run, request.number, StoredStep(names, count, 0), count)
+        if request.name.startswith(STEPS_FROM):
+            page, count = self._pages.read(task, request.name.removeprefix(STEPS_FROM)), self._tally(task).repeatable
+            return StepAnswer(request.run, request.number, StoredStep(page, count, 0) if page else None, count)
         if request.name.startswith(WARNING) and request.result and add_reported_warning(task, request.result.value):
             self._store.save(task, now)
             self._store.commit(now, out)
@@ -251,7 +257,7 @@ class Steps(Service):
 
     def _is_new_work(self, task: Task, request: StepRequest) -> bool:
         """Return False for the worker's bookkeeping, and for a request that only reads or repeats a stored step."""
-        if request.name.startswith((HISTORY, AT_PLACE, SESSION_STATE, SUPERSEDED)):
+        if request.name.startswith((HISTORY, AT_PLACE, STEPS_FROM, SESSION_STATE, SUPERSEDED)):
             return False
         if request.subtask is not None:
             return request.subtask.action != "cancel"

@@ -33,7 +33,15 @@ from wire.types import MessageType
 from zenmesh import agent_contract
 from zenmesh.agent.replay.events import ERROR, STARTED, Entry
 from zenmesh.agent.replay.stored_errors import describe_error
-from zenmesh.agent_contract import AT_PLACE, CANCELLED, HAS_HANDLERS, NEEDS_CURRENT_RELEASE, TIMER, page_name
+from zenmesh.agent_contract import (
+    AT_PLACE,
+    CANCELLED,
+    HAS_HANDLERS,
+    NEEDS_CURRENT_RELEASE,
+    STEPS_FROM,
+    TIMER,
+    page_name,
+)
 from zenmesh.common.version import VERSION
 
 SLEEP = TIMER + "trial"
@@ -76,6 +84,24 @@ def test_a_later_attempt_finds_the_steps_at_a_place() -> None:
         worker.answer(call)
     worker.lose_lender()
     assert [worker.get(AT_PLACE + place) for place in ("second", "third")] == [b'["refund"]', b"[]"]
+
+
+def test_a_later_attempt_reads_small_steps_in_pages() -> None:
+    def read(start: object) -> tuple[dict, bool]:
+        page = json.loads(worker.get(f"{STEPS_FROM}{start}"))
+        return {name: (step["index"], step["value"]) for name, step in page["steps"].items()}, page["is_last"]
+
+    worker, text = start(), "x" * 14_000
+    worker.put("z", b"[1,\n2]")
+    worker.put(page_name(0), b"{}")
+    worker.put("large", json.dumps(text * 2).encode())
+    worker.put("garbage", b'1}, "forged": {"value": 2')
+    for name in "gfedcba":
+        worker.put(name, json.dumps(text).encode())
+    assert read(0) == ({"z": (0, [1, 2])} | {name: (4 + n, text) for n, name in enumerate("gfedc")}, False)
+    assert read(9) == ({"b": (9, text), "a": (10, text)}, True)
+    assert read(11) == ({}, True)
+    assert worker.get(f"{STEPS_FROM}²") is None
 
 
 @pytest.mark.long

@@ -1,0 +1,69 @@
+"""A replay reads its stored steps in pages, and checks them like those that it looks up."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import itertools
+
+import pytest
+
+from zenmesh.agent import Failed
+from zenmesh.agent_contract import STEPS_FROM, is_reserved
+from zenmesh.testing import attempts, run_worker
+
+STEPS, PAGE = 40, 12
+
+
+@pytest.fixture
+def lookups(monkeypatch) -> list[str]:
+    """Make the test tools answer requests for pages. Return the names of the ordinary steps that are looked up."""
+    node, names = attempts._SimulatedNode, []
+    answer_step = node._answer_step
+
+    def answer(self, message):
+        name, count = message["name"], self.execution.tally.repeatable
+        if not name.startswith(STEPS_FROM):
+            names.extend([name] if message["op"] == "get_step" and not is_reserved(name) else [])
+            return answer_step(self, message)
+        first = int(name.removeprefix(STEPS_FROM))
+        later = [(key[1], step) for key, step in self.execution.steps.items() if step["index"] >= first]
+        later = [(name, step) for name, step in later if not is_reserved(name)]
+        page = {"steps": copy.deepcopy(dict(later[:PAGE])), "is_last": len(later) <= PAGE}
+        return {"found": True, "value": page, "index": count, "count": count}
+
+    monkeypatch.setattr(node, "_answer_step", answer)
+    return names
+
+
+@pytest.mark.parametrize("width", [1, 5])
+def test_a_replay_looks_up_only_its_first_step_and_the_last_few(lookups, width) -> None:
+    async def double(number: int) -> int:
+        return 2 * number
+
+    async def worker(task):
+        results = []
+        for first in range(0, STEPS, width):
+            batch = (task.step_async(str(one), double, one) for one in range(first, first + width))
+            results += await asyncio.gather(*batch)
+        await task.ask_async("Continue?", name="continue")
+        return [*results, await task.step_async("new", double, STEPS)]
+
+    run = run_worker(worker, answers={"continue": "yes"})
+    assert run.result == list(range(0, 2 * STEPS + 1, 2))
+    assert len(run.step_calls) == STEPS + 1
+    assert {"0"} <= set(lookups) <= {"0", "37", "38", "39", "continue"}
+
+
+def test_a_step_from_a_page_is_compared_with_its_arguments(lookups) -> None:
+    attempt = itertools.count()
+
+    def worker(task):
+        varying = next(attempt)
+        for number in range(STEPS):
+            task.step(str(number), str, varying if number == 20 else number)
+        task.ask("Continue?", name="continue")
+
+    with pytest.raises(Failed, match="stored the step '20' with different arguments"):
+        run_worker(worker, answers={"continue": "yes"})
+    assert "20" not in lookups
