@@ -21,7 +21,7 @@ from wire.types import Channel, MessageType
 
 
 def pool(type_: str = "indexer", count: int = 1, **terms: object) -> Pool:
-    return Pool(type=type_, command=("work",), count=count, **terms)
+    return Pool(type=type_, command=("work",), count=count, **{"uses_model": "model_api" in terms, **terms})
 
 
 @images.cached

@@ -29,7 +29,8 @@ Row = dict[str, Any]
 
 
 def pool(**terms: Any) -> Pool:
-    return Pool(**{"type": "indexer", "command": ("work",), "mode": Mode.LINES, **terms})
+    usual = {"type": "indexer", "command": ("work",), "mode": Mode.LINES, "uses_model": "model_api" in terms}
+    return Pool(**usual | terms)
 
 
 def coder(**terms: Any) -> Pool:
