@@ -64,6 +64,7 @@ class Code(StrEnum):
     LEASE_ENDED = auto()
     NO_LENDER = auto()
     SCHEMA_MISMATCH = auto()
+    BREAKS_TASKS = auto()
     REVISION_TOO_HIGH = auto()
     CONVERSATION_LOST = auto()
     CONVERSATION_AWAY = auto()

@@ -32,7 +32,7 @@ from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.pairing_worker import PairingWorker
 from bootstrap.daemon.pool_trial import check_declared
 from bootstrap.daemon.pools import Pools
-from bootstrap.daemon.releases.schema_check import Execute
+from bootstrap.daemon.releases.waiting_tasks import Execute
 from bootstrap.daemon.renewal import renew_when_expired
 from bootstrap.daemon.review_worker import ReviewWorker
 from bootstrap.daemon.secret_watch import SecretFile
@@ -670,6 +670,7 @@ class Daemon:
             "mdns_problems": problems,
             **warning_fields([*warnings_in(status), *self._process_warnings()]),
             "pools": self._pools.rows(),
+            **({"deployment": progress} if (progress := self._pools.progress()) else {}),
             **({"pools_problem": problem} if (problem := self._pools.problem()) else {}),
         }
 

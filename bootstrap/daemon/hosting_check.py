@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from bootstrap.daemon.releases.schema_check import refusal_of
+from bootstrap.daemon.releases.release_check import refusal_of
 from bootstrap.home.config import ANY_SWARM, Config
 from lending.protocol.effects.agent_io import Pool
 from lending.protocol.lender.entitlement import hosting_advice

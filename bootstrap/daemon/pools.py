@@ -21,12 +21,11 @@ from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.pools_file import with_declared
 from bootstrap.daemon.releases.deployment import Deployment, settings_of
 from bootstrap.daemon.releases.early_start import start_early
-from bootstrap.daemon.releases.notices import waiting_notice
-from bootstrap.daemon.releases.schema_check import Execute, SchemaCheck, refusal_of
+from bootstrap.daemon.releases.release_check import ReleaseCheck, refusal_of
 from bootstrap.daemon.releases.source_watch import SourceWatch
 from bootstrap.daemon.releases.startup import scratch_agent
 from bootstrap.daemon.releases.store import ReleaseStore
-from bootstrap.daemon.releases.waiting_tasks import TasksUnavailable, WaitingTasks
+from bootstrap.daemon.releases.waiting_tasks import Execute, TasksUnavailable
 from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import MAX_AGENTS, Config
 from bootstrap.home.home import Home
@@ -84,14 +83,14 @@ BUILT_IN = Pool(
 _CHECKS_BY = BUILT_IN.command, BUILT_IN.mode, True, True
 RECHECK_S = 5.0  # the first pause before a refused pool is checked again; it doubles each time
 MAX_RECHECK_S = 60.0
-WAITING_TRIES = 6  # to read the waiting tasks at startup, when the fleet's leader may be starting too
 
 
 class Pools:
     """The agent pools of a running node. The constructor raises ConfigError if a pool is misconfigured.
 
-    The pools of the pools file are on hold until `deploy_declared` has checked them. `check_declared` runs the checks
-    that precede a deployment: it returns warnings, or raises ZenmeshError.
+    The pools of the pools file, and code that was lent while the node was stopped, are on hold until
+    `deploy_declared` has checked them. `check_declared` runs the checks that precede the deployment of the former: it
+    returns warnings, or raises ZenmeshError.
     """
 
     def __init__(
@@ -104,6 +103,8 @@ class Pools:
     ) -> None:
         config = with_declared(config)
         self._home = home
+        self._chunks = chunks
+        self._release_check: ReleaseCheck | None = None  # that of the latest deployment
         self._check_declared = check_declared
         self._health = DeclaredPoolHealth()
         self._report = report
@@ -212,23 +213,18 @@ class Pools:
         down. `get_execute` returns the `execute` argument of `reload`.
         """
         await self.agents.wait_until_running()
-        pause_s = RECHECK_S
-        async with trio.open_nursery() as nursery:
-            while True:
-                for type_ in list(self._holds()):
-                    number = self._reloads
-                    async with self._reloading:
-                        if type_ not in self._holds():
-                            continue
-                        before, schemas = self._code_versions(), SchemaCheck(get_execute(), force=False)
-                        await self._deploy_held(type_, schemas, number)
-                        if type_ not in self._holds():
-                            is_edited = type_ in self._list_edited(before)
-                            nursery.start_soon(self._log_waiting, get_execute, type_, schemas, is_edited)
-                if not self._holds():
-                    return
-                await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, MAX_RECHECK_S)
+        pause_s, joins_fleet = RECHECK_S, bool(self._config.secret_file)
+        new_check = partial(ReleaseCheck, get_execute, self._chunks, joins_fleet=joins_fleet, verdicts={})
+        while True:
+            for type_ in list(self._holds()):
+                number = self._reloads
+                async with self._reloading:
+                    if type_ in self._holds():
+                        await self._deploy_held(type_, new_check(), number)
+            if not self._holds():
+                return
+            await trio.sleep(RECHECK_S if Hold.UNCHECKED in self._holds().values() else pause_s)
+            pause_s = min(2 * pause_s, MAX_RECHECK_S)
 
     def _code_versions(self) -> dict[str, str]:
         """Return the code that each pool runs. For a pool on hold, that is the release that it ran last."""
@@ -239,45 +235,29 @@ class Pools:
         """Return the types whose code has changed since `_code_versions` returned `before`."""
         return [type_ for type_, now in self._code_versions().items() if "" != before.get(type_, "") != now != ""]
 
-    async def _log_waiting(
-        self, get_execute: Callable[[], Execute | None], type_: str, schemas: SchemaCheck, is_edited: bool
-    ) -> None:
-        """Log what `zenmesh lend` would print about the tasks that resume on a pool's new code."""
-        for tries_left in reversed(range(WAITING_TRIES)):
-            try:
-                if execute := get_execute():
-                    tasks = WaitingTasks(execute)
-                    warnings = await tasks.check_shared(schemas)
-                    if is_edited and (count := await tasks.count_started(type_)):
-                        warnings.append(waiting_notice(type_, count, has_sandbox=not self.agents.sandbox.problem))
-                    for warning in warnings:
-                        LOGGER.warning("%s", warning)
-                    return
-            except TasksUnavailable as error:
-                if not tries_left:
-                    LOGGER.warning("could not check the waiting tasks of %s: %s", type_, error)
-            await trio.sleep(RECHECK_S)
-
     def _holds(self) -> dict[str, Hold]:
         return {pool.type: pool.hold for pool in self.agents.pools if pool.hold}
 
-    async def _deploy_held(self, type_: str, schemas: SchemaCheck, number: int) -> None:
+    async def _deploy_held(self, type_: str, check: ReleaseCheck, number: int) -> None:
         sandbox = self.agents.sandbox
         try:
             pool = next(one for one in pools_of(self._home, self._config, sandbox) if one.type == type_)
-            warnings = await self._check(self._config, pool)
-            async with self._deployment([pool], sandbox, schemas, number) as deployment:
-                pool = await trio.to_thread.run_sync(deployment.deploy_one, pool)
+            warnings = await self._check(self._config, pool) if pool.declared else []
+            async with self._deployment([pool], sandbox, check, number) as deployment:
+                pool = await trio.to_thread.run_sync(deployment.deploy_one, pool, pool.declared)
             LOGGER.info("deployed %s%s", type_, f", release {pool.code_version}" if pool.release else "")
-            for warning in (*warnings, *schemas.warnings):
+            for warning in (*warnings, *check.warnings):
                 LOGGER.warning("%s", warning)
         except ZenmeshError as error:
             if number != self._reloads:  # a reload has cancelled the test
                 return
+            if isinstance(error, TasksUnavailable):  # this says nothing about the code
+                LOGGER.warning("%s", error)
+                return
             self._health.refuse(type_, str(error))
             pool = next(replace(one, hold=Hold.REFUSED) for one in self.agents.pools if one.type == type_)
-            schemas.schemas.clear()
-        self._change([pool if one.type == type_ else one for one in self.agents.pools], sandbox, schemas)
+            check.schemas.clear()
+        self._change([pool if one.type == type_ else one for one in self.agents.pools], sandbox, check)
 
     async def _check(self, config: Config, pool: Pool) -> list[str]:
         """Run `check_declared`, and name the pool in its warnings and errors."""
@@ -290,7 +270,7 @@ class Pools:
 
     @asynccontextmanager
     async def _deployment(
-        self, pools: Sequence[Pool], sandbox: Sandbox, schemas: SchemaCheck, number: int
+        self, pools: Sequence[Pool], sandbox: Sandbox, check: ReleaseCheck, number: int
     ) -> AsyncIterator[Deployment]:
         """Yield a deployment of `pools`, which any reload after `number` cancels. Clean up if it fails."""
 
@@ -302,8 +282,12 @@ class Pools:
             return number != self._reloads  # a worker that hangs at startup must not delay its own fix
 
         early = partial(start_early, self.agents, sandbox, lambda: number != self._reloads)
-        running, fleet = {pool.type: pool for pool in self.agents.pools}, await self._fleet(pools, schemas.execute)
-        checks = schemas.check, schemas.check_ordinary, lambda one: check_hosting(running.get(one.type), one, fleet)
+        running, fleet = (
+            {pool.type: pool for pool in self.agents.pools},
+            await self._fleet(pools, check.get_execute()),
+        )
+        checks = check.check, check.check_ordinary, lambda one: check_hosting(running.get(one.type), one, fleet)
+        self._release_check = check
         try:
             yield Deployment(self._releases, sandbox, self.agents.pools, is_cancelled, early, *checks)
         except ZenmeshError:
@@ -318,11 +302,11 @@ class Pools:
         status = await execute(GetStatus()) if execute and is_needed else None
         return fleet_names(self._config, status.result if isinstance(status, Success) else {})
 
-    def _change(self, pools: Sequence[Pool], sandbox: Sandbox, schemas: SchemaCheck) -> None:
+    def _change(self, pools: Sequence[Pool], sandbox: Sandbox, check: ReleaseCheck) -> None:
         self._allow_slots(pools)
         self.agents.change(pools, sandbox, self._config.blocked)
-        for type_, schema in schemas.schemas.items():
-            self._report(SchemaDeployed(type=type_, schema=schema, revision=schemas.revisions[type_]))
+        for type_, schema in check.schemas.items():
+            self._report(SchemaDeployed(type=type_, schema=schema, revision=check.revisions[type_]))
 
     def _read_config(self, *, with_pools_file: bool) -> Config:
         """Read config.toml, and if `with_pools_file` is set, the pools file. Otherwise, its pools are kept."""
@@ -337,10 +321,12 @@ class Pools:
 
         By default, the pools file is read again too, and the code of all types is deployed. If a file is invalid or
         new code fails to start, nothing changes. `execute` sends a request to the node, and is None if it has no
-        tasks yet. `force` overrides a refusal by `SchemaCheck`.
+        tasks yet. `force` overrides a refusal by `ReleaseCheck`.
         """
-        schemas = SchemaCheck(execute, force=force)
+        check = ReleaseCheck(lambda: execute, self._chunks, force=force)
         number = self._reloads = self._reloads + 1
+        if self._release_check is not None:
+            self._release_check.cancel()
         async with self._reloading:
             versions = self._code_versions()
             try:
@@ -349,18 +335,19 @@ class Pools:
                 if sandbox.problem and self.agents.sandbox.program:
                     message = f"reload cancelled, because agents would lose their sandbox: {sandbox.problem}"
                     return Failure(kind=FailureKind.FAILED, message=message)
-                holds = {} if deploy is None else self._holds()
+                waiting = (one for one in self.agents.pools if deploy is not None and one.hold)
+                holds = {one.type: one.hold for one in waiting if one.declared or one.type not in (deploy or ())}
                 pools = tuple(replace(pool, hold=holds.get(pool.type)) for pool in pools)
                 for pool in (pool for pool in pools if pool.declared and deploy is None):
                     for warning in await self._check(config, pool):
                         LOGGER.warning("%s", warning)
-                async with self._deployment(pools, sandbox, schemas, number) as deployment:
+                async with self._deployment(pools, sandbox, check, number) as deployment:
                     pools = await trio.to_thread.run_sync(deployment.deploy, pools, deploy)
             except ZenmeshError as error:
                 return Failure(kind=FailureKind.USAGE, message=error.coded_message)
             self._config = config
             old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
-            self._change(pools, sandbox, schemas)
+            self._change(pools, sandbox, check)
             with suppress(ZenmeshError):  # the next reload tries again
                 await trio.to_thread.run_sync(narrow_kept, self._home.path, {**dict.fromkeys(old), **new})
             edited = self._list_edited(versions)
@@ -379,17 +366,13 @@ class Pools:
         wanted = {name for pool in pools if pool.type in (deploy or ()) for name in pool.environment}
         if unset := sorted(wanted.difference(os.environ)):
             result["unset_variables"] = unset
-        try:
-            schemas.warnings += await WaitingTasks(execute).check_shared(schemas) if execute else []
-        except TasksUnavailable as error:
-            schemas.warnings.append(f"the new schema was not checked against the shared tasks: {error}")
         if deploy is None:  # the remaining programs were not tested, so their `ready` message may still declare it
             fleet = await self._fleet(pools, execute)
             for pool in (pool for pool in pools if new_outsiders(old.get(pool.type), pool, fleet)):
                 advice = hosting_advice(pool, new_outsiders(old.get(pool.type), pool, fleet))
-                schemas.warnings.append(f"{pool.type} does not set hosted. If its program does not either, {advice}")
-        if schemas.warnings:
-            result["schema_warnings"] = schemas.warnings
+                check.warnings.append(f"{pool.type} does not set hosted. If its program does not either, {advice}")
+        if check.warnings:
+            result["schema_warnings"] = check.warnings
         if own_files.have_changed():
             result["needs_restart"] = True
         return Success(result=result)
@@ -412,6 +395,10 @@ class Pools:
     def problem(self) -> str:
         """Return why a pool of the pools file is not serving, or ""."""
         return self._health.problem(self.agents.pools)
+
+    def progress(self) -> str:
+        """Return how far a deployment has come with the unfinished tasks, or ""."""
+        return self._release_check.progress if self._release_check else ""
 
     def _row(self, pool: Pool) -> PoolStatus:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))

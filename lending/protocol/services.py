@@ -151,7 +151,7 @@ def work_services(
         Standby(context, direct, parts),
         OwnAgents(context, parts),
         OwnSchemas(context, direct, parts),
-        UnfinishedInputs(context, borrower.store, parts.roster),
+        UnfinishedInputs(context, borrower.store, parts.roster, borrower.known_pools),
     )
     revisions = Revisions(context, parts, lending, runs)
     reporting = RequestReporting(context, direct, parts, runs, revisions)

@@ -390,13 +390,13 @@ RELOAD_S = 3600  # the time limit of a reload, which includes starting each work
 class ReloadAgents(ServiceOperation):
     """Reload the pools from config.toml, and deploy edited code. Running tasks continue.
 
-    If the new code of a worker fails to start, the operation fails and nothing changes.
+    If new code fails to start or would break an unfinished task, the operation fails and nothing changes.
     """
 
     deploy: tuple[str, ...] | None = None
     """The agent types whose edited code is deployed. If null, the code of all types is deployed."""
     force: bool = False
-    """Deploy a hosted agent even if an unfinished task does not fit its new schema, or it stops being hosted."""
+    """Deploy code even if it would break an unfinished task, or if a hosted agent stops being hosted."""
 
     def patience_s(self) -> float:
         return RELOAD_S

@@ -121,7 +121,7 @@ def test_a_release_that_fails_to_start_changes_nothing(mesh: zenmesh.LocalFedera
     for type_ in ("idle", "other"):
         search.stop_lending(type_)
     releases = mesh.directory / "search/agents/.private/releases"
-    assert any(os.listdir(releases) == ["current.json"] for _ in patiently(60))
+    assert any(set(os.listdir(releases)) == {"current.json", "checked.json"} for _ in patiently(60))
 
 
 def test_a_worker_that_hangs_at_import_does_not_delay_its_fix(mesh: zenmesh.LocalFederation, project: Path) -> None:

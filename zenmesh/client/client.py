@@ -682,8 +682,7 @@ class Client:
         - `closed`: whether to run the agents in the closed sandbox. Defaults to True, except in a `LocalFederation`.
         - `read`: additional paths that the sandbox exposes.
         - `env`: the names of the node's environment variables to pass to the agents.
-        - `force`: deploy a hosted agent even if an unfinished task does not fit its new schema, or it stops being
-          hosted.
+        - `force`: deploy code even if it would break an unfinished task, or if a hosted agent stops being hosted.
         - `hosted`: run other swarms' requests as this node's own tasks, like `@agent(hosted=True)`. To lend a
           function or a `lines` program outside your fleet, specify True or False, here or in its decorator.
         - `requests_per_day`: a hosted agent's limit for each calling swarm, or 0 for no limit.

@@ -177,7 +177,7 @@ class Reloaded(TypedDict):
     unset_variables: NotRequired[list[str]]
     """The environment variables that the pools named in `deploy` pass to their agents, but the node does not have."""
     schema_warnings: NotRequired[list[str]]
-    """A warning for each new schema that does not fit the input of an unfinished task, own or shared."""
+    """Warnings about the unfinished tasks that the new code does not fit, or that could not be checked."""
 
 
 class Unblocked(TypedDict):

@@ -70,6 +70,14 @@ class TaskSteps(TypedDict):
     """Whether the input is JSON text."""
     hints: NotRequired[str | None]
     """The hints of the input; null for a task that was submitted to a 0.11 node, and after the first page."""
+    files: NotRequired[str | None]
+    """The root hash of `task.dir`; null if it is empty."""
+    saved_state: NotRequired[str | None]
+    """The root hash of `task.state`, as the conversation's previous turn left it; null if there is none."""
+    progress: NotRequired[str | None]
+    """The root hash of the saved progress, which has the directories `state` and `out`; null if there is none."""
+    after: NotRequired[list[dict[str, object]] | None]
+    """The value of `task.after`; null while a dependency is unfinished, and empty after the first page."""
     is_request: bool
     """Whether the task is another swarm's request to a hosted agent."""
     is_uncertain: bool

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import tempfile
+from pathlib import Path
 
 from zenmesh.agent import Agent, agent
 from zenmesh.agent.common.waiting import running_trio
 from zenmesh.agent.dry_run.run import TaskReplay, dry_run
-from zenmesh.client.stored_steps import read_stored_task
+from zenmesh.client.stored_steps import read_stored_task, unpack_files
 from zenmesh.client.task import Task
 from zenmesh.errors import UsageError
 from zenmesh.function_agent import load
@@ -39,6 +41,7 @@ def replay_task(worker: Worker, task: Task, *, retry: bool = False, hosted: bool
         worker = agent()(worker)
     elif not isinstance(worker, Agent):
         raise UsageError(f'expected a function, an Agent or "module:function", got {worker!r}')
-    stored = read_stored_task(task._session, task.id)
-    with as_on_a_node(None), reused_loop() as loop:
-        return dry_run(worker, stored, loop, as_retry=retry, is_hosted=hosted)
+    with tempfile.TemporaryDirectory(prefix="zenmesh-replay-") as directory:
+        stored = unpack_files(read_stored_task(task._session, task.id), task._session, Path(directory, "task"))
+        with as_on_a_node(None), reused_loop() as loop:
+            return dry_run(worker, dict(stored), loop, as_retry=retry, is_hosted=hosted)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 
-from bootstrap.daemon.releases.schema_check import refusal_of
+from bootstrap.daemon.releases.release_check import Replaced, refusal_of
 from bootstrap.daemon.releases.startup import (
     Outcome,
     add_startup_hint,
@@ -16,12 +16,12 @@ from bootstrap.daemon.releases.startup import (
     declared_schema,
     startup_problem,
 )
-from bootstrap.daemon.releases.store import Release, ReleaseStore
+from bootstrap.daemon.releases.store import Release, ReleaseStore, has_same_content
 from bootstrap.daemon.worker_code import code_version, function_of
 from bootstrap.home.config import concurrency_conflict
 from lending.agents.pool import without_terms
 from lending.agents.shared.process import UNSUPPORTED
-from lending.protocol.effects.agent_io import Engine, Mode, Pool
+from lending.protocol.effects.agent_io import Engine, Hold, Mode, Pool
 from lending.sandbox.sandbox import Sandbox
 from mesh.runtime.reporting import LOGGER
 from wire.errors import UsageError, ZenmeshError
@@ -31,9 +31,10 @@ class Deployment:
     """One change of the code that a node's pools run. All methods block.
 
     `running` lists the pools that are serving. When `is_cancelled` returns True, the current test fails.
-    `start_early` is tried first for a new pool: see `early_start.py`. `check_schema` receives the schema of each
-    tested pool, `check_ordinary` each pool that may have stopped being hosted, and `check_hosting` each pool
-    whose agent's declaration of hosting is known. All three may raise ZenmeshError.
+    `start_early` is tried first for a new pool: see `early_start.py`. `check_release` receives each tested pool,
+    `check_ordinary` each pool that may have stopped being hosted, and `check_hosting` each pool whose agent's
+    declaration of hosting is known. All three may raise ZenmeshError. Without `check_release`, the node checks the
+    new code when it starts.
     """
 
     def __init__(
@@ -43,33 +44,38 @@ class Deployment:
         running: Sequence[Pool] = (),
         is_cancelled: Callable[[], bool] = lambda: False,
         start_early: Callable[[Pool], Outcome | None] = lambda pool: None,
-        check_schema: Callable[[Pool, bytes, int], None] = lambda pool, schema, revision: None,
+        check_release: Callable[[Pool, Outcome, Replaced, Sandbox], None] | None = None,
         check_ordinary: Callable[[Pool], None] = lambda pool: None,
         check_hosting: Callable[[Pool], None] = lambda pool: None,
     ) -> None:
         self._check_hosting = check_hosting
         self._check_ordinary = check_ordinary
-        self._check_schema = check_schema
+        self._check_release = check_release
         self._start_early = start_early
         self._store = store
         self._sandbox = sandbox
         self._running = {pool.type: pool for pool in running if not pool.hold}
         self._is_cancelled = is_cancelled
         self._releases: dict[str, Release] = {}
+        self._checked: set[str] = set()  # the types that have passed `check_release`
 
     def resume(self, pools: Sequence[Pool]) -> tuple[Pool, ...]:
         """Return the pools of a starting node, each with the release that it ran before.
 
-        A pool that has no matching release, for example because config.toml was edited, gets a new one. That release
-        is not tested, because it replaces no running worker. If it cannot be created, the node starts regardless.
+        A pool that has no matching release, for example because config.toml was edited, gets a new one. If it cannot
+        be created, the node starts regardless. A pool is put on hold if its code differs from the last checked one.
         """
 
         def resumed(pool: Pool) -> Pool:
             try:
-                return self._with_code(pool, is_deployed=False)
+                new = self._with_code(pool, is_deployed=False)
             except ZenmeshError as error:
                 LOGGER.error("agents of type %s have no release: %s", pool.type, error)
                 return pool
+            checked = self._store.checked().get(pool.type) if new.release else None
+            if checked and not has_same_content(new.code_version, checked[:1]):
+                return replace(pool.with_hosting(new.hosted), hold=Hold.UNCHECKED)
+            return new
 
         with self._changing(pools):
             return tuple(map(resumed, pools))
@@ -83,13 +89,13 @@ class Deployment:
             pools = tuple(self._with_code(pool, is_deployed=types is None or pool.type in types) for pool in pools)
             return tuple(self._test(pool) if self._needs_test(pool, types) else self._check(pool) for pool in pools)
 
-    def deploy_one(self, pool: Pool) -> Pool:
-        """Return a pool that is not serving yet, with its current code. Raises ZenmeshError."""
+    def deploy_one(self, pool: Pool, copies_code: bool = True) -> Pool:
+        """Return a pool that is not serving yet, with a new release or else its current one. Raises ZenmeshError."""
         if not function_of(pool.command)[0]:
             return self._check(self._with_code(pool, is_deployed=True))
         with self._store.locked():
-            pool = self._test(self._with_code(pool, is_deployed=True))
-            self._store.set_current(self._store.current() | self._releases)
+            pool = self._test(self._with_code(pool, is_deployed=copies_code))
+            self._store.set_current(self._store.current() | self._releases, self._checked)
         return pool
 
     @contextmanager
@@ -97,7 +103,7 @@ class Deployment:
         has_releases = self._store.exists() or any(function_of(pool.command)[0] for pool in pools)
         with self._store.locked() if has_releases else nullcontext():
             yield
-            self._store.set_current(self._releases)
+            self._store.set_current(self._releases, self._checked)
 
     def _with_code(self, pool: Pool, *, is_deployed: bool) -> Pool:
         before, release = self._running.get(pool.type), self._store.current().get(pool.type)
@@ -139,10 +145,7 @@ class Deployment:
         if pool.engine is not Engine.LOCAL:
             return self._check(pool)
         outcome = (pool.type not in self._running and self._start_early(pool)) or self._start_apart(pool)
-        if self._is_cancelled():
-            raise UsageError(
-                f"{pool.type} was not deployed, because another reload started while it was being tested"
-            )
+        self._raise_if_cancelled(pool)
         if problem := outcome.problem:
             function, _ = function_of(pool.command)
             what = f"failed to import {function}" if function else "the program failed to start"
@@ -155,8 +158,23 @@ class Deployment:
         if not declared.hosted:
             self._check_ordinary(pool)
         self._check_hosting(declared)
-        self._check_schema(declared, outcome.schema, outcome.revision)
+        if self._check_release is not None:
+            self._check_release(declared, outcome, self._find_replaced(pool), self._sandbox)
+            self._raise_if_cancelled(pool)
+            self._checked.add(pool.type)
         return pool
+
+    def _raise_if_cancelled(self, pool: Pool) -> None:
+        if self._is_cancelled():
+            raise UsageError(
+                f"{pool.type} was not deployed, because another reload started while it was being tested"
+            )
+
+    def _find_replaced(self, pool: Pool) -> Replaced:
+        ids, old = self._store.checked().get(pool.type, []), self._running.get(pool.type)
+        if old is None and ids and (release := self._store.find(ids[0])) and release.fits(pool):
+            old = release.applied_to(pool)
+        return Replaced(old, ids)
 
     def _start_apart(self, pool: Pool) -> Outcome:
         outputs: list[str] = []

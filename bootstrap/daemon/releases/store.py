@@ -1,10 +1,11 @@
 """Write releases to a node's home, record the current release of each pool, and delete the unused ones.
 
     agents/.private/releases/current.json    the ID of each agent type's current release
+    agents/.private/releases/checked.json    the IDs of each type's last two releases that passed the node's checks
     agents/.private/releases/ID/             one release; see `zenmesh/common/release_imports.py`
 
-A release's ID is a hash of its files, including their paths and modification times. Deploying unchanged code
-therefore restarts no worker.
+The first half of a release's ID is a hash of its content, which is the same on every machine. The second half also
+covers the paths and modification times of its files. Deploying unchanged code therefore restarts no worker.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path, PurePosixPath
+from typing import TypeVar
 
 import msgspec
 
@@ -36,8 +38,17 @@ from zenmesh import files
 from zenmesh.common.release_imports import FILES, MANIFEST
 
 _CURRENT = "current.json"
+_CHECKED = "checked.json"
+_HALF = 8  # digits of a release's ID
 _CONCURRENCY = "concurrency"  # in the directory of a release
 _HOSTED = "hosted"  # the same
+
+Value = TypeVar("Value")
+
+
+def has_same_content(release_id: str, others: Iterable[str]) -> bool:
+    """Return True if a release has the same function, file contents and installed packages as one of `others`."""
+    return any(one[:_HALF] == release_id[:_HALF] for one in others if one)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,23 +148,40 @@ class ReleaseStore:
 
     def current(self) -> dict[str, Release]:
         """Return the current release of each agent type. A release that has been deleted or damaged is omitted."""
-        releases = {}
-        with suppress(OSError, msgspec.MsgspecError):
-            for type_, id_ in msgspec.json.decode(
-                (self._directory / _CURRENT).read_bytes(), type=dict[str, str]
-            ).items():
-                with suppress(OSError, ValueError):
-                    manifest = json.loads((self._directory / id_ / MANIFEST).read_bytes())
-                    releases[type_] = Release(self._directory / id_, msgspec.convert(manifest, Manifest))
-        return releases
+        ids = self._read(_CURRENT, dict[str, str])
+        return {type_: release for type_, id_ in ids.items() if (release := self.find(id_))}
 
-    def set_current(self, releases: Mapping[str, Release]) -> None:
-        """Record the current releases of all agent types, atomically and durably. Raises StoreError."""
-        if releases != self.current():
-            ids = {type_: release.id for type_, release in releases.items()}
-            with disk_errors(self._directory):
-                replace_file(self._directory / _CURRENT, [json.dumps(ids).encode()])
-                _give_to_owner(self._directory.parents[2], [self._directory / _CURRENT, *self._created])
+    def find(self, id_: str) -> Release | None:
+        with suppress(OSError, ValueError, msgspec.MsgspecError):
+            manifest = json.loads((self._directory / id_ / MANIFEST).read_bytes())
+            return Release(self._directory / id_, msgspec.convert(manifest, Manifest))
+        return None
+
+    def checked(self) -> dict[str, list[str]]:
+        """Return the ID of each type's last checked release, followed by that of the previous content, if any.
+
+        A type's first release counts as checked, because it has replaced nothing.
+        """
+        first = {type_: [id_] for type_, id_ in self._read(_CURRENT, dict[str, str]).items()}
+        return first | self._read(_CHECKED, dict[str, list[str]])
+
+    def set_current(self, releases: Mapping[str, Release], checked: Iterable[str] = ()) -> None:
+        """Record the current releases of all types, and which of them have just been checked. Raises StoreError."""
+        ids = {type_: release.id for type_, release in releases.items()}
+        history = {type_: [id_] for type_, id_ in ids.items()} | self.checked()
+        for type_ in ids.keys() & checked:
+            earlier = (one for one in history[type_] if not has_same_content(ids[type_], [one]))
+            history[type_] = [ids[type_], *earlier][:2]
+        for name, value in ((_CHECKED, history), (_CURRENT, ids)):
+            if value != self._read(name, dict):
+                with disk_errors(self._directory):
+                    replace_file(self._directory / name, [json.dumps(value).encode()])
+                    _give_to_owner(self._directory.parents[2], [self._directory / name, *self._created])
+
+    def _read(self, name: str, kind: type[dict[str, Value]]) -> dict[str, Value]:
+        with suppress(OSError, msgspec.MsgspecError):
+            return msgspec.json.decode((self._directory / name).read_bytes(), type=kind)
+        return {}
 
     @property
     def _created(self) -> list[Path]:
@@ -177,9 +205,13 @@ class ReleaseStore:
             (draft / MANIFEST).write_text(json.dumps(asdict(manifest)))
             digest = hashlib.sha256((draft / MANIFEST).read_bytes())
             digest.update(fingerprint(map(Path, (*imports.installed, *pool.readable))).encode())
-            for part in _copy(contents, draft / FILES, [*live, *imports.installed]):
-                digest.update(part)
-            release = Release(self._directory / digest.hexdigest()[:12], manifest)
+            content = [function.encode(), fingerprint(map(Path, imports.installed)).encode()]
+            for path, stamp, data in _copy(contents, draft / FILES, [*live, *imports.installed]):
+                digest.update(b"%s\0%d\0%s\0" % (bytes(path), stamp, data))
+                content += [os.fsencode(path.name) + data] if stamp >= 0 else []
+            of_content = hashlib.sha256(b"\0".join(sorted(content)))
+            id_ = "".join(one.hexdigest()[:_HALF] for one in (of_content, digest))
+            release = Release(self._directory / id_, manifest)
             if not (release.directory / MANIFEST).exists():
                 files.remove(release.directory)
                 self._keep(draft, release.directory)
@@ -203,12 +235,14 @@ class ReleaseStore:
         POSIX.sync_directory(self._directory)
 
     def remove_unused(self, running: Iterable[str] = ()) -> None:
-        """Delete every release that is not current, and whose ID is not in `running`."""
+        """Delete every release that is not in `running`, and is neither current nor a pool's last checked one."""
         with suppress(OSError, ZenmeshError):
             if not self.exists():
                 return
             with self.locked():
-                used = {_CURRENT, *running, *(release.id for release in self.current().values())}
+                used, checked = {_CURRENT, _CHECKED, *running}, self.checked()
+                for type_, release in self.current().items():
+                    used |= {release.id, *checked[type_][:1]}
                 for path in self._directory.iterdir():
                     if path.name not in used:
                         files.remove(path / MANIFEST if path.is_dir() else path)  # so that no remains are reused
@@ -248,8 +282,8 @@ def _manifest(pool: Pool, contents: Contents, installed: list[str]) -> Manifest:
     )
 
 
-def _copy(contents: Contents, top: Path, live: Sequence[str]) -> Iterator[bytes]:
-    """Copy `contents` below `top`. Yield the data that identifies the copy."""
+def _copy(contents: Contents, top: Path, live: Sequence[str]) -> Iterator[tuple[Path, int, bytes]]:
+    """Copy `contents` below `top`. Yield each file's path, mtime and hash, and each symlink's path, -1 and target."""
 
     def prepare(path: Path) -> Path:
         (copy := top / path.relative_to("/")).parent.mkdir(parents=True, exist_ok=True)
@@ -264,7 +298,7 @@ def _copy(contents: Contents, top: Path, live: Sequence[str]) -> Iterator[bytes]
         copy.chmod(0o555 if status.st_mode & 0o100 else 0o444)
         os.utime(copy, ns=(status.st_atime_ns, status.st_mtime_ns))
         with open(copy, "rb") as file:
-            yield b"%s\0%d\0%s" % (bytes(path), status.st_mtime_ns, hashlib.file_digest(file, "sha256").digest())
+            yield path, max(0, status.st_mtime_ns), hashlib.file_digest(file, "sha256").digest()
     # The copy is mounted read-only, so it must contain the mount points of the live paths inside it.
     for path in map(Path, live):
         if is_below(path.parent, contents.entries) and os.path.exists(path) and not os.path.exists(prepare(path)):
@@ -272,7 +306,7 @@ def _copy(contents: Contents, top: Path, live: Sequence[str]) -> Iterator[bytes]
     for path, target in sorted(contents.links.items()):
         if not os.path.lexists(prepare(path)):
             prepare(path).symlink_to(target)
-            yield b"%s\0%s\0" % (bytes(path), os.fsencode(target))
+            yield path, -1, os.fsencode(target)
 
 
 def _copy_archive(source: Path, copy: Path) -> None:

@@ -41,9 +41,7 @@ def _option(spelled: str, text: str) -> Any:
     return typer.Option(name, metavar=value or None, help=text, show_default=False)
 
 
-_Force = Annotated[
-    bool, typer.Option("--force", help="Change a hosted agent even if that affects its unfinished tasks.")
-]
+_Force = Annotated[bool, typer.Option("--force", help="Deploy the change even if it would break unfinished tasks.")]
 
 
 def lend(
@@ -307,7 +305,9 @@ def lend(
         removed = remove_pool(home_of(home), type_)
         print_result(removed, as_json, _show_removed)
     else:
-        with notice_if_slow(_TESTING):
+        from frontends.cli.lending.reloading import showing_progress
+
+        with notice_if_slow(_TESTING), showing_progress(home):
             pool, lent = change_pool(
                 home_of(home),
                 type_,
@@ -331,16 +331,14 @@ def reload(home: HomeOption = None, as_json: JsonOption = False, force: _Force =
     """Reload the agent settings from config.toml.
 
     Running tasks continue. Workers whose code has changed are restarted after their current task. If new code fails
-    its startup test, nothing changes. The `notify` setting is also reloaded. Changing any other setting requires a
-    restart.
+    its startup test, or would break an unfinished task, nothing changes. The `notify` setting is also reloaded.
+    Changing any other setting requires a restart.
     """
-    from frontends.cli.lending.reloading import describe_waiting, reload_pools
+    from frontends.cli.lending.reloading import reload_pools, showing_progress
 
-    with notice_if_slow(_TESTING):
+    with notice_if_slow(_TESTING), showing_progress(home):
         reloaded = reload_pools(home, force=force)
     print_result(reloaded, as_json, _show_reloaded)
-    for notice in describe_waiting(home, reloaded):
-        warn(notice)
 
 
 def _install(home: str | None, preset: str | None) -> None:

@@ -33,7 +33,7 @@ from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, tok
 from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_quota import cache_warnings, default_quota_notice, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
-from frontends.cli.lending.reloading import describe_waiting, reload_pools
+from frontends.cli.lending.reloading import reload_pools
 from frontends.coding.cli.lend_project import knows_warnings, name_warnings, project_fields, project_warnings
 from lending.gateway.addresses import is_loopback
 from lending.gateway.apis import APIS
@@ -474,7 +474,7 @@ def save_and_reload(
             if on_unset:
                 on_unset(reloaded.get("unset_variables", []))
         except NotRunning:
-            _deploy_without_node(home, file.checked(), deploy, check_hosting)
+            _deploy_without_node(home, file.checked(), deploy, check_hosting, force=force)
             return False
     except KeyboardInterrupt:
         file.restore()
@@ -487,7 +487,7 @@ def save_and_reload(
             file.checked()  # raises if this version does not know the field either
             raise node_too_old() from None
         raise
-    on_warnings([*reloaded.get("schema_warnings", ()), *describe_waiting(str(home.path), reloaded)])
+    on_warnings(reloaded.get("schema_warnings", []))
     if types and on_edited:
         on_edited(types)
     elif types:
@@ -495,15 +495,18 @@ def save_and_reload(
     return True
 
 
-def _deploy_without_node(home: Home, config: Config, types: Sequence[str], check: Callable[[Pool], None]) -> None:
-    """Create and test the releases that the node will run when it starts."""
+def _deploy_without_node(
+    home: Home, config: Config, types: Sequence[str], check: Callable[[Pool], None], *, force: bool
+) -> None:
+    """Create and test the releases that the node will run. Unless forced, it checks them against its tasks first."""
     if not types:
         return
     sandbox, store = sandbox_of(home, config), ReleaseStore(home)
+    accept = (lambda *_: None) if force else None
     try:
         for pool in pools_of(home, config, sandbox):
             if pool.type in types:
-                Deployment(store, sandbox, check_hosting=check).deploy_one(pool)
+                Deployment(store, sandbox, check_release=accept, check_hosting=check).deploy_one(pool)
     finally:
         if holder_of(home.path) is None:  # a node that is starting may be using an earlier release
             store.remove_unused()

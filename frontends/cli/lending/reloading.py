@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
-from bootstrap.daemon.releases.notices import waiting_notice
 from frontends.cli.asking import Result, client_to, warn
 from mesh.protocol.commands import RELOAD_S
 from wire.errors import ZenmeshError
-from zenmesh.client.finding import matching
-from zenmesh.client.session import session_of, without_none
+from zenmesh.client.session import without_none
 from zenmesh.client.transport import TIMEOUT_S
 from zenmesh.common.own_files import RESTART
+
+PROGRESS_S = 2.0
 
 
 def reload_pools(home: str | None, deploy: Sequence[str] | None = None, *, force: bool = False) -> Result:
@@ -24,15 +25,21 @@ def reload_pools(home: str | None, deploy: Sequence[str] | None = None, *, force
     return reloaded
 
 
-def describe_waiting(home: str | None, reloaded: Result) -> Iterator[str]:
-    """Yield a notice for each agent type whose code has changed while it has waiting tasks."""
-    client = client_to(home)
-    for type_ in reloaded.get("code_changed", ()):
-        count = 0
-        with suppress(ZenmeshError):  # the deployment has succeeded, even if the tasks cannot be listed
-            for scope in session_of(client).scopes({"type": type_, "state": "QUEUED"}):
-                count += sum(
-                    bool(row["attempts"]) for row in matching(session_of(client), {"shared": False, **scope})
-                )
-        if count:
-            yield waiting_notice(type_, count)
+@contextmanager
+def showing_progress(home: str | None) -> Iterator[None]:
+    """Print the progress of the node's check of the unfinished tasks, until the block ends."""
+    ended = threading.Event()
+
+    def show() -> None:
+        last = None
+        while not ended.wait(PROGRESS_S):
+            with suppress(ZenmeshError):  # the node may be stopped
+                progress = client_to(home).call("status").get("deployment")
+                if progress not in (None, last) and not ended.is_set():
+                    warn(last := progress)
+
+    threading.Thread(target=show, daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()

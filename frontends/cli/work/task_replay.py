@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypedDict
@@ -97,9 +98,10 @@ def replay(
     """Try new code on waiting tasks before deploying it.
 
     Each task is replayed in a closed sandbox until it would do something new. No step runs, and nothing changes
-    at the node. Exits with 6 if a task would fail or repeat an action.
+    at the node. Exits with 6 if a task would fail or repeat an action, and otherwise with 1 if one could not be
+    checked.
     """
-    from frontends.cli.work.replay_process import replay_process
+    import trio
 
     fields = without_none(state=shared.state_of(state), swarm=swarm, caller=caller, user=user, session=session)
     fields |= filters.fields_of(key, key_prefix, since, until) | filters.wait_fields_of(waiting_for, min_wait)
@@ -113,19 +115,34 @@ def replay(
     if not (tasks or types):
         raise UsageError(f"this node does not lend {worker}: select its tasks with --type, or by ID")
     selected = tasks or _find_tasks(session_of(node), types, fields)
-    rows = []
-    with replay_process(pool, sandbox) as process:
-        for id_ in selected:
-            stored = _read_task(session_of(node), id_, is_named=bool(tasks))
-            found = {"outcome": "unchecked", "reason": stored["unavailable"]}
-            if not stored["unavailable"]:
-                found = process.replay({**stored, "is_hosted": pool.hosted})
-            rows.append(_build_row(stored["id"], found))
+    stored = filter(None, (_read_task(session_of(node), id_, is_named=bool(tasks)) for id_ in selected))
+    rows = trio.run(_replay_tasks, pool, sandbox, stored, session_of(node), os.path.realpath(tempfile.gettempdir()))
     if as_json:
         print_json(Replayed(tasks=rows))
     else:
         _show_replayed(rows)
-    return int(FailureKind.REJECTED) if any(row["outcome"] in ("repeats", "fails") for row in rows) else 0
+    outcomes = {row["outcome"] for row in rows}
+    if outcomes & {"repeats", "fails"}:
+        return int(FailureKind.REJECTED)
+    return int(FailureKind.FAILED) if "unchecked" in outcomes else 0
+
+
+async def _replay_tasks(
+    pool: Pool, sandbox: Sandbox, tasks: Iterable[dict[str, Any]], session: Session, temporary: str
+) -> list[ReplayedTask]:
+    """Replay tasks on a temporary release of a pool's function. Raises UsageError."""
+    from bootstrap.daemon.releases.replay_process import replay_process
+    from bootstrap.daemon.releases.store import ReleaseStore
+    from bootstrap.home.home import Home
+
+    if pool.confined and sandbox.problem:
+        raise UsageError(f"{sandbox.problem}: {sandbox.remedy}. To run the worker without a sandbox, use --open")
+    with tempfile.TemporaryDirectory(prefix="zenmesh-replay-", dir=temporary) as scratch:
+        with (store := ReleaseStore(Home(Path(scratch)))).locked():
+            pool = store.create(pool, sandbox.hidden).applied_to(pool)
+        async with replay_process(pool, sandbox) as process:
+            await process.start()  # even without tasks, code that cannot be imported does not pass
+            return [_build_row(stored["id"], await process.replay(stored, session)) for stored in tasks]
 
 
 def _read_pools(option: str | None, credentials: str | None) -> tuple[Sequence[Pool], Sandbox]:
@@ -159,8 +176,7 @@ def _choose_pool(worker: str, type_: str | None, lent: Sequence[Pool]) -> tuple[
         raise UsageError(f"{worker} is neither MODULE:FUNCTION nor the type of a function that this node lends")
     found = find_command(command)
     readable = tuple(dict.fromkeys([*found.readable, *map(os.path.expanduser, pool.readable)]))
-    pool = replace(pool, command=tuple(found.command), readable=readable, allow_hosts=(), engine=Engine.LOCAL)
-    return replace(pool, concurrency=1, sets_concurrency=True), types
+    return replace(pool, command=tuple(found.command), readable=readable, engine=Engine.LOCAL), types
 
 
 def _find_tasks(session: Session, types: Sequence[str], fields: Mapping[str, object]) -> list[str]:
@@ -169,12 +185,15 @@ def _find_tasks(session: Session, types: Sequence[str], fields: Mapping[str, obj
     A task that has already been retried is omitted, because `task retry` would skip it.
     """
     unfinished = {"min_wait_s": 0} if fields.keys().isdisjoint(("state", "since_ms", "until_ms")) else {}
-    searches = ({**unfinished, **fields, "type": type_} for type_ in types)
+    awaits_leader = session.retry("status").get("shared_tasks", {}).get("awaits_leader")
+    scopes = [{"shared": False}, {"shared": True}] if awaits_leader and session.shared is None else [{}]
+    searches = ({**unfinished, **fields, **scope, "type": type_} for type_ in types for scope in scopes)
     rows = (row for search in searches for row in finding.matching(session, search))
     return list(dict.fromkeys(row["id"] for row in rows if not row.get("retried_as")))
 
 
-def _read_task(session: Session, id_: str, *, is_named: bool) -> dict[str, Any]:
+def _read_task(session: Session, id_: str, *, is_named: bool) -> dict[str, Any] | None:
+    """Return a task as `read_stored_task` does, or None if it has been removed since it was listed."""
     try:
         return read_stored_task(session, id_)
     except Rejected as error:
@@ -184,7 +203,7 @@ def _read_task(session: Session, id_: str, *, is_named: bool) -> dict[str, Any]:
     except UsageError as error:
         if is_named or error.error_code != Code.UNKNOWN_TASK:
             raise
-        return {"id": id_, "unavailable": "it has been removed"}
+        return None
 
 
 def _build_row(id_: str, found: Mapping[str, Any]) -> ReplayedTask:

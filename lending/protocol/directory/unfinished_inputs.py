@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from lending.protocol.borrower.records.store import TaskStore
+from lending.protocol.directory.known_pools import KnownPools
 from lending.protocol.lender.published_schemas import honored_by
 from lending.protocol.lender.roster import Roster
 from lending.protocol.schemas import hash_schema
@@ -45,6 +46,7 @@ class Unfinished(NamedTuple):
     serving: bytes  # the schema of the code that is serving
     history: list[bytes]
     requests: int = 0  # how many of the tasks are other swarms' requests, if the pool is hosted
+    fleet_releases: tuple[str, ...] = ()  # the releases that the fleet's other machines offer for this type
 
     def is_compatible_with(self, schema: bytes) -> bool:
         """Return True if code with `schema` accepts whatever the serving code does."""
@@ -68,17 +70,18 @@ class Unfinished(NamedTuple):
 class UnfinishedInputs(Service):
     """Handles `GetUnfinished`."""
 
-    def __init__(self, context: Context, store: TaskStore, roster: Roster) -> None:
+    def __init__(self, context: Context, store: TaskStore, roster: Roster, known: KnownPools) -> None:
         self._context = context
         self._store = store
         self._roster = roster
+        self._known = known
         self._schemas = roster.schemas
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {GetUnfinished: reply_immediately(self._get)}
 
     def _get(self, request: GetUnfinished, now: Instant, out: Outbox) -> Outcome:
-        me = self._context.me.swarm
+        context, me = self._context, self._context.me.swarm
         found = [task for task in self._store.all_active() if task.type == request.type and task.admits(me)]
         pool = self._roster.pools.get(request.type)
         # A pool on hold may have been hosted before the node restarted.
@@ -96,4 +99,7 @@ class UnfinishedInputs(Service):
         ]
         history, serving = self._schemas.history(request.type), self._schemas.current(request.type)
         serving = next(iter(history), b"") if serving is None else serving
-        return Success(result={"unfinished": Unfinished(tasks, serving, history, requests)})
+        machines = (context.chain.member(swarm) for swarm in sorted(context.fleet_machines) if swarm != me)
+        offers = (self._known.offers_of(one).get(request.type) for one in machines if one is not None)
+        releases = tuple(offer.release for offer in offers if offer is not None)
+        return Success(result={"unfinished": Unfinished(tasks, serving, history, requests, releases)})

@@ -277,6 +277,7 @@ def _describe(pool: Pool, pools: int) -> Offer:
         images=_listing(pool.images, room),
         project=pool.project,
         unmetered=not pool.model_api,
+        release=pool.code_version if pool.release else "",
     )
 
 

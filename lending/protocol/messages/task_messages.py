@@ -158,6 +158,7 @@ class Offer(Struct, frozen=True, array_like=True):
     unmetered: bool = False  # it has no model gateway, so the lender cannot enforce spending limits
     free_to_resume: Natural | None = None  # if only the quota pauses the pool: the free agents for resumed tasks
     revision: Revision = 1  # as its agents declare it
+    release: Release = ""  # the ID of the release that its agents run. Empty: none
 
     def honors(self, schema: bytes) -> bool:
         """Return True if the pool can run a task that was submitted for the schema with this hash."""

@@ -130,7 +130,7 @@ def test_rollout_broken_images_and_rollback(billing: Container, tmp_path: Path) 
         zenmesh.stop_node(tmp_path / "shop")
 
 
-def test_a_deployment_warns_about_waiting_shared_tasks(billing: Container, tmp_path: Path) -> None:
+def test_a_deployment_is_checked_against_waiting_shared_tasks(billing: Container, tmp_path: Path) -> None:
     secret = str(tmp_path / "secret")
     assert command("federation", "secret", secret).code == 0
     billing.options = ["--secret-file", secret, "--expect", "1"]
@@ -140,23 +140,19 @@ def test_a_deployment_warns_about_waiting_shared_tasks(billing: Container, tmp_p
         task = node.submit("refund", {"user": "ann"}, shared=True)
         task.wait_for_question(timeout=60)
         billing.wait_until(lambda _: node.task(task.id).info["state"] == "QUEUED", "the suspension")
-    notice, misfit = "refund has 1 waiting task", f"does not fit 1 shared task ({task.id[:8]}: "
+    misfit = f"does not fit 1 unfinished task ({task.id[:8]}: "
 
     billing.restart("v2", field="customer", hosted=False)
-    billing.wait_until(lambda _: notice in billing.log(), "the notice")
-    assert misfit in billing.log()
+    assert misfit in billing.refusal()
+    assert misfit in billing.cli("reload", check=False).out
 
-    billing.restart('"', hosted=False)  # a syntax error
-    billing.refusal()
     # The node's own recheck may deploy the repair before the reload does.
     (billing.app / "billing.py").write_text(BILLING.format(field="user", hosted=False, version="v3"))
-    output = billing.cli("reload").err
-    billing.wait_until(lambda _: notice in output + billing.log(), "the notice")
-    assert "does not fit" not in output + billing.log()
+    billing.cli("reload")
+    billing.wait_serving()
 
     (billing.app / "billing.py").write_text(BILLING.format(field="buyer", hosted=False, version="v4"))
-    (warning,) = billing.cli("reload").json["schema_warnings"]
-    assert misfit in warning
+    assert misfit in billing.cli("reload", "--force").json["schema_warnings"][0]
 
 
 def test_a_refused_pool_serves_once_its_cause_has_passed(billing: Container, tmp_path: Path) -> None:

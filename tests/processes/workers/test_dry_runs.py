@@ -64,7 +64,8 @@ def test_a_renamed_payment_is_found_before_it_is_repeated(tmp_path: Path, monkey
 
         code.write_text(CODE.replace('"pay", pay', '"charge", pay'))
         assert list_outcomes(home, "dry_orders:order") == (6, {shared.id: ("fails", [])})
-        assert "order has 1 waiting task" in run(home, "reload").stderr
+        assert f"would break 1 unfinished task ({shared.id[:8]}: would fail" in run(home, "reload").stderr
+        assert "order has 1 waiting task" in run(home, "reload", "--force").stderr
         shared.answer(value=1)
         assert shared.wait(timeout=PATIENCE_S)["warning_codes"] == ["action_skipped"]
         assert ledger.read_text().count("paid") == 2

@@ -81,10 +81,10 @@ def test_a_function_that_declares_itself_hosted_protects_its_unfinished_requests
 def test_a_deploy_is_checked_against_a_suspended_task(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
 
-    def deploy(fields: str, docstring: str = "Refund an order.") -> list[str]:
+    def deploy(fields: str, docstring: str = "Refund an order.", force: bool = False) -> list[str]:
         (tmp_path / "refunds.py").write_text(WORKER.format(fields=fields, docstring=docstring))
-        warnings = node.lend("refund", "refunds:refund")["warnings"]
-        return [text for text in warnings if "zenmesh task replay" not in text]  # every change of the code has that
+        warnings = node.lend("refund", "refunds:refund", force=force)["warnings"]
+        return [text for text in warnings if "zenmesh task replay" not in text]  # a forced change has that
 
     with zenmesh.LocalFederation("billing") as mesh:
         (node,) = mesh.nodes
@@ -96,7 +96,10 @@ def test_a_deploy_is_checked_against_a_suspended_task(tmp_path, monkeypatch):
         (question,) = task.questions()
         assert node.task(question["task"]).info["schema"] == first
 
-        (warning,) = deploy("customer: str")
+        with pytest.raises(zenmesh.UsageError, match=question["task"][:8]):
+            deploy("customer: str")
+        assert node.schema("refund")["hash"] == first
+        (warning,) = deploy("customer: str", force=True)
         assert question["task"][:8] in warning
         assert node.schema("refund")["input"]["required"] == ["customer"]
         with pytest.raises(zenmesh.Rejected, match=f"has the schema {first}"):

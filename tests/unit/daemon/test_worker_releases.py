@@ -248,11 +248,11 @@ def test_a_release_is_replaced_only_by_one_that_starts(project: Path, store: Rel
     assert Deployment(store, Sandbox()).resume([pool])[0].code_version == first.id
 
     write(project, {"app/__init__.py": "def work(task): return 2"})
-    (second,) = Deployment(store, Sandbox()).deploy([pool], None)
+    (second,) = Deployment(store, Sandbox(), check_release=lambda *_: None).deploy([pool], None)
     store.remove_unused([first.id])
-    assert set(os.listdir(first.directory.parent)) == {"current.json", first.id, second.code_version}
+    assert set(os.listdir(first.directory.parent)) == {"current.json", "checked.json", first.id, second.code_version}
     store.remove_unused()
-    assert set(os.listdir(first.directory.parent)) == {"current.json", second.code_version}
+    assert set(os.listdir(first.directory.parent)) == {"current.json", "checked.json", second.code_version}
 
 
 @pytest.mark.long

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
@@ -29,7 +30,9 @@ class DryNode:
     With `tries_renames`, a new step receives the result of a stored step that the function has skipped so far.
     """
 
-    def __init__(self, stored: StoredTask, directory: Path, *, is_hosted: bool, tries_renames: bool) -> None:
+    def __init__(
+        self, stored: StoredTask, directory: Path, *, revision: int, is_hosted: bool, tries_renames: bool
+    ) -> None:
         self.changes = Changes()
         self.stored = stored
         # `changes` guards the fields below.
@@ -47,10 +50,17 @@ class DryNode:
         message["has_history"] = True
         message["hints"] = data.get("hints")  # a 0.11 node reports none
         message |= {"id": stored.id, "hosted": is_hosted or data["is_request"], "request": data["is_request"]}
+        message["revision"] = data.get("revision", 1) or revision  # null if the task has not started
         for name in ("dir", "out", "state"):
-            (directory / name).mkdir()
             message[name] = str(directory / name)
-        self.task = Task(self, message, resumed=False, hooks=_DryHooks(self))
+            if "directory" in data and (source := Path(data["directory"], name)).is_dir() and not source.is_symlink():
+                shutil.copytree(source, directory / name, symlinks=True)
+            else:
+                (directory / name).mkdir()
+        if data.get("after"):
+            message["after"] = str(directory / "after.json")
+            Path(message["after"]).write_text(json.dumps(data["after"]))
+        self.task = Task(self, message, resumed=bool(data.get("progress")), hooks=_DryHooks(self))
 
     @property
     def is_waking(self) -> bool:

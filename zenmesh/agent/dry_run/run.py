@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import os
 import tempfile
 import threading
 import time
@@ -30,6 +31,7 @@ from zenmesh.agent_contract import is_reserved
 from zenmesh.codes import Code, Coded
 
 _POLL_S = 0.002
+_OVERRUN_S = 3.0  # how long code outside steps is watched, once everything stored has been replayed
 _MAX_REASON = 2000  # characters
 _REPEATING = (Code.ACTION_SKIPPED, Code.CALL_REPLACED, Code.FAILURE_RETRIED)
 
@@ -55,15 +57,30 @@ class TaskReplay:
 
 
 def dry_run(
-    agent: Agent, data: dict[str, Any], loop: asyncio.AbstractEventLoop, *, as_retry: bool, is_hosted: bool
+    agent: Agent,
+    data: dict[str, Any],
+    loop: asyncio.AbstractEventLoop,
+    *,
+    as_retry: bool,
+    is_hosted: bool,
+    on_overrun: Callable[[], None] = lambda: None,
 ) -> TaskReplay:
-    """Replay a task. If a new step hides an answer's earlier steps, find out whether it was added or renamed."""
+    """Replay a task. If a new step hides an answer's earlier steps, find out whether it was added or renamed.
+
+    Another thread calls `on_overrun` if the function has replayed everything, and keeps running outside its steps.
+    """
     if reason := data["unavailable"]:
         return TaskReplay(outcome="unchecked", reason=reason)
-    found, node = _replay(agent, StoredTask(data, as_retry=as_retry), loop, is_hosted, tries_renames=False)
+    if (revision := data.get("revision") or 1) > agent.revision:
+        return TaskReplay(outcome="continues", next=[f"wait for a pool with revision {revision}"])
+    if data.get("after", ()) is None:
+        return TaskReplay(outcome="continues", next=["wait for its dependencies"])
+    stored = StoredTask(data, as_retry=as_retry)
+    found, node = _replay(agent, stored, loop, is_hosted, on_overrun, tries_renames=False)
     if found.outcome != "continues" or not (node.has_new_work and node.list_skipped()):
         return found
-    second, node = _replay(agent, StoredTask(data, as_retry=as_retry), loop, is_hosted, tries_renames=True)
+    stored = StoredTask(data, as_retry=as_retry)
+    second, node = _replay(agent, stored, loop, is_hosted, on_overrun, tries_renames=True)
     stale = (one for one in second.warnings if one.code == Code.STALE_ANSWER and one not in found.warnings)
     if (warning := next(stale, None) or _predict_stale_answer(node)) is not None:
         found.warnings.append(warning)
@@ -88,14 +105,22 @@ def _predict_stale_answer(node: DryNode) -> Coded | None:
 
 
 def _replay(
-    agent: Agent, stored: StoredTask, loop: asyncio.AbstractEventLoop, is_hosted: bool, *, tries_renames: bool
+    agent: Agent,
+    stored: StoredTask,
+    loop: asyncio.AbstractEventLoop,
+    is_hosted: bool,
+    on_overrun: Callable[[], None],
+    *,
+    tries_renames: bool,
 ) -> tuple[TaskReplay, DryNode]:
     """Replay a task up to its first new step. `loop` runs an async function, unless the agent uses trio."""
     with tempfile.TemporaryDirectory(prefix="zenmesh-replay-") as directory:
-        node = DryNode(stored, Path(directory), is_hosted=is_hosted or agent.is_hosted, tries_renames=tries_renames)
+        is_hosted, revision = is_hosted or agent.is_hosted, agent.revision
+        node = DryNode(stored, Path(directory), revision=revision, is_hosted=is_hosted, tries_renames=tries_renames)
         task, replay, found = node.task, node.task._context.replay, TaskReplay(outcome="finishes")
         ignored, ended = {one.ident or 0 for one in threading.enumerate()}, threading.Event()
-        watcher = threading.Thread(target=_watch, args=(node, ignored - {threading.get_ident()}, ended), daemon=True)
+        ignored.discard(threading.get_ident())
+        watcher = threading.Thread(target=_watch, args=(node, ignored, ended, on_overrun), daemon=True)
         watcher.start()
         try:
             value = copy_context().run(_call, task, agent.work, loop if agent._loop == "asyncio" else None)
@@ -136,7 +161,7 @@ def _call(task: Task, work: Callable[[Task], object], loop: asyncio.AbstractEven
     return trio.run(finish)()
 
 
-def _watch(node: DryNode, ignored: set[int], ended: threading.Event) -> None:
+def _watch(node: DryNode, ignored: set[int], ended: threading.Event, on_overrun: Callable[[], None]) -> None:
     """Halt the attempt once it has nothing left to replay, and shorten the waits that cannot end otherwise."""
     context, turns = node.task._context, node.task._context.replay.turns
     seen, since, stalls = None, 0.0, 0
@@ -156,6 +181,16 @@ def _watch(node: DryNode, ignored: set[int], ended: threading.Event) -> None:
             elif stalls > 1:
                 context.replay.give_up()
                 stalls = 0
+            elif time.monotonic() - since > _OVERRUN_S and _is_caught_up(node):
+                on_overrun()
+
+
+def _is_caught_up(node: DryNode) -> bool:
+    """Return True if the function has asked for everything that is stored, and for nothing new."""
+    replay = node.task._context.replay
+    is_behind = replay.turns.is_replaying or not node.awaited.issuperset(node.stored.waits)
+    is_ending = node.next or node.task._attempt.is_stopping or replay.warnings.issued.keys() - replay.warnings.earlier
+    return not (is_behind or is_ending or replay.checks.unasked_actions)
 
 
 def _list_unreached(node: DryNode) -> list[str]:
@@ -200,24 +235,31 @@ def _has_diverged(node: DryNode) -> bool:
 
 
 def _describe_error(error: BaseException, task: Task) -> str:
-    if error is (warnings := task._context.replay.warnings).failure:  # its message says that the task was stopped
+    if (warnings := task._context.replay.warnings).has_stopped:  # the error says that the task was stopped
         return redact_text(warnings.cause)
     text = str(error) if isinstance(error, Failed) else f"{type(error).__name__}: {error}"
     return redact_text(text[:_MAX_REASON]) + advice_for(error, task)
 
 
 def serve(agent: Agent) -> None:
-    """Answer each stored task on standard input with a line of JSON, for `zenmesh task replay`."""
+    """Answer each stored task on standard input with a line of JSON, for a `ReplayProcess`."""
     lines, output = claim_standard_streams()
     asyncio.set_event_loop(loop := asyncio.new_event_loop())
     output.write(b'{"op": "ready"}\n')
     output.flush()
-    for data in map(json.loads, lines):
-        found = dry_run(agent, data, loop, as_retry=True, is_hosted=data["is_hosted"])
+
+    def answer(found: TaskReplay, *, is_last: bool = False) -> None:
         fields = {name: getattr(found, name) for name in ("outcome", "reason", "next", "unreached", "warnings")}
-        fields["warning_codes"] = [one.code for one in found.warnings]
+        fields |= {"warning_codes": [one.code for one in found.warnings], "is_last": is_last}
         output.write(encode_message("replayed", fields) + b"\n")
         output.flush()
+
+    def abandon() -> None:
+        answer(TaskReplay(outcome="continues", next=["run code outside its steps"]), is_last=True)
+        os._exit(0)  # nothing else stops that code
+
+    for data in map(json.loads, lines):
+        answer(dry_run(agent, data, loop, as_retry=True, is_hosted=data["is_hosted"], on_overrun=abandon))
         for leftover in (leftovers := asyncio.all_tasks(loop)):
             leftover.cancel()
         if leftovers:

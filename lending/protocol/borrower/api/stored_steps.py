@@ -6,6 +6,8 @@ from base64 import b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from msgspec.structs import asdict
+
 from lending.protocol.borrower.api.failures import why_no_input
 from lending.protocol.borrower.api.replies import Answers, Refused, refusable
 from lending.protocol.borrower.questions.index import OpenQuestions
@@ -92,6 +94,10 @@ class StoredSteps(Service):
             "input": b64encode(task.input).decode() if is_first and not task.input_files else None,
             "json": not task.raw,
             "hints": task.input_hints if is_first else None,
+            "files": _hex(task.files),
+            "saved_state": _hex(task.turn.saved_state),
+            "progress": _hex(task.saved_progress.state) if task.saved_progress else None,
+            "after": _describe_dependencies(task) if is_first else [],
             "is_request": terms.request is not None,
             "is_uncertain": task.is_uncertain,
             "unavailable": why_no_input(self._store, task, now) or _why_unavailable(task, state) or None,
@@ -160,6 +166,20 @@ def _why_unavailable(task: Task, session_state: bytes | None) -> str:
         return "it only runs cancellation handlers"
     if session_state is None:
         return "its session's state has changed since it ran"
-    if task.files or task.after or task.continues or task.saved_progress:
-        return "it has files, dependencies or saved progress, which a dry run does not receive"
+    if task.repo or task.works_on:
+        return "it works on a git repository, which a replay does not receive"
+    if task.after and task.ended:
+        return "it has ended, so the results of its dependencies were not kept"
+    if task.continues and task.attempts and not (task.turn.saved_state or task.saved_progress):
+        return "only its lender has the state of its conversation"
     return ""
+
+
+def _describe_dependencies(task: Task) -> list[dict[str, object]] | None:
+    if task.after and task.given is None:
+        return None
+    return [asdict(one) for one in task.given.earlier] if task.given else []
+
+
+def _hex(root: bytes | None) -> str | None:
+    return root.hex() if root else None
