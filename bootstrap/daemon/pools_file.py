@@ -29,12 +29,12 @@ def read_pools_file(path: str) -> tuple[Pool, ...]:
     file = Path(os.path.expanduser(path))  # not resolved: a mounted file may be a symlink that is replaced later
     if not os.path.exists(file):
         raise ConfigError("pools_file", path, "no such file")
-    fields = read_fields(file)
+    if not (fields := read_fields(file)):  # for example, a template has failed
+        raise ConfigError("pools_file", path, "the file is empty: add [[agents]] tables, or write agents = []")
     try:
         for name in sorted(fields.keys() - {"agents"}):
             raise ConfigError(name, fields[name], "a pools file contains only [[agents]] tables")
-        if (tables := fields.get("agents")) is None:  # for example, a template has failed
-            raise ConfigError("agents", None, "the file has no [[agents]] table: to run no agents, write agents = []")
+        tables = fields["agents"]
         if isinstance(tables, list):
             tables = [_expand(table, file.parent) if isinstance(table, dict) else table for table in tables]
         pools = zip(check_field("agents", tables), fields["agents"], strict=True)

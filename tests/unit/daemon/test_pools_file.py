@@ -45,7 +45,7 @@ def test_a_function_is_imported_from_beside_the_file_then_from_pythonpath(tmp_pa
         ("[[agents]", "not TOML"),
         (REFUND + REFUND, "duplicate type"),
         (REFUND + "cuont = 2", "did you mean count"),
-        ("", "write agents = "),
+        ("# nothing", "the file is empty"),
         (REFUND.replace("function", "fuction"), "did you mean function"),
         (REFUND + 'env = ["URL"]', "did you mean environment"),
         (REFUND + 'force = "yes"', "expected true or false"),
