@@ -9,6 +9,9 @@ x-container: &container
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
 
+# Mount the directory. A Compose secret is a single file, so the nodes would not see it being rotated.
+x-secrets: &secrets ./secrets/support:/run/secrets/support:ro
+
 x-node: &node
   <<: *container
   command:
@@ -29,11 +32,6 @@ x-node: &node
     default:
       # The name resolves to all three nodes.
       aliases: [support]
-  secrets:
-    - source: fleet
-      target: /run/secrets/support/fleet.secret
-    - source: model
-      target: /run/secrets/support/model.key
   # --stop-timeout, plus 20 seconds.
   stop_grace_period: 60s
   healthcheck:
@@ -45,15 +43,15 @@ services:
   support-0:
     <<: *node
     hostname: support-0
-    volumes: ["home-0:/data"]
+    volumes: ["home-0:/data", *secrets]
   support-1:
     <<: *node
     hostname: support-1
-    volumes: ["home-1:/data"]
+    volumes: ["home-1:/data", *secrets]
   support-2:
     <<: *node
     hostname: support-2
-    volumes: ["home-2:/data"]
+    volumes: ["home-2:/data", *secrets]
   # The tutorial's stand-in for the model and the payment provider.
   services:
     <<: *container
@@ -63,9 +61,3 @@ volumes:
   home-0:
   home-1:
   home-2:
-
-secrets:
-  fleet:
-    file: secrets/fleet.secret
-  model:
-    file: secrets/model.key
