@@ -81,6 +81,7 @@ class Requirements(NamedTuple):
     needs_current_release: bool = False  # a lender of the previous release cannot replay the task
     has_files: bool = False  # a hosted agent of the previous release would run the task without them
     revision: int = 1  # the lowest that the pool may have
+    is_suspect: bool = False  # as `Task.is_suspect`
 
 
 @dataclass(slots=True)

@@ -16,6 +16,9 @@ LAST = 1 << 32  # the checkpoint number of a final result: above all others
 MAX_LOST = 20
 NODE_LOST = 1  # the lender restarted or disconnected, which is rarely the task's fault
 AGENT_LOST = 4  # the agent exited while running the task
+# It may even kill their nodes: see `scheduling/suspects.py`. These count the nodes that it has lost in a row.
+SUSPECT_AFTER = 3
+MAX_LOST_NODES = 5
 
 
 class Attempt(Struct, array_like=True, kw_only=True):

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from lending.protocol.borrower.records.attempt import Attempt
+from lending.protocol.borrower.records.attempt import SUSPECT_AFTER, Attempt
 from lending.protocol.borrower.records.comparison import Comparison
 from lending.protocol.borrower.records.task_settings import NO_TERMS, Terms
 from lending.protocol.borrower.records.views.best_of import BestOf
@@ -268,6 +268,7 @@ class Task(Struct, array_like=True, kw_only=True):
     input_hints: str | None = None  # as in `TaskOrder.hints`
     result_hints: str = ""
     stored_revision: Natural = 0  # use `code_revision` instead
+    lost_nodes: Natural = 0  # how many of the attempts in `lost` were lost together with their lease
 
     @property
     def budget(self) -> Budget:
@@ -386,6 +387,11 @@ class Task(Struct, array_like=True, kw_only=True):
     def is_suspended(self) -> bool:
         """True while the task waits for an answer or a subtask, without an agent or a place in the queue."""
         return bool(self.asked_ms) and self.state is TaskState.QUEUED and self.attempts[-1].was_suspended
+
+    @property
+    def is_suspect(self) -> bool:
+        """True if the task may be killing the nodes that run it."""
+        return self.lost_nodes >= SUSPECT_AFTER
 
     @property
     def is_delayed(self) -> bool:

@@ -12,6 +12,7 @@ from lending.protocol.borrower.scheduling.continuations import Continuations
 from lending.protocol.borrower.scheduling.control import TaskControl
 from lending.protocol.borrower.scheduling.obstacles import Obstacles
 from lending.protocol.borrower.scheduling.queue import Group, Queue, requirements_of
+from lending.protocol.borrower.scheduling.suspects import AWAITS_TURN, Suspects
 from lending.protocol.commands.task_commands import TaskState
 from lending.protocol.messages.task_messages import MAX_AHEAD, TaskResult
 from mesh.protocol.core.context import Context
@@ -48,6 +49,7 @@ class Dispatcher:
         self._waiters = waiters
         self._continuations = continuations
         self._tasks = tasks
+        self.suspects = Suspects(store)
         self._unchecked: list[str] = []  # tasks that were submitted before this node had received all offers
 
     def dispatch(self, now: Instant, out: Outbox) -> None:
@@ -56,18 +58,21 @@ class Dispatcher:
         for group in self._queue.groups():
             while (task := next((task for task in group.tasks if task.id not in asked), None)) is not None:
                 want = group.want._replace(name=task.id)
+                if want.is_suspect and not self.suspects.make_room(now):
+                    self._explain(group, AWAITS_TURN, now, out)
+                    break
                 if not want.hosted and (borrowed := self._borrowing.idle(want)) is not None:
                     self._tasks.start(task, borrowed, now, out)
                 elif not want.hosted and self._borrowing.ask(want, now, out):
                     asked.add(task.id)
                 elif not (self._tasks.hosted and self._tasks.hosted.send(task, group.want, now, out)):
-                    self._explain(group, now, out)
+                    reason = self._borrowing.why_waiting(group.want) + self._obstacles.remedy(group.want)
+                    self._explain(group, reason, now, out)
                     self._borrowing.requests.wait(want, now, out)
                     break
         self.start_polling(now)
 
-    def _explain(self, group: Group, now: Instant, out: Outbox) -> None:
-        reason = self._borrowing.why_waiting(group.want) + self._obstacles.remedy(group.want)
+    def _explain(self, group: Group, reason: str, now: Instant, out: Outbox) -> None:
         if reason != group.reason:
             group.reason, group.revision = reason, group.revision + 1
             self._waiters.many_changed(now, out)
@@ -84,7 +89,9 @@ class Dispatcher:
     def _run_next(self, borrowed: BorrowedLease, first: Task | None, now: Instant, out: Outbox) -> bool:
         for task in (*filter(None, [first]), *(group.tasks[0] for group in self._queue.groups())):
             group = self._queue.group_of(task)
-            if group is not None and self._borrowing.fits(borrowed, group.want, asked=task is first):
+            if group is None or (group.want.is_suspect and not self.suspects.make_room(now)):
+                continue
+            if self._borrowing.fits(borrowed, group.want, asked=task is first):
                 return self._tasks.start(task, borrowed, now, out)
         return False
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from lending.protocol.borrower.leases.borrowing import Borrowing
 from lending.protocol.borrower.leases.offers import NAMED_HAVE_LEFT, ONLY_OWN, ReceivedOffers, Requirements
-from lending.protocol.borrower.records.attempt import MAX_LOST
+from lending.protocol.borrower.records.attempt import MAX_LOST, MAX_LOST_NODES
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.queue import Group, requirements_of
@@ -142,6 +142,9 @@ class Obstacles:
         return ""
 
     def why_no_retry(self, task: Task) -> str:
+        if task.lost_nodes >= MAX_LOST_NODES:
+            why = f"{MAX_LOST_NODES} consecutive attempts were lost together with their node"
+            return Coded(Code.ATTEMPTS_LOST, f"{why} (if the task exhausts its memory, set memory_mib); the last one")
         if task.lost >= MAX_LOST:
             return Coded(Code.ATTEMPTS_LOST, "several consecutive attempts ended without a result; the last one")
         if task.lease is not None and self._borrowing.find(task.lease) is None:

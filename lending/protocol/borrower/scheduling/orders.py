@@ -77,8 +77,8 @@ class TaskOrders:
         self._budgets.reserve(task)
         order = replace(order, allowance=task.budget.allowance)
         self._store.save(task, now)
-        if task.keeper or task.checkpoint or task.reserved or task.works_on or task.terms.session:
-            self._store.commit(now, out)  # otherwise a crash could repeat the turn, or its cost
+        if task.keeper or task.checkpoint or task.reserved or task.works_on or task.terms.session or task.lost_nodes:
+            self._store.commit(now, out)  # otherwise a crash could repeat the turn or its cost, or go uncounted
         order = replace(order, lease=borrowed.lease.id, run=task.run, attached_s=self._attendance.left_s(task, now))
         permitted = [swarm.hex() for swarm in self._offers.permitted(task)]
         order = with_permit(self._context, order, task.type, permitted, task.budget_milli, now)

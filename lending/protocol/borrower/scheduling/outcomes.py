@@ -140,7 +140,7 @@ class Outcomes:
     def _retry_failed(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
         task.retries -= 1
         task.retries_used += 1
-        task.lost = 0
+        task.lost = task.lost_nodes = 0
         delay = self._backoff(task, result.retry_after_s)
         self._tasks.requeue(task, result.error, delay, now, out, error=error_of(task, result))
 

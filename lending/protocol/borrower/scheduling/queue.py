@@ -110,6 +110,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         schema=order.schema,
         mismatches=mismatches,
         revision=order.code_revision,
+        is_suspect=task.is_suspect,
         began=last_schema(task.attempts) if mismatches else b"",
         prefers=task.prefers if picky and not task.attempts else "",
         priority=task.priority,

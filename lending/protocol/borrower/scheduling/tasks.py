@@ -236,6 +236,7 @@ class Tasks(Service):
         If a retry of the task or its next turn is queued, the queued run will start from the new checkpoint. The
         checkpoint may allow that run to use a different lender.
         """
+        task.lost_nodes = 0  # it is making progress
         self.save(task, now, out)
         self.regroup(task, now)
         if task.ended:
@@ -388,6 +389,7 @@ class Tasks(Service):
     def lost(self, borrowed: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
         for task in filter(None, map(self._running, borrowed.runs)):
             if not self._store.live(task).fetching:
+                task.lost_nodes += 1
                 self.give_up(task, why, now, out)
 
     def moved(self, borrowed: BorrowedLease, to: PeerId, now: Instant, out: Outbox) -> None:
@@ -463,6 +465,7 @@ class Tasks(Service):
         if borrowed.yields and not borrowed.run:
             self._warn_of_booking(task, borrowed, now)
         self.borrowing.start(borrowed, task.run, out)
+        self.dispatcher.suspects.on_run(task, now)
         self._offer_files(task)
 
     def _warn_of_booking(self, task: Task, borrowed: BorrowedLease, now: Instant) -> None:
@@ -477,6 +480,7 @@ class Tasks(Service):
     def _adopt(self, task: Task, now: Instant, out: Outbox) -> None:
         assert task.on is not None, "a running task must have a lease"
         self.borrowing.adopt(task.on, PeerId(task.lender), task.type, task.run, now, out)
+        self.dispatcher.suspects.on_run(task, now)
         self._offer_files(task)
 
     def _resume(self, task: Task, now: Instant, out: Outbox) -> None:
@@ -487,6 +491,7 @@ class Tasks(Service):
         """
         self.transition(task, TaskState.RUNNING, out, swarm=task.at, why="the lender reconnected")
         task.lost = max(0, task.lost - NODE_LOST)
+        task.lost_nodes = max(0, task.lost_nodes - 1)
         task.attempts[-1].ended_ms, task.attempts[-1].cause = 0, ""
         task.attempts[-1].cause_code = ""
         task.set_waiting(self._store.live(task).question is not None, self._context.wall_ms(now))
@@ -555,7 +560,7 @@ class Tasks(Service):
 
     def suspend(self, task: Task, questions: tuple[str, ...], now: Instant, out: Outbox) -> None:
         """End the attempt without counting it against the task, and keep the task out of the queue until `wake`."""
-        task.lost = 0
+        task.lost = task.lost_nodes = 0
         self.requeue(task, SUSPENDED, 0, now, out, logged=SUSPENDED, saves=False)
         if not task.ended:
             self.queue.discard(task)

@@ -80,7 +80,7 @@ class Grants:
         if not is_granted and self._tasks.cancellations.on_new_work(task, now, out):
             return
         if effect is None:
-            task.lost = 0  # the task is making progress, so it did not cause its lost attempts
+            task.lost = task.lost_nodes = 0  # the task is making progress, so it did not cause its lost attempts
             effect = Effect(task_key=task.key, key=request.key, run=request.run, number=request.number, holder=asking)
             self._grant(replace(effect, work=identify_work(task)), asking, now, out)
             before = ""

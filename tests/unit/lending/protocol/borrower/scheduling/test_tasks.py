@@ -155,7 +155,7 @@ def test_an_effect_is_granted_once_over_all_attempts(reported: bool, outcome: st
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("losses", "gets_on", "state"), [(19, False, "DONE"), (20, False, "FAILED"), (20, True, "DONE")]
+    ("losses", "gets_on", "state"), [(4, False, "DONE"), (5, False, "FAILED"), (20, True, "DONE")]
 )
 def test_task_is_abandoned_if_its_nodes_keep_dying_without_progress(losses: int, gets_on: bool, state: str) -> None:
     """Nodes may restart for unrelated reasons, but a task may also be the cause of their crashes."""
@@ -167,6 +167,26 @@ def test_task_is_abandoned_if_its_nodes_keep_dying_without_progress(losses: int,
         agents.effects = (f"step-{number if gets_on else 0}",)
         sim.restart("beta")
     assert wait(sim, task)["state"] == state
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("lender", ["alpha", "beta"])
+@pytest.mark.parametrize("takes_s", [30, 200])
+def test_only_the_task_that_kills_its_node_is_abandoned(lender: str, takes_s: int) -> None:
+    sim, agents = sim_of({lender: (pool(count=3),)})
+    agents.takes = takes_s * SECOND
+    tasks = [submit(sim) for _ in range(3)]
+    killer = tasks[1]
+    for attempt in range(1, 6):
+        while (row := show(sim, killer))["state"] != "RUNNING" or row["attempt"] < attempt:
+            assert row["state"] != "FAILED"
+            sim.world.run(SECOND)
+        sim.world.run(10 * SECOND)
+        sim.restart(lender)
+    sim.world.run(3 * takes_s * SECOND)
+    first, killer, last = (wait(sim, task) for task in tasks)
+    assert ended_with(killer, "attempts_lost", "memory_mib")
+    assert (first["state"], killer["attempt"], last["state"], last["attempt"]) == ("DONE", 5, "DONE", 4)
 
 
 def test_task_that_crashes_five_agents_is_abandoned() -> None:
