@@ -318,6 +318,8 @@ class Steps(Service):
             raise StepLimit(error)
         stored = StoredStep(result, tally.repeatable, self._context.wall_ms(now))
         task.lost = 0  # the task is making progress, so it did not cause its lost attempts
+        if not is_history:
+            task.lost_nodes = 0
         self._store.save_effect(effect := replace(effect, done=True, step=stored), now, out)
         tally.add(effect.size, is_history=is_history)
         return stored
