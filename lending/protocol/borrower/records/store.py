@@ -67,6 +67,7 @@ ARCHIVE_AT_BYTES = 2 * MIB  # with this many bytes of results in memory, archive
 RETRY_AFTER = seconds(5)
 EXPIRE_EVERY = seconds(3600)
 COMPACT_AFTER = 2000  # archived tasks
+MAX_REMEMBERED_KEYS = 2000
 DAY_MS = 24 * 3600 * 1000
 KEEP_UNFETCHED_MS = 7 * DAY_MS  # even in a full archive
 KEEP_FILES_MS = 7 * DAY_MS
@@ -135,6 +136,7 @@ class TaskStore(Service):
         self._tasks: dict[str, Task] = {}
         self._by_key: dict[str, Task] = {}  # the newest task of each key
         self._effects: dict[str, dict[str, Effect]] = {}  # by the task's key, then by their own
+        self._none_archived: set[str] = set()  # task keys that are known to have no effects in the archive
         self._live: dict[str, Live] = {}
         self._counted: dict[str, tuple[TaskState, int]] = {}  # state and size of each task that is not in `_totals`
         self._states: Counter[TaskState] = Counter()
@@ -365,7 +367,7 @@ class TaskStore(Service):
     def effect(self, task_key: str, key: str) -> Effect | None:
         if (effect := self._effects.get(task_key, {}).get(key)) is not None or self._archive is None:
             return None if effect is None or effect.is_erased else effect
-        record = self._archive.effect(task_key, key)
+        record = None if task_key in self._none_archived else self._archive.effect(task_key, key)
         return None if record is None else cbor.decode_as(record, Effect)
 
     def _unarchived_effects(self) -> Iterator[Effect]:
@@ -373,11 +375,17 @@ class TaskStore(Service):
 
     def effect_sizes(self, task_key: str) -> dict[str, int]:
         """Return the approximate size in bytes of each effect and step of a task key, by the record's key."""
-        archived = {} if self._archive is None else self._archive.effect_sizes(task_key)
-        recent = self._effects.get(task_key, {})
+        archived, recent = self._archived_sizes(task_key), self._effects.get(task_key, {})
         sizes = archived | {key: one.size for key, one in recent.items()}
         for key in [key for key, one in recent.items() if one.is_erased]:
             del sizes[key]
+        return sizes
+
+    def _archived_sizes(self, task_key: str) -> dict[str, int]:
+        if self._archive is None or task_key in self._none_archived:
+            return {}
+        if not (sizes := self._archive.effect_sizes(task_key)) and len(self._none_archived) < MAX_REMEMBERED_KEYS:
+            self._none_archived.add(task_key)
         return sizes
 
     def session_keys(self, prefix: str, after: str, limit: int) -> list[str]:
@@ -690,6 +698,7 @@ class TaskStore(Service):
 
     def _forget(self, archived: Archived) -> None:
         self._obsolete += len(archived.tasks)
+        self._none_archived.clear()
         for id_ in archived.tasks:
             task = self._tasks.pop(id_, None)
             self._live.pop(id_, None)
