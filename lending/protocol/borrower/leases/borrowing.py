@@ -77,6 +77,7 @@ class Borrowing(Service):
         self._woke: Instant | None = None
         self._none_overdue_until: Instant = 0  # so that each renewal need not look at every lease
         self._leases: dict[bytes, BorrowedLease] = {}
+        self._held: dict[bytes, BorrowedLease] = {}  # those that the user has requested
         self._spare: dict[bytes, BorrowedLease] = {}  # leases that are kept briefly for the next tasks, oldest first
         self._series_until: Instant = 0
         self._limited_until: dict[str, Instant] = {}  # by type. New offers erase a refusal, but the limit remains
@@ -110,10 +111,11 @@ class Borrowing(Service):
             return False
         held = cbor.decode_as(body, HeldLease)
         self._leases.pop(held.lease.id, None)
+        self._held.pop(held.lease.id, None)
         if held.ends_ms:
             started = self._context.started
             borrowed = BorrowedLease(held.lease, PeerId(held.lender), held.type, started, started, started, held=held)
-            self._leases[held.lease.id] = borrowed
+            self._leases[held.lease.id] = self._held[held.lease.id] = borrowed
         return True
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
@@ -172,7 +174,7 @@ class Borrowing(Service):
 
     def held(self) -> list[BorrowedLease]:
         """Return the long-lived leases, which this node keeps even while they have no task to run."""
-        return [borrowed for borrowed in self._leases.values() if borrowed.held is not None]
+        return list(self._held.values())
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
         """Return the held lease whose ID starts with `beginning`, or None unless exactly one lease matches."""
@@ -189,7 +191,7 @@ class Borrowing(Service):
 
         The newest spare lease is preferred, so that those that are not needed expire.
         """
-        held = [borrowed for borrowed in self._leases.values() if borrowed.held is not None and not borrowed.run]
+        held = [borrowed for borrowed in self._held.values() if not borrowed.run]
         spare = (one for one in reversed(self._spare.values()) if not self._offers.has_better(want, one.lender))
         return next((borrowed for borrowed in chain(held, spare) if self.fits(borrowed, want)), None)
 
@@ -422,6 +424,7 @@ class Borrowing(Service):
         if borrowed.held is not None:
             out.persist(RecordKind.LEASE, cbor.encode_struct(msgspec.structs.replace(borrowed.held, ends_ms=0)))
             borrowed.held = None
+            del self._held[borrowed.lease.id]
 
     def hold(
         self,
@@ -432,6 +435,7 @@ class Borrowing(Service):
         priority: int = 1,
     ) -> None:
         """Keep a lease that the user requested, and persist it so that it survives a restart."""
+        self._held[borrowed.lease.id] = borrowed
         ends_ms = self._context.wall_ms(now) + borrowed.lease.duration_s * 1000
         borrowed.held = HeldLease(
             lease=borrowed.lease,

@@ -77,8 +77,8 @@ class Budget:
 
     @property
     def micro_usd_left(self) -> int | None:
-        limits = self._own_left, self._conversation_left
-        return min((left for left in limits if left is not None), default=None)
+        own, conversation = self._own_left, self._conversation_left
+        return conversation if own is None else own if conversation is None else min(own, conversation)
 
     @property
     def _own_left(self) -> int | None:
