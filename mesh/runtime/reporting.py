@@ -198,12 +198,12 @@ def configure_logging(log_format: str, level: int = logging.INFO) -> None:
 
 
 def _repeats_a_task(record: TraceRecord) -> bool:
-    """Return True if `record` only reports a borrowed lease switching between IDLE and BUSY.
+    """Return True if `record` only reports a lease that this node has borrowed switching between IDLE and BUSY.
 
     Such a record is redundant, because the task's own records contain the same information.
     """
     fields = record.fields
-    borrowed = record.kind is TraceKind.LEASE and fields.get("side") == "borrower"
+    borrowed = record.kind is TraceKind.LEASE and fields.get("side") in ("borrower", "both")
     return borrowed and {fields["was"], fields["state"]} == {"IDLE", "BUSY"}
 
 

@@ -382,6 +382,7 @@ class Roster:
             borrower=self._context.name_of_peer(lent.borrower),
             task=None if lent.run is None else lent.run.order.task,
             why=why or None,
+            **({"side": "both"} if lent.borrower == self._context.me.peer else {}),
         )
 
 
