@@ -32,16 +32,11 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
 
-ANSWER_WITHIN = seconds(
-    15
-)  # before the caller gives up on the leader. The transfers continue, and its client retries
+ANSWER_WITHIN = seconds(15)
 MAX_UNSUCCESSFUL = 50_000  # of each state, which a new leader searches for files
 
-_COPYING = Failure(
-    kind=FailureKind.BUSY,
-    message="the task's files have not reached a majority of the voters yet: submit it again to continue",
-    retry_after_s=0.1,
-)
+_COPYING = Coded(Code.FETCHING_FILES, "the voters are still receiving the task's files: repeat the request")
+_STALLED = "the task's files are not reaching a majority of the voters: check their disks and connections"
 
 
 class FleetTaskFiles(Service):
@@ -91,8 +86,17 @@ class FleetTaskFiles(Service):
             out.reply(request_id, too_old_for_files(context.name_of_peer(older[0])))
             return
         self._waiting[request_id] = root, done, set()
-        context.timers.set(("task files", request_id), now + ANSWER_WITHIN, partial(self._fail, request_id, _COPYING))
         self._files.fetch_here(root, source, partial(self._on_fetched, request_id), now, out, MAX_FILES)
+        postpone = partial(self._postpone, request_id, root, self._measure_progress(root))
+        context.timers.set(("task files", request_id), now + ANSWER_WITHIN, postpone)
+
+    def _measure_progress(self, root: bytes) -> list[int]:
+        return [self._files.permille(root), *(self._files.served(root, peer) for peer in self._log.other_replicas())]
+
+    def _postpone(self, request_id: int, root: bytes, before: list[int], now: Instant, out: Outbox) -> None:
+        """Answer before the caller gives up on this leader. The transfers continue, and the client retries."""
+        message = _STALLED if self._measure_progress(root) == before else _COPYING
+        self._fail(request_id, Failure(kind=FailureKind.BUSY, message=message, retry_after_s=1.0), now, out)
 
     def withdraw(self, request_id: int) -> None:
         self._waiting.pop(request_id, None)

@@ -65,8 +65,10 @@ def why_not_retryable(store: TaskStore, task: Task, now: Instant) -> str:
     if task.turn.conversation_id and not _stands_alone(store, task):
         return f"it is a turn of a conversation: run `zenmesh task submit --continue {short} --text …`"
     # The user's ignore rules may have changed, and only the client can apply them.
-    if task.files or task.attachments or task.personal:
-        return "it sent files, which may have changed: submit it again"
+    if task.repo or task.attachments or task.personal:
+        return "it sent a repository or other files for a coding agent, which may have changed: submit it again"
+    if task.files and not store.has_files(task, now):
+        return f"its files were kept for only {KEEP_FILES_MS // DAY_MS} days: submit it again"
     if task.after:
         return "it depends on other tasks: submit it again with --after"
     if task.dismissed:

@@ -217,6 +217,7 @@ class Reruns(Service):
             submitted_ms=self._context.wall_ms(now),
             raw=failed.raw,
             input_files=failed.input_files,
+            files=failed.files,
             reuses_key=True,
             trace_context=failed.trace_context,
         )

@@ -2,6 +2,7 @@
 
 import pytest
 
+from lending.protocol.borrower.api.reruns import TaskRetry
 from lending.protocol.commands.task_commands import TaskList, TaskRemove, TaskSubmit
 from mesh.protocol.commands import FailureKind, GetStatus
 from mesh.protocol.shared_log.service import SharedLog
@@ -10,6 +11,7 @@ from tests.support.host_chunks import HostChunks, drop_chunks
 from tests.support.lenders import ask, needed
 from tests.support.shared_fleet import NAMES, shared_fleet
 from wire.time import SECOND
+from zenmesh.codes import code_in
 
 
 @pytest.fixture
@@ -34,7 +36,8 @@ def log_of(fleet, name):
 def test_a_submission_waits_for_a_majority_to_have_its_files(fleet):
     submission = TaskSubmit(type="indexer", key="k", files=(root := fleet.chunks.upload(fleet.leader)))
     drop_chunks(fleet.sim, fleet.one, fleet.other)
-    assert fleet.refused(submission, fleet.leader).kind is FailureKind.BUSY
+    failure = fleet.refused(submission, fleet.leader)
+    assert (failure.kind, code_in(failure.message)) == (FailureKind.BUSY, "fetching_files")
     assert fleet.ask(TaskList())["tasks"] == []
     drop_chunks(fleet.sim, fleet.one)
     task = fleet.ask(submission, fleet.leader)
@@ -94,9 +97,19 @@ def test_the_files_of_a_failed_task_outlive_the_leader_until_it_is_removed(fleet
     sim.world.start(sim[fleet.leader])
     pass_snapshots(fleet)
     assert all(bytes.fromhex(root) in needed(sim, name) for name in NAMES)
-    fleet.ask(TaskRemove(tasks=(failed["id"],)))
+    (row,) = fleet.ask(TaskRetry(tasks=(failed["id"],)))["tasks"]
+    fleet.wait({"id": row["retried_as"]})
+    assert [run.order.files.hex() for run in fleet.agents.runs] == [root] * 2
+    fleet.ask(TaskRemove(tasks=(failed["id"], row["retried_as"])))
     sim.world.run(15 * SECOND)
     assert all(root in fleet.chunks.deleted[name] for name in NAMES)
+
+
+@pytest.mark.long
+def test_a_stalled_upload_is_not_reported_as_progressing(fleet):
+    drop_chunks(fleet.sim, fleet.leader)
+    failure = fleet.refused(TaskSubmit(type="indexer", files=fleet.chunks.upload(fleet.other)))
+    assert (failure.kind, code_in(failure.message) == "fetching_files") == (FailureKind.BUSY, False)
 
 
 @pytest.mark.long

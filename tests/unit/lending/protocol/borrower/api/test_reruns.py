@@ -198,3 +198,20 @@ def test_a_backup_retries_the_queens_task_only_after_taking_over() -> None:
     assert ask(sim, SPARE, TaskRetry(tasks=(task["id"],)))["started"] == 1
     sim.world.run_until(lambda: len(agents.runs) == 2)
     assert agents.runs[1].order.input == b"7"
+
+
+@pytest.mark.parametrize("age_days", [6, 8])
+def test_a_retry_has_the_same_files_until_they_expire(world, age_days: int) -> None:
+    sim, agents = world
+    task, of_repository = failed(sim, files="ab" * 32), failed(sim, "code", files="cd" * 32, repo=True)
+    for host in sim.hosts.values():
+        host.clock_skew_ms += age_days * 24 * 3600 * 1000
+    agents.fails = lambda run: ""
+    sim.world.run(SECOND)
+    row, other = retry(sim, task, of_repository)
+    assert not other["started"]
+    if age_days > 7:
+        assert "7 days" in row["reason"]
+    else:
+        assert wait(sim, {"id": row["retried_as"]})["state"] == "DONE"
+        assert agents.runs[-1].order.files == b"\xab" * 32
