@@ -301,6 +301,8 @@ class SharedTasks(TypedDict):
     """A number that increases with each new leader."""
     serving: bool
     """Whether the leader has taken over and is connected to this node."""
+    awaits_leader: NotRequired[bool]
+    """True if this node has shared tasks although `leader` is null, as after a recovery."""
 
 
 class Fleet(TypedDict):

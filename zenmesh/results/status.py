@@ -389,6 +389,8 @@ class Status(Swarm):
     """The duration of the slowest recent disk write, in seconds; null unless the disk is slow."""
     pools_problem: NotRequired[str]
     """Why a pool of the pools file is not serving, which fails `/readyz/pools`. Omitted if all of them are."""
+    deployment: NotRequired[str]
+    """How far a deployment has come in checking the unfinished tasks. Omitted unless one is doing that."""
     features: NotRequired[list[str]]
     """The optional protocol features that the node supports."""
     work: NotRequired[Work]

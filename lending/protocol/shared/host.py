@@ -339,6 +339,8 @@ class FleetHost(Service):
             "term": 0 if leader is None else leader.term,
             "serving": self._context.fleet_host is not None,
         }
+        if leader is None and self._log.storage.last:
+            shown["awaits_leader"] = True
         return {"shared_tasks": shown}
 
     def warnings(self, now: Instant) -> Iterator[str]:
