@@ -59,16 +59,16 @@ class Zenmesh:
         wait_until(_is_web_server_ready, "zenmesh web")
 
     async def run(self, kind: str, value: object) -> object:
-        return await (await self._client.submit("work", [kind, value], subtask_depth=int(kind == "fanout"))).result()
+        return await self._client.run("work", [kind, value], subtask_depth=int(kind == "fanout"))
 
     async def run_remotely(self, number: int) -> object:
-        return await (await self._remote.submit("work", ["empty", number])).result()
+        return await self._remote.run("work", ["empty", number])
 
     def run_blocking(self, number: int) -> object:
-        return self._blocking.submit("echo", number).result()
+        return self._blocking.run("echo", number)
 
     async def run_turn(self, session: str, kilobytes: int) -> object:
-        return await (await self._client.submit("work", ["state", kilobytes], session=session)).result()
+        return await self._client.run("work", ["state", kilobytes], session=session)
 
     async def suspend(self, steps: int) -> Work:
         async def resume() -> None:

@@ -14,10 +14,11 @@ from typing import Any, NamedTuple, Protocol
 
 import psutil
 
+from benchmarks.engines import WARM_UP_TASKS
 from benchmarks.engines.path_steps import create_messages
 
 REPEATS = 10  # tasks in one measurement of a large value
-REQUESTS = 200  # tasks in one measurement of the HTTPS client
+REQUESTS = 1000  # tasks in one measurement of the HTTPS client
 THREADS = 8
 SUSPENSION_S = 2.5  # after this long, both engines have suspended a task that is waiting
 _DELAYED_WRITES_S = 0.6
@@ -94,10 +95,10 @@ async def measure_workloads(engine: Engine, rounds: int, numbers: tuple[int, ...
         return _repeat(1, 1, lambda: engine.run(name, size), size)
 
     results: dict[str, list[list[Usage]]] = {}
-    await _repeat(REQUESTS, 20, lambda: engine.run("steps", 1), 1)
+    await _repeat(WARM_UP_TASKS, 20, lambda: engine.run("steps", 1), 1)
     await meter.calibrate()
     for name in map(list(WORKLOADS).__getitem__, numbers):
-        await (await prepare(name, 10))  # starts whatever starts on first use
+        await (engine.run_remotely(1) if name == "https" else await prepare(name, 10))  # some parts start lazily
         workload, results[name] = WORKLOADS[name], []
         for size in workload.sizes:
             usages = [await meter.measure(await prepare(name, size)) for _ in range(rounds)]

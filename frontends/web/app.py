@@ -40,6 +40,7 @@ from mesh.api.routes import PREFIX, answer
 from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind
 from zenmesh import Client
+from zenmesh.client.async_call import AsyncCall
 from zenmesh.client.restrictions import restricted_request
 from zenmesh.client.session import session_of
 from zenmesh.client.task import check_next_turn
@@ -64,6 +65,7 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 _MAY_BEGIN_A_TURN = ("task/say", "task/answer")
+_FREQUENT = ("task/submit", "task/wait")  # these share one connection to the node, and need no thread
 _BODY_S = 60.0
 _MEDIA_TYPES = {".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 
@@ -190,6 +192,8 @@ class App:
         send = partial(node.request, method, PREFIX + name)
         if name == "task/answer":
             status, body = await self._in_thread(partial(_answer_as, send, asked, self._logins.name_of(request)))
+        elif name in _FREQUENT and method == "POST" and node is self._node:
+            status, body = await AsyncCall(partial(session_of(node).post_waiting, name, asked)).run()
         else:
             status, body = await self._in_thread(partial(send, asked))
         raw = name in FILE_OPERATIONS and status == 200

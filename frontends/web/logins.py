@@ -16,6 +16,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, TypedDict
 
 import jwt
@@ -54,6 +55,7 @@ class Logins:
         self._grants = grants
         self._token_s = min(token_s, MAX_TOKEN_S)
         self._token_key = grants.authority().derive(TOKEN_KEY)
+        self._verify = lru_cache(maxsize=256)(self._verify_token)  # a client sends its token with every request
         self._on_link_used = on_link_used
         self._cookie_name = f"zenmesh-{port}"
         self._cookie, self._page_key, self._process, self.code = (secrets.token_urlsafe(24) for _ in range(4))
@@ -132,6 +134,10 @@ class Logins:
         token = _bearer(request)
         if not token:
             raise _unauthorized(f"you are not logged in: {_HOW}")
+        claims = self._verify(token)
+        return claims if time.time() < claims["exp"] else self._verify_token(token)
+
+    def _verify_token(self, token: str) -> dict[str, Any]:
         required = ["sub", "scope", "iat", "exp", "cnf"]
         try:
             return jwt.decode(token, self._token_key, [ALGORITHM], {"require": required}, audience=AUDIENCE)

@@ -414,6 +414,22 @@ def test_async_client_waits_for_a_remote_node_without_threads(server: Server, tm
     anyio.run(main, backend=backend)
 
 
+def test_a_client_releases_most_connections_after_a_burst(server: Server) -> None:
+    def list_ports() -> set[int]:
+        return {one.laddr.port for one in psutil.Process().net_connections("tcp4") if server.site.port in one.raddr}
+
+    file, others = server.grant("bursting"), list_ports()
+    with zenmesh.connect(server.site.api, credentials=file) as node, ThreadPoolExecutor(40) as pool:
+        task = node.submit("sleeper")
+        try:
+            waits = [pool.submit(task.wait, timeout=120) for _ in range(40)]
+            assert any(len(list_ports() - others) >= 40 for _ in patiently(60))
+        finally:
+            task.cancel()
+        assert [one.result()["state"] for one in waits] == ["CANCELLED"] * 40
+        assert any(len(list_ports() - others) <= 32 for _ in patiently(20))
+
+
 def test_a_wait_outlives_its_token_and_the_server(server: Server) -> None:
     file, short = server.grant("waiter"), ("--token-lifetime", "2s")
     with ThreadPoolExecutor() as pool:

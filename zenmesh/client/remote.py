@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import ssl
+import string
 import time
 from datetime import UTC, datetime
 from pathlib import Path
+from urllib.parse import quote
 
+import h11
 import httpx
 
-from zenmesh.client.async_https import AsyncHttps
+from zenmesh.client.https import HttpsPool
 from zenmesh.client.slots import Slots
 from zenmesh.common.version import USER_AGENT
-from zenmesh.common.waiting import Deadline, caller_deadline, current_call
-from zenmesh.errors import NotRunning, Rejected, UsageError, ZenmeshError
+from zenmesh.common.waiting import Deadline, caller_deadline
+from zenmesh.errors import NotRunning, Rejected, UsageError, WaitTimeout, ZenmeshError
 from zenmesh.forking import reset_after_fork
 
 _RENEW_AFTER = 0.8  # fraction of a token's lifetime
@@ -36,17 +40,11 @@ class RemoteTransport:
         self._renewal = Slots(1, lend_when_suspended=True)
         self._token = ""
         self._renew_at = 0.0
-        self._create_pools()
-        reset_after_fork(self, RemoteTransport._create_pools)  # two processes cannot share a TLS connection
+        self._create_pool()
+        reset_after_fork(self, RemoteTransport._create_pool)  # two processes cannot share a TLS connection
 
-    def _create_pools(self) -> None:
-        self._http = httpx.Client(base_url=self._url, verify=self._context, trust_env=False)
-        self._async_http = httpx.Client(
-            base_url=self._url,
-            transport=AsyncHttps(self._context, _CONNECT_S),
-            headers={"Accept-Encoding": "identity"},
-            trust_env=False,
-        )
+    def _create_pool(self) -> None:
+        self._pool = HttpsPool(self._url.raw_host.decode(), self._url.port or 443, self._context, _CONNECT_S)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
         """Send a request, and return the response's status code and body.
@@ -56,51 +54,53 @@ class RemoteTransport:
         """
         token = self._current_token()
         answer = self._send(method, target, body, token)
-        if answer.status_code == httpx.codes.UNAUTHORIZED:  # the token may have expired while this host slept
+        if answer[0] == httpx.codes.UNAUTHORIZED:  # the token may have expired while this host slept
             answer = self._send(method, target, body, self._current_token(refused=token))
-        return answer.status_code, answer.content
+        return answer
 
     def close(self) -> None:
-        self._http.close()
-        self._async_http.close()
+        self._pool.close()
 
     def _current_token(self, refused: str = "") -> str:
         with self._renewal.acquire():
             now = time.monotonic()
             if self._token == refused or now >= self._renew_at:
-                answer = self._send("POST", "/v1/token").json()
+                answer = json.loads(self._send("POST", "/v1/token")[1])
                 if "error" in answer:
                     raise Rejected(answer["error"]["message"])
                 self._token, self._renew_at = answer["access_token"], now + answer["expires_in"] * _RENEW_AFTER
             return self._token
 
-    def _send(self, method: str, target: str, body: bytes = b"", token: str = "") -> httpx.Response:
-        headers = {"User-Agent": USER_AGENT} | ({"Authorization": f"Bearer {token}"} if token else {})
+    def _send(self, method: str, target: str, body: bytes = b"", token: str = "") -> tuple[int, bytes]:
+        headers = [
+            ("Host", self._url.netloc.decode()),
+            ("User-Agent", USER_AGENT),
+            ("Content-Length", str(len(body))),
+        ]
+        headers += [("Authorization", f"Bearer {token}")] if token else []
         seconds = min(_TIMEOUT_S, caller_deadline.get(Deadline()).left_s + _LATE_S)
-        timeout = httpx.Timeout(seconds, connect=_CONNECT_S, pool=None)
         try:
-            http = self._async_http if current_call() else self._http
-            return http.request(method, target, content=body, headers=headers, timeout=timeout)
-        except httpx.TransportError as error:
+            head = h11.Request(method=method, target=quote(target, safe=string.punctuation), headers=headers)
+            return self._pool.request(head, body, seconds)
+        except WaitTimeout:
+            raise
+        except (OSError, h11.ProtocolError) as error:
             raise self._explained(error) from error
 
-    def _explained(self, error: httpx.TransportError) -> ZenmeshError:
+    def _explained(self, error: Exception) -> ZenmeshError:
         """Convert a transport error to a zenmesh error.
 
         Wrong credentials become Rejected. An unreachable server becomes NotRunning, which callers retry.
         """
         from cryptography import x509
 
-        cause: BaseException | None = error
-        while cause is not None:
-            if isinstance(cause, ssl.SSLCertVerificationError):
-                remedy = f"{self._credentials} is for another node"
-                if "mismatch" in cause.verify_message:
-                    remedy = f"start the server with `zenmesh web --name {self._url.host}`"
-                return Rejected(
-                    f"certificate verification failed for {self._url} ({cause.verify_message.rstrip('.')}): {remedy}"
-                )
-            cause = cause.__cause__ or cause.__context__
+        if isinstance(error, ssl.SSLCertVerificationError):
+            remedy = f"{self._credentials} is for another node"
+            if "mismatch" in error.verify_message:
+                remedy = f"start the server with `zenmesh web --name {self._url.host}`"
+            return Rejected(
+                f"certificate verification failed for {self._url} ({error.verify_message.rstrip('.')}): {remedy}"
+            )
         end = x509.load_pem_x509_certificate(self._credentials.read_bytes()).not_valid_after_utc
         if end <= datetime.now(UTC):
             return Rejected(
@@ -108,7 +108,8 @@ class RemoteTransport:
                 " grant` again"
             )
         return NotRunning(
-            f"cannot reach {self._url} ({error}): check that `zenmesh web` is listening at that address"
+            f"cannot reach {self._url} ({str(error) or 'timed out'}): check that `zenmesh web` is listening at that"
+            " address"
         )
 
 

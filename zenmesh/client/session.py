@@ -105,13 +105,17 @@ class Session:
 
     def call_waiting(self, operation: str, fields: Fields) -> dict[str, Any]:
         """Like `call`, but on the connection that this process's waits share, which is cheaper for each request."""
+        body = encode(self._with_shared(operation, fields))
+        return _operation_result(operation, *self.post_waiting(operation, body))
+
+    def post_waiting(self, operation: str, body: bytes) -> tuple[int, bytes]:
+        """Like `call_waiting`, but take the request's body, and return the response's status code and body."""
         if isinstance(self.transport, SocketTransport):
             self._check_version()
             with suppress(NoMultiplexing):
-                body = encode(self._with_shared(operation, fields))
                 if (answer := self.transport.request_multiplexed(f"/v1/{operation}", body, math.inf)) is not None:
-                    return _operation_result(operation, *answer)
-        return self.call(operation, fields)
+                    return answer
+        return self._post(operation, body)
 
     def _with_shared(self, operation: str, fields: Fields) -> Fields:
         """Apply this client's default to the field `shared`, and omit the field where false is implied.
