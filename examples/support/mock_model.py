@@ -21,6 +21,8 @@ def reply(tools: set[str], messages: list[dict]) -> dict:
     *earlier, prompt = (message["content"] for message in messages if message["role"] == "user")
     topic = " ".join([prompt, *earlier[-1:]]) if re.search(r"(?i)\b(it|that)\b", prompt) else prompt
     tool_result = messages[-1]["content"] if messages[-1]["role"] == "tool" else None
+    if not tools:
+        return say(prompt.partition(": ")[2])
     if "search" in tools:
         return say(tool_result) if tool_result else call("search", query=topic)
     if "find_order" in tools:
@@ -49,7 +51,7 @@ def call(tool: str, **arguments: str) -> dict:
 async def complete(request: dict, authorization: Annotated[str, Header()] = "") -> dict | StreamingResponse:
     if authorization != f"Bearer {KEY}":
         raise HTTPException(401, "incorrect API key")
-    message = reply({tool["function"]["name"] for tool in request["tools"]}, request["messages"])
+    message = reply({tool["function"]["name"] for tool in request.get("tools", [])}, request["messages"])
     head = {"id": f"chatcmpl-{secrets.token_hex(8)}", "created": 1, "model": request["model"]}
     end = {"index": 0, "finish_reason": "stop" if message["content"] else "tool_calls"}
     if not request.get("stream"):

@@ -23,6 +23,14 @@ class Complaint(BaseModel):
     problem: str
 
 
+class Claim(BaseModel):
+    """A request to replace a damaged item. It comes with a photo."""
+
+    id: Id
+    item: str = Field(max_length=100)
+    problem: str = Field(min_length=1, max_length=4000)
+
+
 class Order(BaseModel):
     """An order in the payment service. It has a receipt once it has been refunded."""
 

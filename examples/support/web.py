@@ -3,14 +3,18 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Annotated
 
-from fastapi import APIRouter, Body, Depends, FastAPI, Header, Request
+import anyio
+from fastapi import APIRouter, Body, Depends, FastAPI, Header, HTTPException, Query, Request
 from fastapi.responses import FileResponse, JSONResponse
 from fastapi.sse import EventSourceResponse, ServerSentEvent
-from schemas import Ticket
+from schemas import Claim, Ticket
 
 import zenmesh
+
+MAX_PHOTO_BYTES = 20_000_000
 
 router = APIRouter()
 
@@ -51,6 +55,19 @@ async def open_ticket(request: Request, ticket: Ticket) -> str:
     task = await request.state.node.submit(
         "triage", ticket, session=f"chat/{ticket.chat}", key=f"ticket/{ticket.id}", subtask_depth=1, retries=2
     )
+    return task.id
+
+
+@router.post("/claims")
+async def open_claim(request: Request, claim: Annotated[Claim, Query()]) -> str:
+    """Return the ID of the claim's task. The request's body is the photo."""
+    with TemporaryDirectory() as upload:
+        async with await anyio.Path(upload, "photo").open("wb") as photo:
+            async for part in request.stream():
+                if await photo.tell() + len(part) > MAX_PHOTO_BYTES:
+                    raise HTTPException(413, "the photo is too large")
+                await photo.write(part)
+        task = await request.state.node.submit("claims", claim, dir=upload, key=f"claim/{claim.id}", to="warranty")
     return task.id
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import glob
 import os
 import shutil
-import stat
 import subprocess
 import sys
 import tempfile
@@ -14,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from tests.support import npm, registry
+from tests.support.ordinary_user import AS_NOBODY, NOBODY, readable_by_all
 from zenmesh import files
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 
-NOBODY = 65534
 TOP = Path(__file__).parents[2]
 HIDDEN = ("/usr/lib/postgresql", "/usr/bin/lua*", "/usr/local/bin/lua*")
 
@@ -31,12 +30,7 @@ def as_ordinary_user(scratch):
     if os.getuid():
         return words
     os.chown(scratch, NOBODY, NOBODY)
-    needed = sorted({Path(path).resolve() for path in (TOP, sys.base_prefix, npm.CACHE, npm.node_directory().parent)})
-    closed = {above for path in needed for above in path.parents if not above.stat().st_mode & stat.S_IXOTH}
-    words += [word for path in sorted(closed) for word in ("--tmpfs", path)]
-    for path in needed:
-        words += [*(word for above in reversed(path.parents) for word in ("--dir", above)), "--ro-bind", path, path]
-    return [*words, "setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
+    return [*words, *readable_by_all(npm.node_directory().parent), *AS_NOBODY]
 
 
 @pytest.mark.parametrize("scenarios", ["TestConversations", "TestSandbox", "TestHostileImages"])

@@ -76,7 +76,8 @@ def frameworks() -> Path:
     agents = "pydantic-ai-slim[openai]==2.85.0", "openai-agents==0.30.0", "openai==3.77.0"
     graphs = "langgraph==1.3.6", "langgraph-prebuilt==1.2.0", "langchain-core==1.9.8", "langchain-openai==1.8.11"
     others = "fastapi==0.170.9", "uvicorn==0.58.0", "fastmcp-slim[client]==4.2.12"
-    return installed("frameworks-with-mcp", *agents, *graphs, *others)
+    postgres = "psycopg[binary]==3.3.11", "psycopg-pool==3.3.4"
+    return installed("frameworks-with-mcp", *agents, *graphs, *others, *postgres)
 
 
 def oldest_frameworks() -> Path:
