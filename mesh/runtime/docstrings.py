@@ -1,4 +1,4 @@
-"""Imports modules without their docstrings, which a node never reads and which would use 3 MB of its memory.
+"""Imports modules without their docstrings and their functions' annotations, which would use 4 MB of a node's memory.
 
 `python -OO` is not an option: it also removes assertions, and cannot use the bytecode that installers have cached.
 Here, the docstrings are removed after the code is loaded, so the cached files stay complete.
@@ -9,10 +9,12 @@ from __future__ import annotations
 import re
 from importlib.machinery import SourceFileLoader
 from opcode import hasconst, opmap
-from types import CodeType
+from types import CodeType, FunctionType, ModuleType
 
 OMITTED = "(omitted)"  # not empty, or `dataclass` would generate a docstring
 
+# These packages never read a function's annotations. Those of classes are kept, because they define messages.
+_UNANNOTATED = ("bootstrap", "consensus", "crdt", "lending", "libp2p", "mesh", "trio", "wire", "zenmesh")
 _CO_OPTIMIZED = 1  # the flag of a function's code, as in `inspect`
 _FIRST = 8  # a docstring comes before any statement, so it is among the first constants, and `__doc__` likewise
 # By the index of a constant: matches every instruction that loads it, and sometimes other bytes.
@@ -20,14 +22,29 @@ _LOADS = [re.compile(b"[%s]\\x%02x" % (re.escape(bytes(hasconst)), index)) for i
 
 
 def omit_docstrings() -> None:
-    """Remove the docstrings from every module that this process imports from now on. Only a node may call this."""
-    load = SourceFileLoader.get_code
+    """Slim down every module that this process imports from now on. Only a node may call this."""
+    load, execute = SourceFileLoader.get_code, SourceFileLoader.exec_module
 
     def get_code(self: SourceFileLoader, fullname: str) -> CodeType | None:
         code = load(self, fullname)
         return code and _without_docstrings(code)
 
+    def exec_module(self: SourceFileLoader, module: ModuleType) -> None:
+        execute(self, module)
+        if module.__name__.partition(".")[0] in _UNANNOTATED:
+            _drop_annotations(module, module.__name__)
+
     SourceFileLoader.get_code = get_code  # type: ignore[assignment, method-assign]
+    SourceFileLoader.exec_module = exec_module  # type: ignore[assignment, method-assign]
+
+
+def _drop_annotations(owner: ModuleType | type, module: str) -> None:
+    for value in vars(owner).values():
+        function = value.fget if type(value) is property else value
+        if type(function) is FunctionType and function.__module__ == module:
+            del function.__annotations__
+        elif type(owner) is ModuleType and isinstance(value, type) and value.__module__ == module:
+            _drop_annotations(value, module)
 
 
 def _without_docstrings(code: CodeType) -> CodeType:

@@ -1,6 +1,7 @@
 """A node imports modules without their docstrings, and the modules behave as before."""
 
 from importlib.machinery import SourceFileLoader
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 
 import pytest
@@ -36,13 +37,28 @@ def load(path: Path) -> dict:
     return names
 
 
+def restore_loader_afterwards(patch: pytest.MonkeyPatch) -> None:
+    for name in ("get_code", "exec_module"):
+        patch.setattr(SourceFileLoader, name, getattr(SourceFileLoader, name))
+
+
+@pytest.mark.parametrize(("name", "kept"), [("mesh.shapes", {}), ("library.shapes", {"by": int})])
+def test_only_the_functions_of_listed_packages_lose_their_annotations(tmp_path, monkeypatch, name, kept):
+    (path := tmp_path / "shapes.py").write_text("class Shape:\n    size: int\n    def grow(self, by: int): ...\n")
+    restore_loader_afterwards(monkeypatch)
+    omit_docstrings()
+    spec = spec_from_file_location(name, path)
+    spec.loader.exec_module(module := module_from_spec(spec))
+    assert (module.Shape.__annotations__, module.Shape.grow.__annotations__) == ({"size": int}, kept)
+
+
 def test_only_docstrings_are_removed_and_cached_bytecode_keeps_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (path := tmp_path / "shapes.py").write_text(SOURCE)
     monkeypatch.setattr("sys.dont_write_bytecode", False)
     with monkeypatch.context() as patch:
-        patch.setattr(SourceFileLoader, "get_code", SourceFileLoader.get_code)  # restores it afterwards
+        restore_loader_afterwards(patch)
         omit_docstrings()
         names = load(path)
     shape = names["Shape"]
