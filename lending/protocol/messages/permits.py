@@ -42,6 +42,7 @@ MAX_SWARMS = 64  # the most swarms that one task can specify
 ENDORSEMENT_BYTES = 16
 
 _TOKEN_DOMAIN = b"zenmesh/run-token\0"
+_UNSIGNED = b"\xff"  # precedes the permit of a node's own run until it is signed; no CBOR item starts with it
 
 
 class Permit(Struct, frozen=True, array_like=True, kw_only=True):
@@ -105,18 +106,39 @@ def permit_for(
 
 
 def with_permit(
-    context: Context, order: TaskOrder, type_: str, swarms: Sequence[str], budget_milli: int | None, now: Instant
+    context: Context,
+    order: TaskOrder,
+    type_: str,
+    swarms: Sequence[str],
+    budget_milli: int | None,
+    now: Instant,
+    *,
+    is_local: bool = False,
 ) -> TaskOrder:
     """Return a copy of the order with a signed permit and a run token. The order must otherwise be complete.
 
-    `swarms` lists the names or IDs from `--to`. If it is empty, any member may run the task.
+    `swarms` lists the names or IDs from `--to`. If it is empty, any member may run the task. Few runs ever
+    leave their node, so if the order `is_local`, signing is left to `signed_permit`.
     """
     ids = tuple(swarm_named(context.chain, name) for name in swarms) or None
-    token = blake2b(order.run.encode(), key=_secret(context.me.queen_key), digest_size=32).digest()
-    order = msgspec.structs.replace(order, token=token)
-    permit = permit_for(order, type_, ids, budget_milli, context.chain_ms(now))
-    sealed = cose.seal(ContentType.PERMIT, cbor.encode_struct(permit), context.me.queen_key, context.federation)
-    return msgspec.structs.replace(order, permit=sealed)
+    order = msgspec.structs.replace(order, token=_token(context, order.run))
+    permit = cbor.encode_struct(permit_for(order, type_, ids, budget_milli, context.chain_ms(now)))
+    return msgspec.structs.replace(order, permit=_UNSIGNED + permit if is_local else _seal(context, permit))
+
+
+def signed_permit(context: Context, borrower: PeerId, order: TaskOrder) -> bytes:
+    """Return an order's permit in the form that a lender may store or pass on."""
+    # This node also becomes the borrower of a former queen's orders, but those have other tokens.
+    is_own = borrower == context.me.peer and order.token == _token(context, order.run)
+    return _seal(context, order.permit[1:]) if is_own and order.permit[:1] == _UNSIGNED else order.permit
+
+
+def _token(context: Context, run: str) -> bytes:
+    return blake2b(run.encode(), key=_secret(context.me.queen_key), digest_size=32).digest()
+
+
+def _seal(context: Context, permit: bytes) -> bytes:
+    return cose.seal(ContentType.PERMIT, permit, context.me.queen_key, context.federation)
 
 
 def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | None:

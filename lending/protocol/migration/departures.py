@@ -15,7 +15,7 @@ from lending.protocol.effects.agent_io import Mode
 from lending.protocol.lender.availability import DRAINING_REASON
 from lending.protocol.lender.roster import Run
 from lending.protocol.lender.state import LenderState
-from lending.protocol.messages.permits import open_permit
+from lending.protocol.messages.permits import open_permit, signed_permit
 from lending.protocol.messages.task_messages import CONVERSATION_S, Lease, Offer, TaskOrder
 from lending.protocol.migration.messages import MoveRequest
 from mesh.protocol.commands import Failure, FailureKind
@@ -170,6 +170,7 @@ class Departures:
             order=replace(
                 order,
                 files=None,
+                permit=signed_permit(self._context, run.borrower, order),
                 token=b"",
                 checkpoint=None,
                 state=None,

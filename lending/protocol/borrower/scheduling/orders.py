@@ -81,7 +81,8 @@ class TaskOrders:
             self._store.commit(now, out)  # otherwise a crash could repeat the turn or its cost, or go uncounted
         order = replace(order, lease=borrowed.lease.id, run=task.run, attached_s=self._attendance.left_s(task, now))
         permitted = [swarm.hex() for swarm in self._offers.permitted(task)]
-        order = with_permit(self._context, order, task.type, permitted, task.budget_milli, now)
+        is_local = borrowed.lender == self._context.me.peer
+        order = with_permit(self._context, order, task.type, permitted, task.budget_milli, now, is_local=is_local)
         self._direct.send(borrowed.lender, MessageType.TASK, order, now, out)
 
     def _for_later_request(self, task: Task, order: TaskOrder) -> TaskOrder:

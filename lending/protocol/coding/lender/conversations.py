@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from lending.protocol.lender.notices import KeptChanged
 from lending.protocol.lender.roster import Covers, Roster, Run
+from lending.protocol.messages.permits import signed_permit
 from lending.protocol.messages.task_messages import CONVERSATION_S, MAX_FORWARDS, TaskMoved
 from lending.protocol.transfers.files import Files
 from mesh.protocol.core.context import Context
@@ -159,7 +160,7 @@ class Conversations(Service):
         before = self.held(run.borrower, run.order.conversation) if run.order.resumes else None
         if state is None and before is not None:
             state, size = before.state, before.size
-        return self.keep_state(self.after(run, None, now), state, size, now, out)
+        return state is not None and self.keep_state(self.after(run, None, now), state, size, now, out)
 
     def keep_state(self, one: Conversation, state: bytes | None, size: int, now: Instant, out: Outbox) -> bool:
         """Store the agent state that a turn saved.
@@ -244,7 +245,7 @@ class Conversations(Service):
             ends_ms=self._context.wall_ms(now) + CONVERSATION_S * 1000,
             agent=agent.name,
             run=run.order.run,
-            permit=run.order.permit,
+            permit=signed_permit(self._context, run.borrower, run.order),
             token=run.order.token,
             epoch=run.lent.lease.epoch,
             dependencies=agent.dependencies,

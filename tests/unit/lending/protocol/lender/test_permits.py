@@ -17,7 +17,7 @@ from lending.protocol.effects.agent_io import (
     Mode,
     PoolsChanged,
 )
-from lending.protocol.messages.permits import with_permit
+from lending.protocol.messages.permits import signed_permit, with_permit
 from lending.protocol.messages.senders import SENDERS
 from lending.protocol.messages.task_messages import (
     Lease,
@@ -87,6 +87,22 @@ def test_restriction_also_applies_to_a_second_move(demands: Row, terms: Row) -> 
     assert ask(sim, "beta", Drain(wait=True))["migrations"][0]["to"] == "gamma"
     assert ask(sim, "gamma", MoveAgent(agent="indexer-1", swarm="delta", wait=True))["state"] == "ABORTED"
     assert ended(sim, task)["result"] == {"by": "gamma"}
+
+
+def test_a_node_signs_the_permit_of_its_own_run_when_the_run_moves() -> None:
+    sim, _ = lenders(alpha=pool(), beta=pool())
+    task = start_at(sim, "alpha", swarms=("alpha", "beta"))
+    sim.world.run(3 * SECOND)
+    assert ask(sim, "alpha", Drain(wait=True))["migrations"][0]["to"] == "beta"
+    assert ended(sim, task)["result"] == {"by": "beta"}
+
+
+@pytest.mark.parametrize(("author", "borrower"), [("alpha", "beta"), ("beta", "alpha")])
+def test_a_node_signs_no_permit_that_another_node_could_have_written(author: str, borrower: str) -> None:
+    sim, _ = lenders(beta=pool())
+    order = TaskOrder(bytes(16), "run.1", "task", "key", b"1", 60)
+    order = with_permit(sim.node(author).context, order, "indexer", (), None, sim.world.now, is_local=True)
+    assert signed_permit(sim.node("alpha").context, sim[borrower].peer, order) == order.permit
 
 
 def running(**demands: Any) -> tuple[SimFederation, SimulatedAgents, Tap, Row, MoveRequest]:
