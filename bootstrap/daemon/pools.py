@@ -31,7 +31,6 @@ from bootstrap.home.config import MAX_AGENTS, Config
 from bootstrap.home.home import Home
 from bootstrap.home.kept_borrowers import kept_notes, narrow_kept, with_kept
 from bootstrap.home.socket_path import socket_directory
-from bootstrap.system.platforms import Platform, platform_of
 from lending.agents.calls import CallServer
 from lending.agents.context import Report
 from lending.agents.pool import Agents
@@ -48,6 +47,7 @@ from lending.ray.cluster import ray_secrets
 from lending.sandbox.images.pulling import INSTALL, missing_programs
 from lending.sandbox.images.store import Stored, limit_of
 from lending.sandbox.needs import remedy_for, request_text
+from lending.sandbox.platforms import Platform, platform_of
 from lending.sandbox.processes import script_of
 from lending.sandbox.sandbox import Sandbox, find_sandbox, wants_closed
 from lending.storage.chunks import ChunkStore

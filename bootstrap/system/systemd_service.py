@@ -8,8 +8,8 @@ import re
 import shlex
 from pathlib import Path
 
-from bootstrap.system.platforms import Platform, platform_of
 from bootstrap.system.service import MANAGER_S, Service, ServiceState, manage
+from lending.sandbox.platforms import Platform, platform_of
 from wire.errors import UsageError
 from zenmesh.common.directories import config_directory
 

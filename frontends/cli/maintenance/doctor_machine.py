@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from bootstrap.home.config import Config
 from bootstrap.system.managers import service_class
-from bootstrap.system.platforms import Platform, mount_of, platform_of
 from bootstrap.system.service import manage
 from bootstrap.system.service_variables import named_by_pools, saved_names
+from lending.sandbox.platforms import Platform, mount_of, platform_of
 from lending.sandbox.remedies import sandbox_remedy
 from lending.sandbox.sandbox import find_sandbox
 from wire.errors import ZenmeshError
