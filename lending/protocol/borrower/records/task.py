@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -592,8 +593,7 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def input_prefix(self) -> str:
         """Like `step_prefix`, but the same for every state of the session."""
-        work = [self.digest, self.terms.first_files or self.files, list(self.after)]
-        return f"{STEP_PREFIX}{sha256(cbor.encode(work))[:8].hex()}:"
+        return _hash_input(self.digest, self.terms.first_files or self.files, self.after)
 
     @property
     def _revisions(self) -> int:
@@ -707,3 +707,8 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     def size(self) -> int:
         """The approximate size of the record, in bytes."""
         return 200 + (len(self.step.result.value) if self.step else 0)
+
+
+@lru_cache(maxsize=1024)  # each step needs it several times
+def _hash_input(digest: bytes, files: bytes | None, after: tuple[str, ...]) -> str:
+    return f"{STEP_PREFIX}{sha256(cbor.encode([digest, files, list(after)]))[:8].hex()}:"
