@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import hmac
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 import base58
 
@@ -70,6 +71,7 @@ class Secret:
         """Return True if this is a recovery secret for `federation`."""
         return hmac.compare_digest(self.key, self.for_recovery(federation).key)
 
+    @lru_cache(maxsize=256)  # noqa: B019  every forwarded call needs it, and a node has few secrets
     def proof(self, sender: PeerId, receiver: PeerId) -> bytes:
         """Return the proof that `sender` knows the secret, for one direction of a connection.
 
