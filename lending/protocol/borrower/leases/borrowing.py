@@ -315,7 +315,8 @@ class Borrowing(Service):
 
         The lease is kept for the next task if tasks have been arriving in quick succession.
         """
-        self._series_until = until = now + min(LINGER + LINGER_PER_LEASE * (len(self._leases) - 1), LONGEST_LINGER)
+        until = now + min(LINGER + LINGER_PER_LEASE * (len(self._leases) - 1), LONGEST_LINGER)
+        self._series_until = max(self._series_until, until)  # the last of many tasks must not shorten the series
         if borrowed.in_series:
             self._spare[borrowed.lease.id] = borrowed
             self._context.timers.set(("spare", borrowed.lease.id), until, partial(self.release, borrowed))

@@ -7,6 +7,7 @@ from itertools import pairwise
 
 import pytest
 
+from lending.protocol.borrower.leases.borrowing import Borrowing
 from lending.protocol.borrower.leases.lease_requests import LeaseRequests
 from lending.protocol.commands.task_commands import (
     GetLeases,
@@ -239,6 +240,14 @@ def test_concurrent_series_keep_their_leases_until_they_end() -> None:
     assert len(requests) <= 8  # the first four tasks are not part of a series yet
     sim.world.run(SECOND)
     assert ask(sim, "beta", GetLeases())["lent"] == []
+
+
+def test_waves_of_many_tasks_become_a_series() -> None:
+    sim, agents = sim_of({"alpha": (pool(count=30),)})
+    for wave in "ab":
+        ask(sim, "alpha", batch(30, wave))
+        sim.world.run(agents.takes + SECOND // 20)  # the client needs 50 ms to read the results
+    assert len(sim.node("alpha").services.find(Borrowing).leases_of(sim["alpha"].peer)) == 30
 
 
 @pytest.mark.long
