@@ -326,6 +326,9 @@ class Session:
             try:
                 return deadline.run(attempt)
             except (NotRunning, Busy, NoQuorum) as error:
+                if isinstance(error, Busy) and error.error_code == Code.FETCHING_FILES:  # a slow upload is no outage
+                    outage = None
+                    continue
                 if isinstance(error, NotRunning):  # it may restart with another release
                     self._node_version = ""
                 is_patient = is_wait or outage is not None or operation == "task/submit-many"

@@ -197,6 +197,7 @@ class FleetHost(Service):
         return self.file_repair.lacks_files
 
     def fetch(self, peer: PeerId, index: int, done: Fetched, now: Instant, out: Outbox) -> None:
+        self.directories.erase_outdated()  # the copy may include removals that this voter has missed
         self.copies.fetch(peer, index, done, now, out)
 
     def lead(self, term: int, now: Instant, out: Outbox) -> None:

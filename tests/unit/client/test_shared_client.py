@@ -57,6 +57,11 @@ def test_a_wait_outlasts_a_lost_majority_but_a_submission_reports_it():
         client.submit("a", shared=True)
 
 
+def test_a_submission_is_repeated_for_as_long_as_its_files_are_arriving():
+    arriving = Failure(kind=FailureKind.BUSY, message=Coded(Code.FETCHING_FILES, "not yet"), retry_after_s=0.0)
+    assert zenmesh.connect(Node(arriving, arriving, ROW), reconnect_s=0).submit("a", shared=True).id == "ab"
+
+
 def test_only_a_wait_is_repeated_while_a_queen_waits_for_its_backup():
     held = Failure(kind=FailureKind.NO_QUORUM, message=Coded(Code.BACKUP_NOT_READY, "it may still take effect"))
     client = zenmesh.connect(Node(ROW, held, {**ROW, "state": "DONE", "result": 3}, held, ROW))
