@@ -74,7 +74,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Sandbox": "--read --env --open --allow-host --add-host --tool --add-tool",
         "Limits per agent": "--max-duration --memory-mib --disk-mib --max-processes",
         "Model access": "--key-file --key-env --model-url --model-api --model-header --model",
-        "Model spending": "--usd-per-day --tokens-per-day --price --premium-tiers --vendor-tools",
+        "Model spending": "--usd-per-day --tokens-per-day --price --premium-tiers --vendor-tools --uses-model",
         f"{CODING}setup": "--preset --install --try --effort --context-window --warm-s --keep-mib",
         f"{CODING}your project": "--works-on --project --base --follow --notify --review-days --knows",
         f"{CODING}packages and images": "--index --index-token --allow-image --images-mib",

@@ -658,7 +658,7 @@ class Client:
         to: str | Sequence[str] | None = None,
         closed: bool | None = None,
         read: StrPath | Sequence[StrPath] | None = None,
-        env: str | Sequence[str] | None = None,
+        env: str | Sequence[str] | Mapping[str, str] | None = None,
         force: bool = False,
         hosted: bool | None = None,
         requests_per_day: int | None = None,
@@ -681,7 +681,7 @@ class Client:
         - `to`: the swarms that may borrow the agents, or "*" for all members. Defaults to this swarm and its fleet.
         - `closed`: whether to run the agents in the closed sandbox. Defaults to True, except in a `LocalFederation`.
         - `read`: additional paths that the sandbox exposes.
-        - `env`: the names of the node's environment variables to pass to the agents.
+        - `env`: the agents' environment variables, as a mapping, or as names whose values come from the node.
         - `force`: deploy code even if it would break an unfinished task, or if a hosted agent stops being hosted.
         - `hosted`: run other swarms' requests as this node's own tasks, like `@agent(hosted=True)`. To lend a
           function or a `lines` program outside your fleet, specify True or False, here or in its decorator.

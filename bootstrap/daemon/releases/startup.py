@@ -188,7 +188,7 @@ def add_startup_hint(problem: str, *, is_confined: bool, is_declared: bool = Fal
     error = problem.partition(":")[0]
     if error in ("SyntaxError", "IndentationError", "TabError"):
         return problem
-    env, read = ("it to `environment`", "them to `readable`") if is_declared else ("--env NAME", "--read PATH")
+    env, read = ("it to `environment`", "them to `readable`") if is_declared else ("--env NAME=VALUE", "--read PATH")
     if error == "ModuleNotFoundError":
         hint = "Check the module's name, and that it is installed or in the project's directory"
     else:

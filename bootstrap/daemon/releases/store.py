@@ -195,7 +195,7 @@ class ReleaseStore:
             sys.executable if pool.engine is Engine.RAY and not shutil.which(pool.command[0]) else pool.command[0]
         )
         environment = {name: os.environ[name] for name in (*INHERITED, *pool.environment) if name in os.environ}
-        imports = find_imports(python, function, search, environment)
+        imports = find_imports(python, function, search, environment | dict(pool.variables))
         live = [*pool.readable, *PYTHON]
         draft = None
         try:

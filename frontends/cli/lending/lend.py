@@ -99,7 +99,8 @@ def lend(
     ] = None,
     read: Annotated[Texts, _option("--read PATH", "Also allow the agent to read this path. Repeatable.")] = None,
     env: Annotated[
-        Texts, _option("--env NAME", "Pass this environment variable from the node to the agent. Repeatable.")
+        Texts,
+        _option("--env NAME[=VALUE]", "Set an environment variable, by default to the node's value. Repeatable."),
     ] = None,
     max_duration: Annotated[Text, _option("--max-duration DURATION", "The time limit per task. Default: 2h.")] = None,
     memory_mib: Annotated[
@@ -227,6 +228,9 @@ def lend(
     topic_prefix: Annotated[
         Text, _option("--topic-prefix PREFIX", "Allow the agent to publish on the topics with this prefix.")
     ] = None,
+    uses_model: Annotated[
+        Switch, _option("--uses-model/--no-model", "Without a gateway, only --no-model allows spending limits.")
+    ] = None,
 ) -> None:
     """Lend a Python agent, a coding agent or any program.
 
@@ -254,6 +258,7 @@ def lend(
         "move_to": move_to or None,
         "key_file": key_file and _absolute(key_file),
         "key_env": key_env,
+        "uses_model": uses_model,
         "model_api": model_api,
         "model_url": model_url,
         "models": model or None,
@@ -419,6 +424,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "terms": _TERMS if pool.lend_to and (pool.key_file or pool.key_env) else None,
             "available": pool.available or None,
             "model": f"{', '.join(pool.models) or 'any'} at {pool.model_url}" if pool.model_api else None,
+            "uses model": None if pool.uses_model else "no",
             "efforts": ", ".join(pool.efforts) or None,
             "context": f"{pool.context_window:,} tokens" if pool.context_window else None,
             "headers": ", ".join(header.partition(":")[0] for header in pool.model_headers) or None,
@@ -431,6 +437,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "tokens": [one.replace(",", " from ", 1) for one in pool.index_tokens] or None,
             "tools": pool.tools or None,
             "images": f"{', '.join(pool.images)}, within {pool.images_mib:,} MiB" if pool.images else None,
+            "variables": ", ".join((*pool.environment, *dict(pool.variables))) or None,
             "can read": pool.readable or None,
             "trial": result.get("trial"),
             "node": "updated" if result["running"] else "not running; start it with `zenmesh up`",

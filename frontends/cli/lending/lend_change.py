@@ -74,6 +74,7 @@ _OPTIONS = {  # config field to option, where their names differ
     "images": "--allow-image",
     "readable": "--read",
     "environment": "--env",
+    "uses_model": "--no-model",
     "closed": "--open",
     "tags": "--tag",
     "max_duration_s": "--max-duration",
@@ -87,7 +88,7 @@ class Lent(TypedDict):
     type: str
     """The agent type that was configured."""
     pool: dict[str, Any] | None
-    """The pool's table as saved in config.toml, with header values masked; null after --stop."""
+    """The pool's table as saved in config.toml, with header and variable values masked; null after --stop."""
     running: bool
     """Whether a running node has applied the change. If false, it takes effect when the node starts."""
     warnings: list[str]
@@ -223,8 +224,8 @@ def change_pool(
         )
     if unset and not trusted:  # a local federation has its own warning, and cannot be restarted
         warnings.append(
-            f"agents will not receive {', '.join(unset)}, which the node's environment lacks: restart the node with"
-            f" {'it' if len(unset) == 1 else 'them'} set"
+            f"agents will not receive {', '.join(unset)}, which the node's environment lacks: use"
+            f" --env {unset[0]}=VALUE, or restart the node with {'it' if len(unset) == 1 else 'them'} set"
         )
     pool = _as_released(home, pool)
     if not running:
@@ -239,6 +240,8 @@ def change_pool(
     ]
     if pool.model_headers:  # a proxy header may contain a second key
         table["model_headers"] = [f"{header.partition(':')[0]}: ***" for header in pool.model_headers]
+    if pool.variables:
+        table["environment"] = [*pool.environment, *(f"{name}=***" for name, _ in pool.variables)]
     lent = _result(type_, table, running, warnings, lost)
     lent["trial"] = trial
     if edited_types:
@@ -303,6 +306,8 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     """
     if not {"command", "preset"} & {*old, *given}:
         raise UsageError(f"specify what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
+    if given.get("uses_model") or (given.keys() & {"model_api", "model_url", "preset"} and "uses_model" not in given):
+        given = {**given, "uses_model": ""}  # removes the field, which 0.11 would reject after a rollback
     changed = {name for name in given if given[name] != old.get(name, "")}
     dropped = {name for name in given if given[name] in ("", [""])}
     if "preset" in changed or ("command" in given and "preset" in old and "preset" not in given):
@@ -380,7 +385,7 @@ def _release_warnings(home: Home, pool: Pool) -> Iterator[str]:
     parents = dict.fromkeys(map(os.path.dirname, release.manifest.entries))
     if directories := [path for path in parents if path not in release.manifest.installed]:
         yield f"agents of type {pool.type} can read the Python modules and packages in {', '.join(directories)}"
-    for file in () if pool.environment else (Path(path, ".env") for path in directories):
+    for file in () if pool.environment or pool.variables else (Path(path, ".env") for path in directories):
         # `load_dotenv` silently ignores a missing file.
         if os.path.isfile(file) and not any(map(file.is_relative_to, pool.readable)):
             yield f"agents cannot read {file}: pass the variables that they need with --env"

@@ -89,7 +89,8 @@ def replay(
         list[str] | None, typer.Option("--read", metavar="PATH", help="Let the worker read this path. Repeatable.")
     ] = None,
     env: Annotated[
-        list[str] | None, typer.Option("--env", metavar="NAME", help="Pass this variable to the worker. Repeatable.")
+        list[str] | None,
+        typer.Option("--env", metavar="NAME[=VALUE]", help="Set a variable for the worker. Repeatable."),
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
@@ -111,7 +112,7 @@ def replay(
     lent, sandbox = _read_pools(home, credentials)
     pool, types = _choose_pool(worker, type_, lent)
     readable = (*pool.readable, *(os.path.abspath(path) for path in read or ()))
-    pool = replace(pool, closed=not is_open, readable=readable, environment=(*pool.environment, *(env or ())))
+    pool = replace(pool, closed=not is_open, readable=readable).with_environment(env or ())
     if not (tasks or types):
         raise UsageError(f"this node does not lend {worker}: select its tasks with --type, or by ID")
     selected = tasks or _find_tasks(session_of(node), types, fields)

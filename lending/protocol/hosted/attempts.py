@@ -7,7 +7,6 @@ from msgspec.structs import replace
 from lending.protocol.borrower.records.store import TaskStore
 from lending.protocol.borrower.records.task import Task
 from lending.protocol.borrower.scheduling.tasks import SUSPENDED, Tasks
-from lending.protocol.borrower.scheduling.unenforced_limits import warn_of_unenforced_limit
 from lending.protocol.commands.task_commands import TaskState
 from mesh.protocol.core.context import Context
 from mesh.protocol.outbox import Outbox
@@ -31,7 +30,6 @@ class HostedAttempts:
         task.attempt, task.on, task.terms = task.attempt + 1, None, replace(task.terms, owner=owner)
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(8).hex()}"
         task.arrive(peer, context.name_of_peer(peer), task.type, wall_ms)
-        warn_of_unenforced_limit(task, [peer], self._tasks.offers, context)
         self._tasks.budgets.reserve(task, in_parts=False)
         self._tasks.save(task, now, out)
 

@@ -276,7 +276,7 @@ def _describe(pool: Pool, pools: int) -> Offer:
         works_on=bool(pool.works_on),
         images=_listing(pool.images, room),
         project=pool.project,
-        unmetered=not pool.model_api,
+        unmetered=pool.uses_model and not pool.model_api and bool(pool.allow_hosts or not pool.confined),
         release=pool.code_version if pool.release else "",
     )
 

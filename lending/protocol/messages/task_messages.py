@@ -155,7 +155,7 @@ class Offer(Struct, frozen=True, array_like=True):
     # The concatenated hashes of its earlier schemas that the current one is compatible with.
     compatible: Annotated[bytes, Meta(max_length=MAX_EARLIER * HASH_BYTES)] = b""
     hosted: bool = False  # it takes requests instead of leases (see `lending.protocol.hosted`)
-    unmetered: bool = False  # it has no model gateway, so the lender cannot enforce spending limits
+    unmetered: bool = False  # it may reach a model without a gateway, so spending limits cannot be enforced
     free_to_resume: Natural | None = None  # if only the quota pauses the pool: the free agents for resumed tasks
     revision: Revision = 1  # as its agents declare it
     release: Release = ""  # the ID of the release that its agents run. Empty: none

@@ -27,7 +27,6 @@ from lending.protocol.borrower.records.views.review import Proposed, judged_turn
 from lending.protocol.borrower.scheduling.continuations import CHECKPOINT_WITHIN
 from lending.protocol.borrower.scheduling.queue import requirements_of
 from lending.protocol.borrower.scheduling.tasks import Tasks
-from lending.protocol.borrower.scheduling.unenforced_limits import warn_of_unenforced_limit
 from lending.protocol.borrower.sessions.admission import add_superseding, check_session, is_final
 from lending.protocol.borrower.steps.started_limits import payers, subtasks_left
 from lending.protocol.borrower.steps.starts import detach, lenders_above, may_use_open_agents
@@ -600,6 +599,8 @@ class Submission(Service):
             self._check_room(tasks, caller)
             return
         want = requirements_of(first)
+        if options.max_tokens is not None or options.max_usd is not None:  # also a hosted agent's own limit on a call
+            want = want._replace(is_limited=True)
         self._check_offers(first, want, now)
         for type_ in options.other_types:
             _refuse(self._offers.refusal(want._replace(type=type_), now))
@@ -628,7 +629,7 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, unmet)
 
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
-        """Add a warning to each new task that uses a permission or limit that the matching agents do not support.
+        """Add a warning to each new task that uses a permission that the matching agents do not support.
 
         Also start a conversation for a standalone task that asks about or changes a lender's project, so that a chat
         can follow the task while it is queued.
@@ -641,7 +642,6 @@ class Submission(Service):
         unused = self._offers.unused_rights(first, (peer for peer, _ in matching))
         for task in tasks:
             task.warn(Code.SETTINGS_NOTE, unused)
-            warn_of_unenforced_limit(task, (peer for peer, _ in matching), self._offers, self._context)
 
     def _find_conversation(self, task: Task, now: Instant) -> None:
         """Copy the lender and the starting checkpoint from the previous turn to a new turn. Raises Refused."""

@@ -82,6 +82,7 @@ class Requirements(NamedTuple):
     has_files: bool = False  # a hosted agent of the previous release would run the task without them
     revision: int = 1  # the lowest that the pool may have
     is_suspect: bool = False  # as `Task.is_suspect`
+    is_limited: bool = False  # the lender must be able to enforce a spending limit
 
 
 @dataclass(slots=True)
@@ -244,12 +245,36 @@ class ReceivedOffers:
             and want.works_on in (None, self.works_on(peer, want.type))
             and want.hosted in (None, self.is_hosted(peer, want.type))
             and self._fits_schema(want, peer)
+            and not (want.is_limited and self.ignores_limits(peer, want.type))
             and not (self._needs_current_release(want, peer) and self._context.links.runs_previous_release(peer))
             and want.revision <= self.revision_of(peer, want.type)
         )
 
     def _needs_current_release(self, want: Requirements, peer: PeerId) -> bool:
         return want.needs_current_release or (want.has_files and self.is_hosted(peer, want.type))
+
+    def ignores_limits(self, peer: PeerId, type_: str) -> bool:
+        """Return True if nothing would stop this pool's agents from exceeding a task's spending limit.
+
+        Another team's hosted agent spends its owner's money, so it is exempt.
+        """
+        offer, context = self.of(peer, type_), self._context
+        if offer is None or not offer.unmetered or offer.hosts == ():  # 0.11 sets it without a network, too
+            return False
+        return not self.is_hosted(peer, type_) or context.is_in_fleet(context.swarm_of(peer))
+
+    def _why_unenforced(self, want: Requirements) -> str:
+        """Return an explanation if only the task's spending limit rules out the offered agents."""
+        want = want._replace(budget_milli=None)
+        if not want.is_limited or self.matching(want) or self._away_with(want):
+            return ""
+        names = self._names(peer for peer, _ in self.matching(want._replace(is_limited=False))[:NAMED_AT_MOST])
+        why = (
+            f"the spending limit cannot be enforced, because {want.type} has network access and no model gateway at"
+            f" {names}. Remove the limit, or ask the lender to run `zenmesh lend {want.type}` with --model-api, or"
+            " with --no-model (uses_model = false) if the agent calls no model"
+        )
+        return names and Coded(Code.LIMIT_UNENFORCED, why)
 
     def _fits_schema(self, want: Requirements, peer: PeerId) -> bool:
         if want.schema:
@@ -316,6 +341,8 @@ class ReceivedOffers:
 
         Return an empty string if an agent supports them, or if the type is not offered at all.
         """
+        if unenforced := self._why_unenforced(want):
+            return unenforced
         free = want._replace(budget_milli=None)
         if (want.hosted is False or want.has_files) and not (self.matching(free) or self._away_with(want)):
             hosted = self.matching(free._replace(hosted=True, works_on=None, has_files=False))
@@ -646,6 +673,8 @@ class ReceivedOffers:
             return None
         if forbidden := self._why_not_allowed(want):
             return Failure(kind=FailureKind.REJECTED, message=forbidden)
+        if unenforced := self._why_unenforced(want):
+            return Failure(kind=FailureKind.USAGE, message=unenforced)
         if mismatch := self.why_no_schema(want):
             return Failure(kind=FailureKind.REJECTED, message=mismatch)
         if self._away_with(want) or (want.schema and self._is_starting(want)):

@@ -13,6 +13,7 @@ from operator import attrgetter
 from lending.protocol.borrower.leases.offers import Requirements
 from lending.protocol.borrower.records.attempt import is_resumed, last_schema
 from lending.protocol.borrower.records.task import Task
+from zenmesh.codes import Code
 
 _NUMBER = attrgetter("number")
 
@@ -84,6 +85,17 @@ def _rank(group: Group) -> tuple[int, bool, int]:
     return urgency, bool(group.want.failed and task.lost), number
 
 
+def needs_enforced_limit(task: Task) -> bool:
+    """Return True if a task may run only where its spending limit is enforced.
+
+    A hosted agent's work spends the money of its owner, not of the caller that set the limit. A task with the warning
+    `limit_unenforced` was accepted by 0.11.
+    """
+    if task.terms.caller or (task.budget.tokens_left is None and task.budget.micro_usd_left is None):
+        return False
+    return all(warning.code != Code.LIMIT_UNENFORCED for warning in task.own_warnings)
+
+
 def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
     """Return a task's requirements for an agent.
 
@@ -103,6 +115,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         hosted=None if task.may_be_hosted else False,
         has_files=task.may_be_hosted and task.own_files is not None,
         caller=task.terms.caller,
+        is_limited=needs_enforced_limit(task),
         is_resumed=is_resumed(task.attempts, is_cleanup=bool(task.cleans_up)),
         failed=tuple(sorted({one.lender for one in task.attempts if one.unfit or (one.failed and picky)})),
         choices=task.choices,

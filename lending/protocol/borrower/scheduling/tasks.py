@@ -58,8 +58,7 @@ from lending.protocol.borrower.scheduling.dispatcher import Dispatcher
 from lending.protocol.borrower.scheduling.hosted_tasks import Owners, pin_to_pool
 from lending.protocol.borrower.scheduling.obstacles import LENDER_GONE, Obstacles
 from lending.protocol.borrower.scheduling.orders import TaskOrders, with_state
-from lending.protocol.borrower.scheduling.queue import Queue, requirements_of
-from lending.protocol.borrower.scheduling.unenforced_limits import warn_of_unenforced_limit
+from lending.protocol.borrower.scheduling.queue import Queue, needs_enforced_limit, requirements_of
 from lending.protocol.borrower.sessions.turns import SessionTurns
 from lending.protocol.borrower.steps.started_limits import divide_limits
 from lending.protocol.commands.task_commands import PRIORITIES, TaskState
@@ -460,7 +459,6 @@ class Tasks(Service):
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(borrowed.lender, swarm, lease.agent, context.wall_ms(now))
         task.attempts[-1].schema = self.offers.schema_of(borrowed.lender, task.type)
-        warn_of_unenforced_limit(task, [borrowed.lender], self.offers, context)
         self._store.live(task).question = None
         if borrowed.yields and not borrowed.run:
             self._warn_of_booking(task, borrowed, now)
@@ -515,7 +513,6 @@ class Tasks(Service):
             self.transition(task, TaskState.RUNNING, out, swarm=swarm, why=f"moved from {task.at}")
             task.leave(Coded(Code.MOVED, f"moved to {swarm}"), wall_ms)
             task.arrive(to, swarm, agent, wall_ms)
-            warn_of_unenforced_limit(task, [to], self.offers, context)
             task.keeper = task.keeper and to
             self._adopt(task, now, out)
         task.agent = task.attempts[-1].agent = agent
@@ -526,6 +523,8 @@ class Tasks(Service):
         swarm = self._context.swarm_of(to)
         if self.offers.why_blocked(task, swarm):
             return "a block"
+        if needs_enforced_limit(task) and self.offers.ignores_limits(to, task.type):
+            return "the spending limit, which it cannot enforce"
         is_exempt = task.swarms and swarm not in task.terms.while_trusted
         return "" if is_exempt or self.offers.trusts(swarm) else "your list of trusted lenders"
 

@@ -212,10 +212,6 @@ class SubtaskSteps:
         for warning in warnings:
             add_replay_warning(task, warning.code, str(warning))
             self._store.save(task, now)
-        if all(one.code != Code.LIMIT_UNENFORCED for one in task.own_warnings):
-            for unenforced in (one for one in subtask.own_warnings if one.code == Code.LIMIT_UNENFORCED):
-                task.warn(Code.LIMIT_UNENFORCED, f"in the call to {subtask.type!r}, {unenforced}")
-                self._store.save(task, now)
         return warnings
 
 

@@ -206,12 +206,12 @@ async def test_node_secrets_are_not_passed_to_the_agent(tmp_path: Path, monkeypa
     monkeypatch.setenv("OPERATOR_TOKEN", "hush")
     monkeypatch.setenv("MODEL_KEY", "for the agent")
     code = "import json, os; print(json.dumps(dict(os.environ)))"
-    async with working(tmp_path, python(code, environment=("MODEL_KEY",))) as driver:
+    async with working(tmp_path, python(code).with_environment(["MODEL_KEY", "DSN", "DSN=host=db"])) as driver:
         ended = await driver.work("test-1", epoch=3)
     assert ended.value is not None
     environment = msgspec.json.decode(ended.value)
     assert "OPERATOR_TOKEN" not in environment
-    assert environment["MODEL_KEY"] == "for the agent"
+    assert (environment["MODEL_KEY"], environment["DSN"]) == ("for the agent", "host=db")
     told = {name: value for name, value in environment.items() if name.startswith("ZENMESH_")}
     assert told.pop("ZENMESH_SOCKET").endswith("/task.sock")
     assert told.pop("ZENMESH_AFTER").endswith("/after.json")

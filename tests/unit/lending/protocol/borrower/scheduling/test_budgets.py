@@ -26,6 +26,7 @@ from wire.errors import FailureKind
 from wire.time import SECOND
 
 METERED = pool(model_api="anthropic")
+UNMETERED = pool(uses_model=True)
 
 
 def spend(sim, run, tokens, usd=0):
@@ -47,32 +48,47 @@ def two_lenders():
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(
-    ("lent", "options", "codes"),
+    ("lent", "limit"),
     [
-        (pool(), {"max_usd": 0.01}, ["limit_unenforced"]),
-        (pool(), {"max_tokens": 1000}, ["limit_unenforced"]),
-        (pool(hosted=True), {"max_usd": 0.01}, ["limit_unenforced"]),
-        (pool(closed=True, allow_hosts=("model.example",)), {"max_usd": 1, "subtask_depth": 1}, ["limit_unenforced"]),
-        (pool(closed=True), {"max_usd": 1, "subtask_depth": 1}, []),
-        (pool(), {}, []),
-        (METERED, {"max_usd": 0.01}, []),
+        (UNMETERED, {"max_usd": 0.01}),
+        (UNMETERED, {"max_tokens": 1000}),
+        (pool(closed=True, allow_hosts=("model.example",), uses_model=True), {"max_usd": 1}),
     ],
 )
-def test_a_limit_that_no_gateway_enforces_is_reported(lent, options, codes):
+def test_a_limit_that_nothing_enforces_is_refused(lent, limit):
     sim, _ = lenders(beta=lent)
-    submitted = ask(sim, "alpha", TaskSubmit(type=lent.type, **options))
-    assert set(codes) == {"limit_unenforced"}.intersection(submitted["warning_codes"])
-    assert ended(sim, submitted)["warning_codes"] == codes
+    failure = refused(sim, "alpha", TaskSubmit(type=lent.type, **limit))
+    assert (failure.kind, failure.message.code) == (FailureKind.USAGE, "limit_unenforced")
+    assert all(word in failure.message for word in ("beta", "--model-api", "--no-model"))
+    assert ended(sim, submit(sim))["state"] == "DONE"
 
 
-def test_a_move_to_a_lender_without_a_gateway_is_reported():
-    sim, agents = lenders(beta=METERED, gamma=pool())
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    "lent",
+    [pool(uses_model=False), pool(closed=True, uses_model=True), pool(hosted=True, uses_model=True), METERED],
+    ids=["declared", "no network", "hosted", "gateway"],
+)
+def test_a_limit_that_cannot_be_exceeded_is_accepted(lent):
+    sim, _ = lenders(beta=lent)
+    task = ended(sim, submit(sim, max_usd=1))
+    assert (task["state"], task["warnings"]) == ("DONE", [])
+
+
+def test_a_limit_is_refused_at_the_nodes_own_hosted_agent():
+    sim, _ = lenders(beta=pool(hosted=True, uses_model=True))
+    assert refused(sim, "beta", TaskSubmit(type="indexer", max_usd=1)).message.code == "limit_unenforced"
+
+
+def test_a_limited_task_neither_starts_nor_continues_at_a_lender_without_a_gateway():
+    sim, agents = lenders(beta=METERED, gamma=UNMETERED)
     agents.takes = 200 * SECOND
-    task = start_at(sim, "beta", max_tokens=1000)
-    assert shown(sim, task)["warnings"] == []
+    task, queued = submit(sim, max_tokens=1000), submit(sim, max_tokens=1000)
+    sim.world.run(5 * SECOND)
+    assert [shown(sim, one)["state"] for one in (task, queued)] == ["RUNNING", "QUEUED"]
     ask(sim, "beta", Drain(wait=True))
-    (warning,) = ended(sim, task)["warnings"]
-    assert "no model gateway at gamma" in warning
+    sim.world.run(5 * SECOND)
+    assert (shown(sim, task)["state"], shown(sim, task)["warning_codes"][0]) == ("QUEUED", "move_refused")
 
 
 def test_run_gets_half_of_the_remaining_budget_even_after_a_move():

@@ -104,14 +104,10 @@ def drop(sim, kind: MessageType) -> None:
     sim.world.tamper = lambda host, peer, effect: None if code_of(effect.message) == kind else effect.message
 
 
-@pytest.mark.parametrize(("api", "codes"), [("", ["limit_unenforced"]), ("openai", [])])
-def test_a_caller_is_warned_if_no_gateway_limits_its_subtask(api: str, codes: list[str]) -> None:
-    sim, agents = sim_of({"beta": (pool(model_api="openai"),), "gamma": (pool("other", model_api=api),)})
+def test_a_call_is_refused_if_no_gateway_would_limit_it() -> None:
+    sim, agents = sim_of({"beta": (pool(model_api="openai"),), "gamma": (pool("other", uses_model=True),)})
     caller = Worker(sim, agents, subtask_depth=1, max_tokens=1000)
-    agents.takes = 5 * SECOND
-    caller.answer(caller.call("start"))
-    assert caller.answer(caller.call("wait")).result
-    assert show(sim, caller.task)["warning_codes"] == codes
+    assert "--no-model" in caller.answer(caller.call("start")).error
 
 
 def test_the_first_result_is_final_and_survives_a_restart_of_the_borrower(worker: Worker) -> None:
