@@ -251,6 +251,8 @@ def serve(agent: Agent) -> None:
     def answer(found: TaskReplay, *, is_last: bool = False) -> None:
         fields = {name: getattr(found, name) for name in ("outcome", "reason", "next", "unreached", "warnings")}
         fields |= {"warning_codes": [one.code for one in found.warnings], "is_last": is_last}
+        if found.outcome == "fails" and found.reason in found.warnings:
+            fields["reason"] = f"this warning would stop it: {found.reason}"
         output.write(encode_message("replayed", fields) + b"\n")
         output.flush()
 
