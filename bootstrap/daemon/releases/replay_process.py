@@ -23,6 +23,7 @@ from lending.sandbox.processes import Process
 from lending.sandbox.sandbox import Sandbox
 from wire.errors import UsageError
 from zenmesh import files
+from zenmesh.agent_contract import read_revision
 from zenmesh.client.stored_steps import TaskSource, unpack_files
 from zenmesh.common.launch import DRY_RUN
 
@@ -33,6 +34,7 @@ class ReplayProcess:
     """Replays one task at a time. The process starts with the first task, and again if a task ends or blocks it."""
 
     def __init__(self, context: AgentContext, inbox: Path) -> None:
+        self.revision = 1  # that of the worker, once it has started
         self._context = context
         self._inbox = inbox  # for a task's files; it is read-only in a closed sandbox
         self._process: Process | None = None
@@ -67,10 +69,11 @@ class ReplayProcess:
         program = context.setup.program(context.workspace, {"ZENMESH_AGENT": context.name, DRY_RUN: "1"})
         self._output = self._errors = b""
         process = self._process = await context.host.launcher.start(program)
-        if await self._exchange(process, b"", START_S) is None:
+        if (ready := await self._exchange(process, b"", START_S)) is None:
             problem = summarize_errors(self._read_errors())
             problem = add_startup_hint(problem, is_confined=pool.confined, is_declared=pool.declared)
             raise UsageError(f"failed to import {function_of(pool.command)[0]}: {problem}")
+        self.revision = read_revision(ready.get("revision"))
         return process
 
     async def _exchange(self, process: Process, line: bytes, seconds: float) -> dict[str, Any] | None:

@@ -57,6 +57,8 @@ class ReplayedTask(TypedDict):
     """The new warnings that the task would get."""
     warning_codes: list[str]
     """The code of each warning."""
+    revision: int | None
+    """The revision that the task started with; null if it has not started, or is at a hosted agent's owner."""
 
 
 class Replayed(TypedDict):
@@ -64,6 +66,8 @@ class Replayed(TypedDict):
 
     tasks: list[ReplayedTask]
     """The tasks that were selected."""
+    revision: int
+    """The worker's revision."""
 
 
 def replay(
@@ -117,11 +121,14 @@ def replay(
         raise UsageError(f"this node does not lend {worker}: select its tasks with --type, or by ID")
     selected = tasks or _find_tasks(session_of(node), types, fields)
     stored = filter(None, (_read_task(session_of(node), id_, is_named=bool(tasks)) for id_ in selected))
-    rows = trio.run(_replay_tasks, pool, sandbox, stored, session_of(node), os.path.realpath(tempfile.gettempdir()))
+    found = trio.run(_replay_tasks, pool, sandbox, stored, session_of(node), os.path.realpath(tempfile.gettempdir()))
+    rows = found["tasks"]
     if as_json:
-        print_json(Replayed(tasks=rows))
+        print_json(found)
     else:
         _show_replayed(rows)
+        if found["revision"] > 1 and not (tasks or fields) and is_shared is None:  # these are all the waiting tasks
+            say(_describe_revisions(found))
     outcomes = {row["outcome"] for row in rows}
     if outcomes & {"repeats", "fails"}:
         return int(FailureKind.REJECTED)
@@ -130,7 +137,7 @@ def replay(
 
 async def _replay_tasks(
     pool: Pool, sandbox: Sandbox, tasks: Iterable[dict[str, Any]], session: Session, temporary: str
-) -> list[ReplayedTask]:
+) -> Replayed:
     """Replay tasks on a temporary release of a pool's function. Raises UsageError."""
     from bootstrap.daemon.releases.replay_process import replay_process
     from bootstrap.daemon.releases.store import ReleaseStore
@@ -143,7 +150,8 @@ async def _replay_tasks(
             pool = store.create(pool, sandbox.hidden).applied_to(pool)
         async with replay_process(pool, sandbox) as process:
             await process.start()  # even without tasks, code that cannot be imported does not pass
-            return [_build_row(stored["id"], await process.replay(stored, session)) for stored in tasks]
+            rows = [_build_row(stored, await process.replay(stored, session)) for stored in tasks]
+            return Replayed(tasks=rows, revision=process.revision)
 
 
 def _read_pools(option: str | None, credentials: str | None) -> tuple[Sequence[Pool], Sandbox]:
@@ -200,16 +208,17 @@ def _read_task(session: Session, id_: str, *, is_named: bool) -> dict[str, Any] 
     except Rejected as error:
         if error.error_code != Code.STEPS_AT_OWNER:  # for example, the client lacks the `admin` scope
             raise
-        return {"id": id_, "unavailable": str(error)}
+        return {"id": id_, "unavailable": str(error), "revision": None}
     except UsageError as error:
         if is_named or error.error_code != Code.UNKNOWN_TASK:
             raise
         return None
 
 
-def _build_row(id_: str, found: Mapping[str, Any]) -> ReplayedTask:
+def _build_row(stored: Mapping[str, Any], found: Mapping[str, Any]) -> ReplayedTask:
     return ReplayedTask(
-        id=id_,
+        id=stored["id"],
+        revision=stored.get("revision", 1),
         outcome=found["outcome"],
         reason=found["reason"],
         next=found.get("next", []),
@@ -226,6 +235,15 @@ def _describe(row: ReplayedTask) -> Iterator[str]:
     if row["unreached"] and row["outcome"] != "fails":
         names = ", ".join(map(repr, row["unreached"][:MAX_NAMED])) + ", ..." * bool(row["unreached"][MAX_NAMED:])
         yield f"  not reached: {names}. If the new code has renamed or removed them, the task may still fail"
+
+
+def _describe_revisions(found: Replayed) -> str:
+    """Say whether any task still needs the worker's code for earlier revisions."""
+    older = Counter(number for row in found["tasks"] if (number := row["revision"]) and number < found["revision"])
+    if not older:
+        return f"no waiting task needs the code for revisions below {found['revision']}"
+    counts = (f"revision {number} ({counted(older[number], 'task')})" for number in sorted(older))
+    return f"keep the code for {', '.join(counts)}"
 
 
 def _show_replayed(rows: Sequence[ReplayedTask]) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from bootstrap.daemon import pools
 from bootstrap.daemon.declared_pools import DeclaredPoolHealth
 from bootstrap.daemon.pool_trial import check_declared
 from bootstrap.daemon.pools_file import known_pools, read_pools_file, with_declared
@@ -15,6 +16,8 @@ from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
 from frontends.cli.lending.lend_function import function_command
 from lending.protocol.effects.agent_io import AgentGone, AgentReady, Hold, Mode, Pool
+from lending.sandbox.platforms import Platform
+from lending.sandbox.sandbox import Sandbox
 from wire.errors import ConfigError, UsageError
 from zenmesh.codes import Code
 
@@ -78,6 +81,14 @@ def test_a_lent_function_is_imported_through_the_symlink_that_the_shell_entered(
     command = function_command("billing:refund", sys.executable, [str(release), "lib", "../other"])
     top = current if is_entered else release
     assert command[-3:] == [str(top), str(top / "lib"), str(tmp_path / "other")]
+
+
+@pytest.mark.parametrize("closed", [False, True])
+def test_a_container_is_advised_to_get_a_sandbox_only_for_a_closed_pool(monkeypatch, closed: bool) -> None:
+    monkeypatch.setattr(pools, "platform_of", lambda: Platform.CONTAINER)
+    sandbox = Sandbox(problem="bubblewrap is not installed", is_installed=False)
+    (warning,) = pools._warnings([Pool(type="echo", command=("cat",), closed=closed)], sandbox)
+    assert (warning.code, "bubblewrap" in warning) == ("no_sandbox", closed)
 
 
 def test_declared_pools_obey_the_blocklist_and_cannot_repeat_a_type(tmp_path: Path) -> None:

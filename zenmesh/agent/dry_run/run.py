@@ -245,7 +245,7 @@ def serve(agent: Agent) -> None:
     """Answer each stored task on standard input with a line of JSON, for a `ReplayProcess`."""
     lines, output = claim_standard_streams()
     asyncio.set_event_loop(loop := asyncio.new_event_loop())
-    output.write(b'{"op": "ready"}\n')
+    output.write(b'{"op": "ready", "revision": %d}\n' % agent.revision)
     output.flush()
 
     def answer(found: TaskReplay, *, is_last: bool = False) -> None:
