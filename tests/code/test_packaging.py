@@ -29,9 +29,9 @@ def normal(name: str) -> str:
 
 
 def declared(*extras: str) -> set[str]:
-    """Names of the direct dependencies."""
+    """Names of the direct dependencies, without the placeholders."""
     ranges = PROJECT["dependencies"] + [text for extra in extras for text in PROJECT["optional-dependencies"][extra]]
-    return {normal(re.split(r"[<>=!~\[; ]", text, maxsplit=1)[0]) for text in ranges}
+    return {normal(re.split(r"[<>=!~\[; ]", text, maxsplit=1)[0]) for text in ranges} - PLACEHOLDERS
 
 
 def on_demand() -> set[str]:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import pypi
 from tests.support.cases import in_soak
 from tests.support.coding import repository
 from tests.support.installing import PLACEHOLDERS, ROOT, copy_source, manual_sources, run
@@ -47,3 +48,13 @@ def test_documented_pip_command_installs_a_zenmesh_that_runs_the_demo(tmp_path: 
     run(python, "-I", "-c", IMPORTS)
     shown = run(tmp_path / "bin/zenmesh", "demo", PYTHONDONTWRITEBYTECODE="")
     assert "Your refund is on its way" in shown
+
+
+def test_uv_needs_only_one_url_and_no_compiler(tmp_path: Path) -> None:
+    source = repository(copy_source(tmp_path / "source"), {})
+    (url,) = (one.replace(ROOT.as_uri(), source.as_uri()) for one in manual_sources("uv add"))
+    run(pypi.uv(), "init", "--bare", "--python", sys.executable, app := tmp_path / "app")
+    run(pypi.uv(), "add", "--project", app, "--python", sys.executable, url, CC="false")
+    shims = app.glob(".venv/lib/python*/site-packages/*+zenmesh.shim.dist-info")
+    assert {path.name.partition("-")[0] for path in shims} == PLACEHOLDERS
+    run(app / ".venv/bin/python", "-I", "-c", IMPORTS)

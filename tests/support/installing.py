@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import shutil
 import subprocess
 from pathlib import Path
@@ -20,11 +19,11 @@ exec "$0-real" "$@"
 """
 
 
-def manual_sources() -> list[str]:
-    """Return the arguments of the manual's `pip install`. They name this repository, and so its last commit."""
-    page = (ROOT / "docs/reference/installing.md").read_text().replace("\\\n", "")
-    (told,) = re.findall(r"^\$ pip install (.*)$", page, re.MULTILINE)
-    return shlex.split(told.replace("<this repository>", ROOT.as_uri()))
+def manual_sources(command: str = "pip install") -> list[str]:
+    """Return the arguments of a command in the manual. They name this repository, and so its last commit."""
+    page = (ROOT / "docs/reference/installing.md").read_text()
+    (told,) = re.findall(rf"^\$ {command} (.*)$", page, re.MULTILINE)
+    return run("bash", "-c", "printf '%s\\n' " + told.replace("<this repository>", ROOT.as_uri())).splitlines()
 
 
 def copy_source(target: Path) -> Path:
