@@ -62,8 +62,14 @@ class FileRepair(Service):
         self._context.timers.set("verify task files", now + CHECK_EVERY, self.begin)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        if self._fetching and link.peer in self._log.voters():
+        if (self._fetching or self._lost) and link.peer in self._log.voters():
             self._log.prove_secret(link.peer, out)
+            self.chain_grew(now, out)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """Look for lost files again, because a new or restored voter may have them."""
+        self._due |= dict.fromkeys(sorted(self._lost))
+        self.fetch_due(now, out)
 
     def warnings(self, now: Instant) -> Iterator[str]:
         if self._lost:

@@ -77,14 +77,17 @@ def test_a_voter_that_has_lost_its_disk_is_reliable_only_once_it_has_the_files_a
 
 
 @pytest.mark.long
-def test_files_that_no_voter_has_block_nothing(fleet):
-    fleet.submit(files=fleet.chunks.upload(fleet.other), delay_s=3600)
+def test_files_that_no_voter_has_block_nothing_and_are_fetched_if_they_return(fleet):
+    fleet.submit(files=(root := fleet.chunks.upload(fleet.other)), delay_s=3600)
     fleet.sim.world.run(SECOND)
     fleet.chunks.stores.clear()
     fleet.sim.restart(fleet.one)
     fleet.sim.world.run(90 * SECOND)
     assert log_of(fleet, fleet.one).has_copy
     assert any("no voter has the files" in str(one) for one in ask(fleet.sim, fleet.one, GetStatus())["warnings"])
+    fleet.chunks.upload(fleet.other)
+    fleet.sim.restart(fleet.other)
+    fleet.sim.world.run_until(lambda: fleet.one in fleet.chunks.holders(root))
 
 
 @pytest.mark.long
