@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import json
 import math
+from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import trio
@@ -17,6 +18,7 @@ import trio
 from bootstrap.daemon.releases.startup import Outcome
 from bootstrap.daemon.releases.store import has_same_content
 from bootstrap.daemon.releases.waiting_tasks import Execute, TaskElsewhere, TasksUnavailable, WaitingTasks
+from lending.agents.context import first_error
 from lending.protocol.directory.unfinished_inputs import GetUnfinished, Unfinished, UnfinishedTask
 from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.sandbox import Sandbox
@@ -32,6 +34,8 @@ if TYPE_CHECKING:  # a node loads the code for replays only if it has tasks to c
 
 MAX_NAMED = 3  # tasks with one reason, and reasons in one message
 LEADER_S = 30.0  # how long one check waits for the fleet's leader
+MAX_PROCESSES = 2  # for more than MANY_TASKS; each imports the worker, which may take much memory
+MANY_TASKS = 100
 POLL_S = 0.2
 LOG_EVERY_S = 5.0
 
@@ -88,10 +92,8 @@ class ReleaseCheck:
         self.schemas[pool.type], self.revisions[pool.type] = started.schema, started.revision
         try:
             trio.from_thread.run(self._check_until_cancelled, pool, started, replaced, sandbox)
-        except (TasksUnavailable, OSError) as error:
-            why = f"its unfinished tasks cannot be checked: {error}. To skip the check, {_how_to_force(pool)}"
-            kind = UsageError if isinstance(error, OSError) else TasksUnavailable
-            raise kind(refusal_of(pool, why)) from None
+        except TasksUnavailable as error:
+            raise TasksUnavailable(_describe_obstacle(pool, error)) from None
         finally:
             self.progress = ""
 
@@ -198,16 +200,14 @@ class ReleaseCheck:
         checks_inputs = not unfinished.is_compatible_with(started.schema)
         wanted: list[tuple[str, Mapping[str, Any] | None]] = [(one.id, None) for one in inputs if replays]
         wanted += [(row["id"], row) for row in shared if (replays or checks_inputs) and not row.get("hosted")]
-        if wanted and (execute := self.get_execute()):
+        remaining = enumerate(wanted)
+
+        async def examine_some(execute: Execute, verdicts: Verdicts) -> None:
             from bootstrap.daemon.releases.task_replays import task_replays
             from zenmesh.client.stored_steps import read_stored_task
 
-            async with AsyncExitStack() as stack:
-                if replays:
-                    old = replaced.pool if replaced.pool and replaced.pool.release else None
-                    known = self._verdicts.setdefault(pool.code_version, {})
-                    tasks = await stack.enter_async_context(task_replays(pool, old, sandbox, known))
-                for number, (id_, row) in enumerate(wanted):
+            async with task_replays(pool, replaced.pool, sandbox, verdicts) if replays else nullcontext() as tasks:
+                for number, (id_, row) in remaining:
                     self._show(f"{pool.type}: checked {number:,} of {counted(len(wanted), 'unfinished task')}")
                     source = WaitingTasks(execute, self._chunks, is_shared=row is not None)
                     with suppress(TaskElsewhere):
@@ -216,10 +216,23 @@ class ReleaseCheck:
                             continue
                         if row is not None and checks_inputs and not stored["unavailable"]:
                             inputs.append(_input_of(stored, row))
-                        if replays and (stored["waits"] or any(one["kind"] != "history" for one in stored["steps"])):
-                            verdict = await tasks.judge(stored, source)
-                            found.broken.update({id_: verdict.broken} if verdict.broken else {})
-                            found.unchecked.update({id_: verdict.unchecked} if verdict.unchecked else {})
+                        if tasks and (stored["waits"] or any(one["kind"] != "history" for one in stored["steps"])):
+                            broken, unchecked = await tasks.judge(stored, source)
+                            if broken or unchecked:
+                                (found.broken if broken else found.unchecked)[id_] = broken or unchecked
+
+        if wanted and (execute := self.get_execute()):
+            verdicts = ChainMap({}, self._verdicts.get(pool.code_version, {}))
+            self._verdicts[pool.code_version] = verdicts.maps[0]  # this forgets the tasks that have changed or ended
+            try:
+                async with trio.open_nursery() as nursery:
+                    for _ in range(MAX_PROCESSES if len(wanted) > MANY_TASKS else 1):
+                        nursery.start_soon(examine_some, execute, verdicts)
+            except ExceptionGroup as group:
+                if not isinstance(error := first_error(group), UsageError | OSError):
+                    raise error from None
+                where = "without its allowed hosts, it " if pool.allow_hosts and isinstance(error, UsageError) else ""
+                raise UsageError(_describe_obstacle(pool, f"{where}{error}")) from None
         # Without old code, an input that no pool has accepted yet is merely invalid.
         inputs = [one for one in inputs if one.revision or replaced.pool or replaced.releases]
         misfits = unfinished._replace(tasks=inputs).broken_by(started.schema)
@@ -246,6 +259,10 @@ def _input_of(stored: Mapping[str, Any], row: Mapping[str, Any]) -> UnfinishedTa
     return UnfinishedTask(
         row["id"], text.encode(), not stored["json"], bytes.fromhex(row.get("schema") or ""), revision
     )
+
+
+def _describe_obstacle(pool: Pool, error: object) -> str:
+    return refusal_of(pool, f"its tasks cannot be checked: {error}. To skip the check, {_how_to_force(pool)}")
 
 
 def _describe_refusal(pool: Pool, revision: int, found: _Findings) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, MutableMapping
 from contextlib import asynccontextmanager, nullcontext
 from typing import Any, NamedTuple
 
@@ -25,7 +25,7 @@ class Verdict(NamedTuple):
     unchecked: str = ""  # why the replay has shown nothing about the release
 
 
-Verdicts = dict[bytes, Verdict]  # of one release, by the hash of a task's records
+Verdicts = MutableMapping[bytes, Verdict]  # of one release, by the hash of a task's records
 
 
 class TaskReplays:
@@ -34,13 +34,12 @@ class TaskReplays:
     def __init__(self, new: ReplayProcess, old: ReplayProcess | None, known: Verdicts) -> None:
         self._new = new
         self._old = old
-        self._earlier, self._known = dict(known), known
-        known.clear()  # of the tasks that have changed or ended
+        self._known = known
 
     async def judge(self, stored: Mapping[str, Any], source: TaskSource) -> Verdict:
         """Raises UsageError if the new release cannot be imported."""
         key = hashlib.sha256(json.dumps(stored).encode()).digest()
-        self._known[key] = self._earlier.get(key) or await self._compare(stored, source)
+        self._known[key] = self._known.get(key) or await self._compare(stored, source)
         return self._known[key]
 
     async def _compare(self, stored: Mapping[str, Any], source: TaskSource) -> Verdict:
@@ -62,6 +61,7 @@ class TaskReplays:
 @asynccontextmanager
 async def task_replays(new: Pool, old: Pool | None, sandbox: Sandbox, known: Verdicts) -> AsyncIterator[TaskReplays]:
     """Raises OSError."""
+    old = old if old and old.release else None
     async with (
         replay_process(new, sandbox) as first,
         replay_process(old, sandbox) if old else nullcontext() as second,

@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from tests.support.dry_runs import check_agreement, deploy, edit_before_each_attempt, predict, suspend
+from tests.support.dry_runs import check_agreement, deploy, describe, edit_before_each_attempt, predict, suspend
 from tests.support.generated_workers import (
     ANY_LOOP,
     ASYNCIO,
@@ -22,8 +22,10 @@ from tests.support.generated_workers import (
 )
 from tests.unit.agent.replay.test_generated_replays import seeds
 from zenmesh.agent import UnknownOutcome, agent
+from zenmesh.agent.dry_run import run
 from zenmesh.agent.steps.captures.actions import ActionRecords
 from zenmesh.testing import attempts
+from zenmesh.testing.reused_loop import reused_loop
 
 
 @pytest.fixture(autouse=True)
@@ -126,6 +128,28 @@ def test_an_edit_is_found_before_the_answer(mail: str, amount: int, text: str, o
 def test_a_new_step_hides_the_once_only_steps_after_it() -> None:
     found = predict(suspend(agent()(order)), agent()(lambda task: task.step("check", forbidden)))
     assert (found.outcome, found.next, found.unreached) == ("continues", ["run step 'check'"], ["pay", "mail"])
+
+
+def test_a_task_that_cannot_start_yet_is_not_run() -> None:
+    execution = suspend(agent()(order))
+    assert predict(execution, agent()(forbidden), after=None).next == ["wait for its dependencies"]
+    assert predict(execution, agent()(forbidden), revision=2).next == ["wait for a pool with revision 2"]
+
+
+def test_slow_code_after_the_last_step_is_reported(monkeypatch) -> None:
+    def edited(task):
+        task.step("draft", forbidden)
+        task.ask("Send?")
+        assert overrun.wait(60)
+
+    monkeypatch.setattr(run, "_OVERRUN_S", 0)
+    overrun, execution = (
+        threading.Event(),
+        suspend(agent()(lambda task: [task.step("draft", str), task.ask("Send?")])),
+    )
+    with reused_loop() as loop:
+        options = {"as_retry": True, "is_hosted": False, "on_overrun": overrun.set}
+        assert run.dry_run(agent()(edited), describe(execution), loop, **options).outcome == "finishes"
 
 
 def test_a_renamed_step_before_an_open_question_is_listed() -> None:
