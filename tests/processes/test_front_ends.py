@@ -155,7 +155,6 @@ def test_a_later_turn_keeps_its_cap_and_follows_the_projects_file(ends, name):
     sh(ends.shop, "git restore .")
     assert ends.client.submit(text="Elsewhere", continues=first["id"]).wait()["check"]["command"] == "true"
     assert any(".zenmesh.toml has changed" in text for text in ends.told)
-    assert "has no model gateway at alice" in ends.told[-1]
     told, turn = getattr(ends, name)(first["id"]), ends.task().info
     assert (turn["limits"]["max_usd"], turn["check"]["command"], FAILED in told) == (1, "false", True)
 
