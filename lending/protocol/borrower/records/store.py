@@ -156,6 +156,7 @@ class TaskStore(Service):
         self._removals: deque[tuple[tuple[Search, ...], bool, Removed]] = deque()
         self._removed: Removed | None = None  # called when the current write completes
         self._writing: WriteArchive | None = None
+        self._writing_effects: list[Effect] = []
         self._write_at: Instant | None = None
         self._error = ""
         self._obsolete = 0  # archived tasks that may still have records in the journal
@@ -627,16 +628,14 @@ class TaskStore(Service):
         context, wall_ms = self._context, self._context.wall_ms(now)
         expires = context.clock_agrees()  # a clock that jumps ahead must not empty the archive
         searches, erase, self._removed = self._removals.popleft() if self._removals else ((), False, None)
+        self._writing_effects = [
+            one
+            for one in self._unarchived_effects()
+            if one.step or one.is_erased or one.task_key not in self._by_key or self._by_key[one.task_key].ended
+        ]
         self._writing = WriteArchive(
             tasks=tuple(map(_for_archive, self._unarchived.values())),
-            effects=tuple(
-                _effect_for_archive(effect, wall_ms)
-                for effect in self._unarchived_effects()
-                if effect.step
-                or effect.is_erased
-                or effect.task_key not in self._by_key
-                or self._by_key[effect.task_key].ended
-            ),
+            effects=tuple(_effect_for_archive(effect, wall_ms) for effect in self._writing_effects),
             fetched=tuple(self._fetched),
             remove=searches,
             erase=erase,
@@ -681,13 +680,10 @@ class TaskStore(Service):
         ended = [task.id for task in order.tasks if self.active(task.id) is None]
         for id_ in ended:
             self._uncount(id_)
+        effects, self._writing_effects = self._writing_effects, []
         archived = Archived(
             tasks=(*(id_ for id_ in ended if id_ not in self._unarchived), *removed),
-            effects=tuple(
-                (effect.task_key, effect.key)
-                for effect in order.effects
-                if cbor.encode_struct(self._effects[effect.task_key][effect.key]) == effect.record
-            ),
+            effects=tuple((one.task_key, one.key) for one in effects if self._effects[one.task_key][one.key] == one),
         )
         if archived.tasks or archived.effects:
             out.persist(RecordKind.ARCHIVED, cbor.encode_struct(archived))
