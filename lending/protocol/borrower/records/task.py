@@ -610,11 +610,12 @@ class Task(Struct, array_like=True, kw_only=True):
         """Build the TASK message of the current run, without its permit."""
         left_s = YEAR_S if self.deadline_ms is None else max(1, -(-self.left_ms(wall_ms) // 1000))
         free, project = self.budget.free, self.project
+        change, terms, saved_state = self.change, self.terms, self.turn.saved_state
         if project and self.chat and self.chat.checks == "only":
             project = replace(project, check_rounds=0)
         elif project and self.checks == "never":
             project = replace(project, check="")
-        is_follow_up = bool(self.requested or self.asked) or self.change.is_later_request
+        is_follow_up = bool(self.requested or self.asked) or change.is_later_request
         return TaskOrder(
             lease=self.on or b"",
             run=self.run,
@@ -628,7 +629,7 @@ class Task(Struct, array_like=True, kw_only=True):
             raw=self.raw,
             input_files=self.input_files,
             repo=self.repo,
-            conversation="" if self.batch else self.change.request_id,
+            conversation="" if self.batch else change.request_id,
             resumes=bool(self.keeper),
             max_tokens=free.tokens,
             max_micro_usd=free.micro_usd,
@@ -637,25 +638,25 @@ class Task(Struct, array_like=True, kw_only=True):
             ahead=ahead,
             history=self.history,
             takes_checkpoints=True,
-            checkpoint=None if self.turn.saved_state else self.checkpoint,
-            state=self.turn.saved_state,
+            checkpoint=None if saved_state else self.checkpoint,
+            state=saved_state,
             project=project,
             choices=self.choices,
             remarks=self.remarks,
             after=self.step.outcomes,
             works_on=self.works_on,
-            builds_on=() if is_follow_up else self.change.bases,
+            builds_on=() if is_follow_up else change.bases,
             personal=self.personal,
             memory_prefix=self.memory_prefix,
             chat=self.chat,
             read_only=self.read_only,
             revisions=self._revisions,
-            follows=self.change.bases[-MAX_FOLLOWS:] if is_follow_up else (),
+            follows=change.bases[-MAX_FOLLOWS:] if is_follow_up else (),
             cleanup=bool(self.cleans_up),
-            user=self.terms.user,
-            request_key=self.terms.request.key if self.terms.request else "",
-            session=self.terms.session,
-            schema=bytes.fromhex(self.terms.schema),
+            user=terms.user,
+            request_key=terms.request.key if terms.request else "",
+            session=terms.session,
+            schema=bytes.fromhex(terms.schema),
             hints=self.input_hints,
             code_revision=self.code_revision or 1,
         )
