@@ -26,10 +26,10 @@ def pay(order, action="pay"):
     with open(os.environ["LEDGER"], "a") as file:
         print(action, order, file=file)
 
-def refund(task):
-    if not task.ask("Refund?", answer_type=bool):
+async def refund(task):
+    if not await task.ask_async("Refund?", answer_type=bool):
         raise Failed("the refund was declined", retry=False)
-    task.step("pay", pay, task.input, once=True)
+    await task.step_async("pay", pay, task.input, once=True)
     return "paid"
 
 @agent(hosted=True)
@@ -122,7 +122,7 @@ class Scene:
         task = self.shop.submit("quote", order, key=order)
         self.open(f"tasks?key={order}")
         self.page.get_by_role("link", name=order).click()
-        expect(self.page.locator("h1 + p")).to_have_text("queued")  # it is suspended, so an answer causes a replay
+        expect(self.card("Execution").locator("[data-kind=attempt] .badge")).to_have_text("suspended")
         self.page.get_by_label("Yes").check()
         self.button("Answer").click()
         return task, re.search(r"about its task (\w+)", task.wait(60)["error"])[1]
@@ -142,8 +142,8 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             site(mesh.directory / "desk") as web,
             chromium() as browser,
         ):
-            for name in ("refund", "quote", "transfer", "broken", "sync", "order"):
-                mesh["desk"].lend(name, f"approver_workers:{name}", env="LEDGER")
+            for name, slots in {"refund": 25, "quote": 1, "transfer": 1, "broken": 1, "sync": 1, "order": 1}.items():
+                mesh["desk"].lend(name, f"approver_workers:{name}", env="LEDGER", concurrency=slots)
             page = browser.new_page(reduced_motion="reduce")
             page.set_default_timeout(60_000)
             page.goto(web.link)
@@ -328,7 +328,7 @@ def test_a_vote_names_its_proposal_with_exact_numbers(scene: Scene) -> None:
 
 
 def test_the_map_counts_shared_tasks_and_calls_a_stopped_node_offline(scene: Scene) -> None:
-    """It stops shop, so it comes last."""
+    """It stops shop, so it must be the last test of this file."""
     task = scene.desk.submit("refund", "shared-1", shared=True)
     task.wait_for_question(timeout=60)
     task.answer(value=True)

@@ -86,7 +86,7 @@ export async function task({ id, memo, redraw }) {
                         h("code", {}, `zenmesh task wait ${shortId(task.id)} --raw`),
                     ),
                 memo.changes && taskDiff(task, memo.changes),
-                (events.length > 0 || !task.comparison) && eventsCard(events, task),
+                (events.length > 0 || !(task.comparison || task.hosted)) && eventsCard(events, task),
             ),
             h("div.stack", {}, details(task)),
         ),
