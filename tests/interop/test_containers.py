@@ -23,13 +23,17 @@ from tests.support.processes import patiently
 
 pytestmark = [pytest.mark.first, pytest.mark.processes, pytest.mark.netns, pytest.mark.containers]
 
-# Version 2 marks its payments, and asks the model twice, so that a spending limit can stop it between the requests.
 EDITS = {
+    "support:broken": {"import httpx": "import a_missing_library"},
+    "support:input": {"    usd: int\n": "    usd: int\n    currency: str\n"},
+    "support:renamed": {'"assess", assess': '"review", assess'},
+    # It also marks its payments, and asks the model twice, so that a spending limit can stop it between the requests.
     "support:2": {
+        "concurrency=100": "concurrency=100, revision=2",
+        '"assess", assess': '"review" if task.revision >= 2 else "assess", assess',
         "payments.post(str(order))": 'payments.post(f"{order}?version=2")',
         "    return (await assessor": "    await assessor.run(text)\n    return (await assessor",
     },
-    "support:3": {"import httpx": "import a_missing_library"},
 }
 
 
@@ -100,12 +104,12 @@ def test_compose_runs_the_same_containers_as_kubernetes(cluster: ApiServer, comp
     services, (node,) = copy.deepcopy(compose["services"]), admitted(cluster, "statefulset/support")["containers"]
     assert services.pop("services")["command"] == admitted(cluster, "deployment/services")["containers"][0]["command"]
     mounts = {one["name"]: one["mountPath"] for one in node["volumeMounts"]}
-    secrets = {f"{mounts['secrets']}/{name}" for name in cluster.json("get", "secret/support")["data"]}
     for name, service in services.items():
         assert (service["image"], service["command"], service["hostname"]) == (node["image"], node["command"], name)
         assert service["environment"] == {one["name"]: one["value"] for one in node["env"]}
-        assert [one["target"] for one in service["volumes"]] == [mounts["home"]]
-        assert {one["target"] for one in service["secrets"]} == secrets
+        home, secrets = service["volumes"]
+        assert (home["target"], secrets["target"]) == (mounts["home"], mounts["secrets"])
+        assert (secrets["source"], secrets["read_only"]) == (str(EXAMPLE / "secrets/support"), True)
         assert (service["read_only"], service["cap_drop"]) == (True, ["ALL"])
         assert f"--bootstrap={service['networks']['default']['aliases'][0]}" in node["command"]
     assert len({service["volumes"][0]["source"] for service in services.values()}) == 3
@@ -114,7 +118,7 @@ def test_compose_runs_the_same_containers_as_kubernetes(cluster: ApiServer, comp
 def build_versions(place: Path) -> dict[str, Image]:
     images = {"support:1": (image := build_example(place))}
     for tag, edits in EDITS.items():
-        images[tag] = image = image.edited(place / tag.replace(":", "."), "app/support.py", edits)
+        images[tag] = image.edited(place / tag.replace(":", "."), "app/support.py", edits)
     return images
 
 
@@ -141,22 +145,43 @@ def test_rollout_and_rollback_pay_each_refund_once(cluster: ApiServer, compose: 
         lines = [f"{lan.ipv4(pod.host)} {pod.name} support" for pod in pods] + [f"{lan.ipv4(services.host)} services"]
         (place / "hosts").write_text("\n".join(["127.0.0.1 localhost", *lines, ""]))
 
-    def replace(pod: Pod, image: str) -> None:
-        pod.stop()
-        lan.readdress(pod.host)  # a new pod has a new IP address
+    def replace(image: str, *replaced: Pod) -> None:
+        for pod in replaced:
+            pod.stop()
+            lan.readdress(pod.host)  # a new pod has a new IP address
         publish_addresses()
-        pod.start(spec | {"containers": [spec["containers"][0] | {"image": image}]}, images)
-        pod.wait_for("startupProbe")
+        for pod in replaced:
+            pod.start(spec | {"containers": [spec["containers"][0] | {"image": image}]}, images)
+        for pod in replaced:
+            pod.wait_for("startupProbe")
+
+    def expect_refusal(image: str, reason: str, *replaced: Pod) -> None:
+        logged = [len(pod.log) for pod in replaced]
+        replace(image, *replaced)
+        for pod, start in zip(replaced, logged, strict=True):
+            pod.wait_for("readinessProbe", 503, "failed its checks")
+            assert reason in pod.log[start:]
 
     def roll_out(image: str) -> None:
         for pod in reversed(pods):
-            replace(pod, image)
+            replace(image, pod)
             pod.wait_for("readinessProbe")
+
+    def request(*orders: int) -> None:
+        tasks.update({order: submit(pods[order % 3], order)["id"] for order in orders})
+        for _ in patiently(PATIENCE_S):
+            questions = zenmesh(first, "task", "questions", "--shared")["questions"]
+            if {one["task"] for one in questions} >= {tasks[order] for order in orders}:
+                break
+        assert {one["text"] for one in questions} == {"Refund $480?"}
 
     def approve(order: int, pod: Pod) -> None:
         assert pod.exec("zenmesh", "task", "answer", tasks[order], "yes").returncode == 0
+
+    def expect_refund(order: int, pod: Pod) -> None:
         assert submit(pod, order, "--wait")["result"] == f"Refunded: receipt-{order}"
 
+    tasks: dict[int, str] = {}
     with Lan(len(names) + 1, ipv6=False) as lan:
         *pods, services = (
             Pod(name, place / name, lan, host, place / "hosts", secret)
@@ -172,30 +197,37 @@ def test_rollout_and_rollback_pay_each_refund_once(cluster: ApiServer, compose: 
         assert first.exec(*health_check).returncode == 0
         assert "A hostile worker could read" in first.log
 
-        tasks = {order: submit(pods[order % 3], order)["id"] for order in (1, 2, 3, 4)}
-        for _ in patiently(PATIENCE_S):
-            if len(questions := zenmesh(first, "task", "questions", "--shared")["questions"]) == len(tasks):
-                break
-        assert [one["text"] for one in questions] == ["Refund $480?"] * len(tasks)
-        approve(1, first)
+        request(1, 2, 3, 4)
+
+        expect_refusal("support:broken", "No module named 'a_missing_library'", last)
+        expect_refusal("support:input", "currency", last)  # a rollout stops here, and the other pods keep serving
+        approve(1, last)
+        expect_refund(1, last)
+        assert (last.probe("livenessProbe")[0], last.probe("readinessProbe")[0]) == (200, 503)
+        assert last.exec(*health_check).returncode == 1
+        expect_refusal("support:renamed", "'assess'", *pods)
+        approve(2, first)
 
         roll_out("support:2")
-        approve(2, second)
-        limited = submit(first, 5, "--max-usd=0.0001", "--wait", code=6)
+        expect_refund(2, second)
+        request(5)
+        limited = submit(first, 6, "--max-usd=0.0001", "--wait", code=6)
         assert (limited["error_code"], limited["warnings"]) == ("out_of_dollars", [])
         assert limited["cost"]["usd"] > 0
 
-        replace(last, "support:3")  # the rollout stops here, because this pod never becomes ready
-        last.wait_for("readinessProbe", 503, "failed its checks")
-        assert "No module named 'a_missing_library'" in last.log
-        approve(3, last)
-        assert (last.probe("livenessProbe")[0], last.probe("readinessProbe")[0]) == (200, 503)
-        assert last.exec(*health_check).returncode == 1
-
         roll_out("support:1")
+        approve(5, last)
+        approve(3, last)
+        expect_refund(3, last)
+        assert submit(first, 5)["state"] == "QUEUED"  # it started with revision 2
+
+        roll_out("support:2")
+        expect_refund(5, first)
         approve(4, last)
+        expect_refund(4, last)
         for pod in pods:
             pod.stop()
 
-    assert re.findall(r"POST /refunds/(\S+)", services.log) == ["1", "2?version=2", "3?version=2", "4"]
-    assert services.log.count("POST /v1/chat/completions") == 5  # no assessment was repeated
+    paid = re.findall(r"POST /refunds/(\S+)", services.log)
+    assert paid == ["1", "2?version=2", "3", "5?version=2", "4?version=2"]
+    assert services.log.count("POST /v1/chat/completions") == 7  # no assessment was repeated
