@@ -7,7 +7,9 @@ borrower commits both together.
 from __future__ import annotations
 
 import copy
+import io
 import marshal
+import pickle
 from typing import Any
 
 from zenmesh.agent.attempt.step_requests import MAX_SMALL, size_of
@@ -35,7 +37,7 @@ class TaskSession:
         self._state: Any = None
         self._superseded: list[Any] | None = None
         self._start: bytes | None = None  # a snapshot of the state, once it has been read
-        context.show_session_state = lambda: repr(self._state)
+        context.show_session_state = lambda: None if self._state is None else _StatePickler.show(self._state)
 
     def __bool__(self) -> bool:
         return self.name is not None
@@ -108,6 +110,23 @@ class TaskSession:
             raise Interrupted
         if "error" in reply.answer:
             raise Failed(reply.answer["error"])
+
+
+class _StatePickler(pickle.Pickler):
+    """Tells states apart as `repr` does, but several times faster, since each step needs that twice."""
+
+    @classmethod
+    def show(cls, state: object) -> object:
+        pickler = cls(file := io.BytesIO())
+        pickler.fast = True  # ignore which parts are shared
+        try:
+            pickler.dump(state)
+        except (ValueError, RecursionError):  # it contains itself
+            return repr(state)
+        return file.getvalue()
+
+    def reducer_override(self, value: object) -> Any:
+        return NotImplemented if value is repr else (repr, (repr(value),))
 
 
 def _snapshot(data: Any) -> bytes:

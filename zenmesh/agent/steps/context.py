@@ -62,7 +62,7 @@ class TaskContext:
         variables.prepare, variables.hash_value = self.captures.inspect_caller, self._hash_variable
         variables.differs = lambda *compared: self.captures.hasher.differs(*compared)
         self.actions = ActionRecords(self.replay, has_state=has_state)
-        self.show_session_state: Callable[[], str] = str
+        self.show_session_state: Callable[[], object] = str
         self.state_uses: Counter[Key] = Counter()  # how often each step has used `session.state`; () is the function
         self._has_state = has_state
 

@@ -298,7 +298,7 @@ class _Use:
                 self._note_state_change(state, uses, changes)
         return context.suspension.accept_result(result if step.keeps_result else None)
 
-    def _note_state_change(self, state: str, uses: int, changes: Changes) -> None:
+    def _note_state_change(self, state: object, uses: int, changes: Changes) -> None:
         """`state` and `uses` are from before the step's function was called."""
         context, replay = self._context, self._context.replay
         if context.show_session_state() != state:
