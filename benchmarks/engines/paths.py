@@ -72,7 +72,7 @@ class Engine(Protocol):
 
 async def measure_workloads(engine: Engine, rounds: int, numbers: tuple[int, ...]) -> dict[str, list[list[Usage]]]:
     """Return the usage per unit of each size and round. `numbers` are positions in `WORKLOADS`."""
-    meter, sessions = _Meter({**engine.roles, os.getpid(): "client"}), map(str, itertools.count())
+    meter, sessions = Meter({**engine.roles, os.getpid(): "client"}), map(str, itertools.count())
 
     async def prepare(name: str, size: int) -> Work:
         match name:
@@ -120,7 +120,7 @@ def _run_in_threads(engine: Engine, count: int) -> None:
         assert list(pool.map(engine.run_blocking, range(count))) == list(range(count))
 
 
-class _Meter:
+class Meter:
     """Measures the CPU time of this process and its descendants, beyond what they use when idle."""
 
     def __init__(self, roles: dict[int, str]) -> None:
