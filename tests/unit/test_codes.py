@@ -22,6 +22,7 @@ from lending.protocol.messages.task_messages import LeaseRefusal
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.sendable import sendable
+from tests.support import code_reference
 from wire import cbor
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, Serious
@@ -48,6 +49,11 @@ class Node:
 def test_the_manual_lists_every_code_once():
     listed = re.findall(r"(?m)^\| `(\w+)` \| [A-Z`]", (ROOT / "docs/reference/codes.md").read_text())
     assert sorted(listed) == sorted(Code)
+
+
+def test_the_manual_has_the_current_meanings():
+    is_current = code_reference.PAGE.read_text() == code_reference.generated()
+    assert is_current, "run: .venv/bin/python -m tests.support.code_reference"
 
 
 def test_a_code_fits_into_a_message():
