@@ -273,7 +273,7 @@ def _describe_refusal(pool: Pool, revision: int, found: _Findings) -> str:
     if pool.release:
         keep = (
             f"Keep the old behavior for those tasks: declare `@agent(revision={revision + 1})`, and branch on"
-            " `task.revision`"
+            f" `task.revision`{'. The input type must accept their inputs' * bool(found.misfits)}"
         )
     why = f"{', and '.join(problems)}. {keep}. Otherwise, finish or cancel them, or {_how_to_force(pool)}"
     return Coded(Code.SCHEMA_MISMATCH if found.misfits else Code.BREAKS_TASKS, refusal_of(pool, why))
