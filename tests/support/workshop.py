@@ -25,6 +25,7 @@ def borrower(directory: Path, **shell: object) -> Iterator[Home]:
         alpha, beta = (
             federation.home(name).init().configure(voting={"default": "approve"}) for name in ("alpha", "beta")
         )
+        shell["uses_model"] = False  # so that its tasks can have spending limits
         for type_, command in POOLS.items():
             beta.lend(type=type_, command=command, count=2, **(shell if type_ == "shell" else {}))
         alpha.create_federation()
