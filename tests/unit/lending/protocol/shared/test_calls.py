@@ -225,7 +225,7 @@ def test_a_removal_that_a_failover_interrupts_reports_its_task(entries):
 
 
 def test_every_operation_that_changes_a_task_gets_a_receipt():
-    reads = "find input tree wait-many list output events show wait stream stream-many messages logs steps"
+    reads = "find input tree wait-many list output events show wait stream stream-many messages logs steps counts"
     refused = "say standby check review"
     others = {name for name, kind in SERVICE_OPERATIONS.items() if is_shareable(name) and kind not in CHANGES}
     assert others == {
