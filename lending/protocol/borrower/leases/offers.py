@@ -386,12 +386,12 @@ class ReceivedOffers:
         return (not task.swarms or swarm in task.swarms) and (not needs_trust or self.trusts(swarm))
 
     def _is_named(self, want: Requirements, peer: PeerId) -> bool:
-        context = self._context
+        context, swarm = self._context, self._context.swarm_of(peer)
         return (
             want.pinned_lender in ("", peer)
-            and want.owner in (b"", context.swarm_of(peer))
-            and (want.swarm is None or swarm_named(context.chain, want.swarm) == context.swarm_of(peer))
-            and (not want.swarms or context.swarm_of(peer) in want.swarms)
+            and want.owner in (b"", swarm)
+            and (want.swarm is None or swarm_named(context.chain, want.swarm) == swarm)
+            and (not want.swarms or swarm in want.swarms)
             and (peer == context.me.peer or not context.is_out())
             and not self._why_unnamed(want, peer)
         )
@@ -456,6 +456,8 @@ class ReceivedOffers:
                 for peer, offer in matching
                 if offer.free_to_resume is not None
             }
+        if len(found) < 2:  # the remaining rules only choose between lenders
+            return found
         found = {peer: offer for peer, offer in found.items() if peer not in want.failed} or found
         found = {peer: offer for peer, offer in found.items() if peer == want.prefers} or found
         records = {peer: self._records[peer, want.type] for peer in found if (peer, want.type) in self._records}
