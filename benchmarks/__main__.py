@@ -18,7 +18,7 @@ QUICK = (
     *("commands", "federations", "meeting", "idle", "growth", "under_attack", "consensus", "full_sync"),
     *("newcomers", "transfers", "lending", "task_queues", "plans", "moves", "repositories", "workspaces"),
     *("coding", "talking", "first_turn", "turns", "questions", "home_line", "messages", "first_result"),
-    *("waits", "streams", "durable_engines", "captured_data"),
+    *("waits", "streams", "durable_engines", "captured_data", "task_cost"),
 )
 LONG = (
     *("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters"),

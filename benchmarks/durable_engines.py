@@ -35,8 +35,8 @@ PATIENCE_S = 600
 LIMITS: dict[str, dict[int, float]] = {
     "empty": {1: 1.2, 3: 1.6},
     "steps": {1: 1.2, 3: 1.7},
-    "rate": {1: 1.7, 3: 1.3},
-    "sessions": {1: 1.8, 3: 1.6},
+    "rate": {1: 1.15, 3: 1.0},
+    "sessions": {1: 1.6, 3: 1.4},
     "memory": {1: 0.6, 3: 0.6},
 }
 
@@ -59,12 +59,11 @@ class Setup(NamedTuple):
         return self.engine if self.nodes == 1 else f"{self.engine}, {self.nodes} nodes"
 
 
-SPEED_AIM = "1 ×, at most 1.43 ×"  # 70 % of Restate's speed
 ROWS = {
     "empty": Row("Empty task, p50", milliseconds, "1 ×"),
     "steps": Row(f"Task with {STEPS} steps, p50", milliseconds, "1 ×"),
-    "rate": Row(f"Tasks/s, {IN_FLIGHT} in flight", lambda seconds: f"{1 / seconds:,.0f}", SPEED_AIM),
-    "sessions": Row(f"{IN_FLIGHT} sessions of {TURNS} turns", "{:.1f} s".format, SPEED_AIM),
+    "rate": Row(f"Tasks/s, {IN_FLIGHT} in flight", lambda seconds: f"{1 / seconds:,.0f}", "0.5 ×, at most 0.67 ×"),
+    "sessions": Row(f"{IN_FLIGHT} sessions of {TURNS} turns", "{:.1f} s".format, "0.67 ×, at most 0.91 ×"),
     "memory": Row("Memory", lambda size: f"{size / 1e6:,.0f} MB", "under 0.6 ×"),
 }
 SETUPS = Setup("DBOS", 1), Setup("zenmesh", 1), Setup("Restate", 1), Setup("zenmesh", 3), Setup("Restate", 3)
