@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
 import time
@@ -33,29 +34,39 @@ def run(tasks: int = TASKS) -> Iterator[Figure]:
     versions = count()
     with tempfile.TemporaryDirectory() as directory:
 
-        def deploy(node: zenmesh.Client, *, force: bool = False) -> float:
+        def deploy(mesh: zenmesh.LocalFederation, *, force: bool = False) -> tuple[float, float]:
+            """Return the elapsed time and the CPU time. A forced deployment replays nothing."""
             Path(directory, "orders.py").write_text(_WORKER.format(version=next(versions), steps=STEPS))
-            began = time.perf_counter()
-            warnings = node.lend("order", "orders:order", force=force)["warnings"]
+            began, cpu = time.perf_counter(), _cpu_s(mesh)
+            warnings = mesh.nodes[-1].lend("order", "orders:order", force=force)["warnings"]
             assert not any("without checking" in text for text in warnings), warnings
-            return time.perf_counter() - began
+            return time.perf_counter() - began, _cpu_s(mesh) - cpu
 
-        def measure_check(node: zenmesh.Client, repeats: int) -> float:
-            unchecked = min(deploy(node, force=True) for _ in range(repeats))
-            return min(deploy(node) for _ in range(repeats)) - unchecked
+        def measure(name: str, mesh: zenmesh.LocalFederation, repeats: int = 1) -> Figure:
+            forced, checked = (min(deploy(mesh, force=force) for _ in range(repeats)) for force in (True, False))
+            added, cpu = (one - base for one, base in zip(checked, forced, strict=True))
+            value = f"{added:+.1f} s, {cpu:+.1f} s of the nodes' CPU"
+            return Figure(name=name, value=value, aim=f"< {MAX_S} s", broken=over(added, MAX_S, "s"))
 
         sys.path.insert(0, directory)
         for is_shared, names in ((False, ["a"]), (True, ["a", "b", "c"])):
             with zenmesh.LocalFederation(*names) as mesh:
-                deploy(node := mesh[names[-1]])
+                deploy(mesh)
                 if not is_shared:
-                    yield Figure(name="no waiting tasks", value=f"{measure_check(node, 5):+.2f} s")
+                    yield measure("no waiting tasks", mesh, repeats=3)
                 for number in range(tasks):
-                    node.submit("order", number, shared=is_shared)
-                _wait_until_suspended(node, tasks, is_shared=is_shared)
-                name, added = f"{tasks:,} {'shared' if is_shared else 'own'} tasks", measure_check(node, 2)
-                yield Figure(name=name, value=f"{added:+.1f} s", aim=f"< {MAX_S} s", broken=over(added, MAX_S, "s"))
+                    mesh.nodes[-1].submit("order", number, shared=is_shared)
+                _wait_until_suspended(mesh.nodes[-1], tasks, is_shared=is_shared)
+                yield measure(f"{tasks:,} {'shared' if is_shared else 'own'} tasks", mesh)
         sys.path.remove(directory)
+
+
+def _cpu_s(mesh: zenmesh.LocalFederation) -> float:
+    """Return the CPU time of the nodes and of the children that they have waited for, which omits sandboxed ones."""
+    stats = (Path(f"/proc/{node.call('status')['pid']}/stat").read_text() for node in mesh.nodes)
+    return sum(int(ticks) for one in stats for ticks in one.rpartition(")")[2].split()[11:15]) / os.sysconf(
+        "SC_CLK_TCK"
+    )
 
 
 def _wait_until_suspended(node: zenmesh.Client, tasks: int, *, is_shared: bool) -> None:

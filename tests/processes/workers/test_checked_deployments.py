@@ -104,6 +104,9 @@ def test_a_renamed_payment_needs_a_revision(shop: Shop, tmp_path: Path) -> None:
     assert [shop.finish(task.id) for task in (tasks[2], newer)] == [5, 5]
     assert shop.ledger.read_text().count("paid") == 4
 
+    replayed = command("task", "replay", "claim", after.id, "--open", "--home", str(shop.home))
+    assert (replayed.code, "could not be checked" in replayed.out) == (1, True)  # its dependencies' results are gone
+
 
 def test_code_that_is_lent_to_a_stopped_node_is_checked_when_it_starts(shop: Shop) -> None:
     shop.deploy(1)
