@@ -13,6 +13,7 @@ from bootstrap.daemon.releases.release_check import ReleaseCheck, Replaced
 from bootstrap.daemon.releases.startup import Outcome
 from bootstrap.daemon.releases.task_replays import TaskReplays
 from bootstrap.daemon.releases.waiting_tasks import TasksUnavailable
+from lending.protocol.borrower.api.stored_steps import ReadSteps
 from lending.protocol.directory.unfinished_inputs import GetUnfinished, Unfinished, UnfinishedTask
 from lending.protocol.effects.agent_io import Pool
 from lending.sandbox.sandbox import Sandbox
@@ -35,6 +36,7 @@ def deploy(schema=NEW, *, pool=POOL, revision=1, releases=(OTHER,), fleet=(), lo
             return Success(result={"unfinished": Unfinished([task], OLD, [OLD], fleet_releases=fleet)})
         if isinstance(request, GetStatus):
             return Success(result={"shared_tasks": log} if log else {})
+        assert isinstance(request, ReadSteps)
         return Failure(kind=FailureKind.REJECTED, message=Coded(Code.STEPS_AT_OWNER, "hosted"))
 
     check = ReleaseCheck(lambda: execute, mock.Mock(), force=force)
