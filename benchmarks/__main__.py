@@ -25,7 +25,7 @@ LONG = (
     *("world", "month", "web_page", "review_page", "detection", "relay", "images", "large_turns"),
     *("founding", "churn", "open_questions", "targets", "long_tasks", "shared_tasks", "large_steps"),
     *("a2a_echo", "large_shared_tasks", "shared_failover", "hosted", "many_streams"),
-    *("sessions", "idle_sessions", "uploads", "deployments", "engine_paths", "adapters"),
+    *("sessions", "idle_sessions", "uploads", "deployments", "engine_paths", "adapters", "large_programs"),
 )
 MODULES = (*QUICK, *LONG)
 

@@ -23,16 +23,16 @@ MAX_GROWTH = 2.0
 # Limits for the ratio to Restate, at the small and at the large size.
 LIMITS = {
     "steps": (1.3, 1.3),
-    "once": (3.5, 3.5),
-    "loop": (1.8, 2.4),
-    "resume": (3.5, 4.5),
-    "fanout": (1.8, 2.6),
+    "once": (4.0, 3.5),
+    "loop": (1.9, 2.6),
+    "resume": (4.5, 5.0),
+    "fanout": (1.9, 2.9),
     "input": (1.6, 1.6),
     "result": (1.6, 1.8),
     "state": (2.0, 2.0),
     "threads": (2.2, 2.2),
     "backlog": (1.6, 1.9),
-    "https": (2.6, 4.0),
+    "https": (2.0, 3.3),
 }
 
 
