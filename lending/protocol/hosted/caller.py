@@ -234,8 +234,11 @@ class HostedCalls(Service):
 
     def _bind(self, task: Task, choice: Choice | None, now: Instant, out: Outbox) -> None:
         """Store the owner of a task's key. The task takes over from an earlier one whose cancellation is pending."""
-        if choice is None:
-            save_choice(self._store, task.key, Choice(SwarmId(task.terms.owner), task.run), now, out)
+        bound = choice or Choice(SwarmId(task.terms.owner), task.run)
+        if task.own_files and not (bound.is_accepted and bound.run == task.run):
+            bound = bound._replace(uploading=task.run)
+        if bound != choice:
+            save_choice(self._store, task.key, bound, now, out)
         self._drop_cancel(task.key, out)
 
     def reason(self, task: Task) -> str | None:
@@ -581,7 +584,7 @@ class HostedCalls(Service):
         if is_free:
             save_choice(self._store, call.key, None, now, out)
         elif report.task and not choice.is_accepted:  # the owner knows the key, although this node has forgotten it
-            save_choice(self._store, call.key, Choice(call.owner, "", is_accepted=True), now, out)
+            save_choice(self._store, call.key, choice._replace(run="", is_accepted=True), now, out)
         if task is None:
             self._confirm_cancel(call, report, now, out)
         elif report.status is Status.UNKNOWN:

@@ -94,7 +94,7 @@ def identify_work(task: Task) -> bytes:
 
 def has_acted_for_other_work(store: TaskStore, task: Task) -> bool:
     """Return True if an evicted task with other work has left once-only records for the key. Raises StoreError."""
-    names = (name for name in store.effect_sizes(task.key) if not name.startswith(STEP_PREFIX))
+    names = (name for name in store.effect_sizes(task.key) if not name.startswith((STEP_PREFIX, HOSTED_CHOICE)))
     known = {effect.work for name in names if (effect := store.effect(task.key, name)) and effect.work}
     return bool(known) and identify_work(task) not in known
 

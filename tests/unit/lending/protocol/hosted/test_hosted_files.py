@@ -2,7 +2,9 @@
 
 import pytest
 
+from lending.protocol.borrower.records.task import HOSTED_CHOICE, Task
 from lending.protocol.commands.task_commands import TaskRemove, TaskStop, TaskSubmit, TaskWait
+from lending.protocol.hosted.choices import Choice
 from tests.support.backed import SPARE, backed, take_over
 from tests.support.borrower import batch, pool, refused, submit, wait
 from tests.support.claimed_releases import claim_releases
@@ -111,6 +113,37 @@ def test_an_owner_of_the_previous_release_is_sent_no_request_with_files(monkeypa
     world.run(3)
     failure = refused(world.sim, "alpha", TaskSubmit(type="indexer", files="ab" * 32))
     assert (failure.message.code, "upgrade beta" in failure.message) == ("node_too_old", True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_retry", [False, True])
+def test_a_caller_that_rolls_back_during_an_upload_does_not_send_the_request_without_files(
+    world, monkeypatch, is_retry
+):
+    def load_as_previous_release(store, key):
+        effect = store.effect(key, HOSTED_CHOICE)
+        return effect and Choice(bytes.fromhex(effect.question.split()[0]), effect.run, effect.done)
+
+    world.agents.fails = lambda run: "down"
+    if is_retry:
+        wait(world.sim, submit(world.sim, files=world.chunks.upload("alpha", b"flood"), key="k"))
+    drop_chunks(world.sim, "beta")
+    task = submit(world.sim, files=world.chunks.upload("alpha"), key="k")
+    world.run(5)
+    monkeypatch.setattr("lending.protocol.hosted.caller.load_choice", load_as_previous_release)
+    monkeypatch.setattr(Task, "own_files", None)
+    world.sim.restart("alpha")
+    assert (wait(world.sim, task)["state"], len(world.agents.runs)) == ("FAILED", is_retry)
+
+
+@pytest.mark.long
+def test_a_caller_that_restarts_during_an_upload_continues_it(world):
+    drop_chunks(world.sim, "beta")
+    task = submit(world.sim, files=(root := world.chunks.upload("alpha")))
+    world.run(5)
+    world.sim.restart("alpha")
+    drop_chunks(world.sim)
+    assert (wait(world.sim, task)["state"], world.agents.runs[0].order.files.hex()) == ("DONE", root)
 
 
 @pytest.mark.long
