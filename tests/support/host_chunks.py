@@ -22,6 +22,7 @@ class HostChunks:
     def __init__(self, sim):
         self.stores = defaultdict(lambda: SimulatedChunks(SimulatedDisk(rng=Rng(0))))
         self.deleted = defaultdict(set)  # the roots that each host was ordered to delete
+        self.spared = defaultdict(list)  # the roots that each such order keeps. It deletes all other fetched ones
         self._world, self._others = sim.world, sim.world.instruct
         sim.world.instruct = self._instruct
 
@@ -34,6 +35,7 @@ class HostChunks:
     def _instruct(self, host, order):
         if isinstance(order, DeleteChunks):
             self.deleted[host.name] |= {root.hex() for root in set(order.roots) - set(order.keep)}
+            self.spared[host.name].append({root.hex() for root in order.keep})
         if not isinstance(order, FindMissing | ReadChunk | StoreChunk | StoreDelta):
             self._others(host, order)
             return

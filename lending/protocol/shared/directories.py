@@ -29,6 +29,7 @@ from zenmesh.common.manifest import MAX_SIZE
 ROOT_BYTES = 32
 WAIT_FOR_VOTERS = seconds(5)
 OFFER_EVERY = seconds(2)  # to voters that have connected since
+ERASE_AFTER = seconds(2)  # a snapshot is followed by the changes that list what is still needed
 
 Enter = Callable[[Call, Instant, Outbox], None]  # runs a call as a step of the fleet's borrower
 
@@ -45,7 +46,8 @@ class SharedDirectories(Service):
         self._erasing = 0  # the number of snapshots that must still delete the directories that they drop
         self._fetching: set[bytes] = set()
         self._offered: dict[PeerId, set[bytes]] = {}
-        self.stored: set[bytes] = set()  # the directories that are known to be complete on this node
+        self._dropped: list[bytes] = []  # to be deleted
+        self.stored: dict[bytes, int] = {}  # the sizes of the directories that are known to be complete on this node
         self.on_copied: Callable[[bytes, PeerId, Instant, Outbox], None] = lambda *_: None
         self._awaited: dict[Call, tuple[bytes, set[PeerId]]] = {}  # the voters that have not confirmed a root
         files.keep_found("shared tasks", self._needed)
@@ -53,15 +55,19 @@ class SharedDirectories(Service):
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.PROGRESS_COPIED: Inbound(ProgressCopied, self._on_copied)}
 
+    def begin(self, now: Instant, out: Outbox) -> None:
+        if self._log.base:  # the node may have stopped between the two snapshots of an erasure
+            self._erasing = max(self._erasing, 1)
+
     def apply(self, change: Change, now: Instant, out: Outbox) -> None:
         """Take the next committed change."""
         if change.kind == ChangeKind.SNAPSHOT:
             dropped, self._older, self._recent = self._older, self._recent, {}
-            self.stored.intersection_update(self._older)
+            self.stored = {root: size for root, size in self.stored.items() if root in self._older}
             if self._erasing:
                 self._erasing -= 1
-                self._offer(now, out)  # an offered directory cannot be deleted
-                self._files.delete(dropped, None, now, out)  # except those that are still needed
+                self._dropped += dropped
+                self._context.timers.set("erase directories", now + ERASE_AFTER, self._erase)
         elif change.kind in (ChangeKind.DIRECTORIES, ChangeKind.TASK_FILES):
             roots = roots_in(change)
             self._recent |= dict.fromkeys(roots)
@@ -75,6 +81,15 @@ class SharedDirectories(Service):
         """Delete the directories that no task needs, by the second snapshot from now. Return True if any are kept."""
         self._erasing = 2
         return bool(self._older or self._recent)
+
+    def _erase(self, now: Instant, out: Outbox) -> None:
+        dropped, self._dropped = self._dropped, []
+        self._offer(now, out)  # an offered directory cannot be deleted
+        self._files.delete(dropped, None, now, out)  # except those that are still needed
+
+    def note_stored(self, root: bytes) -> None:
+        """Record that a directory is complete. Its size is known only in the callback of its `fetch`."""
+        self.stored[root] = self._files.size(root) or self.stored.get(root, 0)
 
     def _needed(self, now: Instant) -> Iterator[bytes]:
         """Yield the directories to keep. After a restart, no entry counts as committed until there is a leader."""
@@ -91,7 +106,7 @@ class SharedDirectories(Service):
     def offer_new(self, root: bytes, now: Instant, out: Outbox) -> None:
         """Keep and offer a complete directory that this leader is about to log."""
         self._recent[root] = None
-        self.stored.add(root)
+        self.note_stored(root)
         self._offer(now, out)
 
     def await_copies(self, root: bytes, done: Call, now: Instant, out: Outbox) -> None:
@@ -116,7 +131,7 @@ class SharedDirectories(Service):
     def _confirm(self, root: bytes, leader: PeerId, error: str, now: Instant, out: Outbox) -> None:
         self._fetching.discard(root)
         if not error:
-            self.stored.add(root)
+            self.note_stored(root)
             out.send(leader, Channel.MESH, MessageType.PROGRESS_COPIED, ProgressCopied(root))
 
     def _on_copied(self, link: Link, copied: ProgressCopied, now: Instant, out: Outbox) -> None:
@@ -163,6 +178,10 @@ class FleetFiles:
         """Make the other voters fetch a directory that this node has."""
         self._directories.offer_new(root, now, out)
         self.unlogged.append(root)
+
+    def total_size(self, roots: Iterable[bytes]) -> int:
+        """Return the size of those directories that the voters keep, and that this node has."""
+        return sum(self._directories.stored.get(root, 0) for root in roots)
 
     def check(self, root: bytes, done: Arrived, now: Instant, out: Outbox) -> None:
         self._directories.check(root, self._as_step(done), now, out)

@@ -111,7 +111,10 @@ class FileRepair(Service):
         self._fetching.remove(root)
         self._missing.pop(root, None)
         self._lost.discard(root)
-        (self._directories.stored.discard if error else self._directories.stored.add)(root)
+        if error:
+            self._directories.stored.pop(root, None)
+        else:
+            self._directories.note_stored(root)
         if error and (root in self._recent or root in self._older):
             others, self._error = self._log.other_replicas(), error
             if not others or (error.endswith(NOT_OFFERED) and all(map(self._context.links.is_established, others))):

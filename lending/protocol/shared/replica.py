@@ -133,11 +133,12 @@ class ArchiveReplica(Service):
                 self._has_erased = False
                 late.notify(CompactionDue())
 
-        if change.kind == ChangeKind.ARCHIVE and change.last > self.position:
-            if (write := _WRITE.decode(change.data)).erase:
-                self.on_erasure(now, out)
+        write = _WRITE.decode(change.data) if change.kind == ChangeKind.ARCHIVE else None
+        if write is not None and write.erase:  # also if the archive had applied it before a restart
+            self.on_erasure(now, out)
+        if write is not None and change.last > self.position:
             self._enqueue(change.last, write, applied, now, out)
-        elif change.kind == ChangeKind.ARCHIVE:  # a borrower waits for this only if its log was damaged, and retries
+        elif write is not None:  # a borrower waits for this only if its log was damaged, and retries
             applied(ArchiveWritten(error="it is ahead of the shared log, which has lost entries"), now, out)
         elif change.kind == ChangeKind.SNAPSHOT:
             self.advance(change.first - 1, trim, now, out)

@@ -34,9 +34,14 @@ from zenmesh.codes import Code, Coded
 
 ANSWER_WITHIN = seconds(15)
 MAX_UNSUCCESSFUL = 50_000  # of each state, which a new leader searches for files
+MAX_STORED_FILES = 20 << 30  # bytes, of all tasks that `roots` lists
 
 _COPYING = Coded(Code.FETCHING_FILES, "the voters are still receiving the task's files: repeat the request")
 _STALLED = "the task's files are not reaching a majority of the voters: check their disks and connections"
+_FULL = (
+    f"the files of open shared tasks, and of those that can be retried, have reached {MAX_STORED_FILES >> 30} GiB:"
+    " wait for open tasks to finish, or remove failed and cancelled ones with `zenmesh task rm --shared`"
+)
 
 
 class FleetTaskFiles(Service):
@@ -85,10 +90,17 @@ class FleetTaskFiles(Service):
         if older := [peer for peer in self._log.other_voters() if context.links.runs_previous_release(peer)]:
             out.reply(request_id, too_old_for_files(context.name_of_peer(older[0])))
             return
+        if not self._has_room_for(root, now):
+            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=Coded(Code.REJECTED, _FULL)))
+            return
         self._waiting[request_id] = root, done, set()
         self._files.fetch_here(root, source, partial(self._on_fetched, request_id), now, out, MAX_FILES)
         postpone = partial(self._postpone, request_id, root, self._measure_progress(root))
         context.timers.set(("task files", request_id), now + ANSWER_WITHIN, postpone)
+
+    def _has_room_for(self, root: bytes, now: Instant) -> bool:
+        kept = {*self.roots(now), *(awaited for awaited, _, _ in self._waiting.values())}
+        return root in kept or self._files.total_size(kept) < MAX_STORED_FILES
 
     def _measure_progress(self, root: bytes) -> list[int]:
         return [self._files.permille(root), *(self._files.served(root, peer) for peer in self._log.other_replicas())]

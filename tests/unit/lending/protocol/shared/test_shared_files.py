@@ -109,6 +109,43 @@ def test_the_files_of_a_failed_task_outlive_the_leader_until_it_is_removed(fleet
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("stops_after_s", [None, 0.01, 5])
+def test_a_voter_that_was_down_erases_the_files_of_a_removed_task_and_no_others(fleet, stops_after_s):
+    sim, removed, kept = fleet.sim, *(fleet.chunks.upload(fleet.other, text) for text in (b"hail", b"flood"))
+    fleet.submit(files=kept, delay_s=3600)
+    task = fleet.wait(fleet.submit(files=removed))
+    if stops_after_s is None:
+        sim.world.crash(sim[fleet.one])
+    fleet.ask(TaskRemove(tasks=(task["id"],)))
+    if stops_after_s is not None:
+        sim.world.run(int(stops_after_s * SECOND))
+        sim.world.crash(sim[fleet.one])
+    sim.world.run(20 * SECOND)
+    fleet.chunks.spared[fleet.one].clear()
+    sim.world.start(sim[fleet.one])
+    sim.world.run(20 * SECOND)
+    assert all(kept in spared for spared in fleet.chunks.spared[fleet.one])
+    assert any(removed not in spared for spared in fleet.chunks.spared[fleet.one])
+
+
+@pytest.mark.long
+def test_the_files_of_all_tasks_are_limited_also_after_a_failover(fleet, monkeypatch):
+    monkeypatch.setattr("lending.protocol.shared.task_files.MAX_STORED_FILES", 8)
+    roots = [fleet.chunks.upload(fleet.other, text) for text in (b"done", b"hail", b"fire", b"more")]
+    assert fleet.wait(fleet.submit(files=roots[0]))["state"] == "DONE"
+    fleet.agents.fails = lambda run: "down"
+    failed = fleet.wait(fleet.submit(files=roots[1]))
+    fleet.submit(files=roots[2], delay_s=3600)
+    submission = TaskSubmit(type="indexer", files=roots[3])
+    assert "task rm --shared" in fleet.refused(submission).message
+    fleet.kill_leader()
+    assert "task rm --shared" in fleet.refused(submission).message
+    fleet.submit(files=roots[2], delay_s=3600)
+    fleet.ask(TaskRemove(tasks=(failed["id"],)))
+    fleet.ask(submission)
+
+
+@pytest.mark.long
 def test_a_stalled_upload_is_not_reported_as_progressing(fleet):
     drop_chunks(fleet.sim, fleet.leader)
     failure = fleet.refused(TaskSubmit(type="indexer", files=fleet.chunks.upload(fleet.other)))
