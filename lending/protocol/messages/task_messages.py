@@ -408,7 +408,7 @@ class Choices(Struct, frozen=True, array_like=True):
             (self.model, Ability.MODEL, "does not support choosing a model"),
             (self.effort, Ability.EFFORT, "does not support choosing an effort level"),
             (self.plan, Ability.PLAN, "does not support plan mode"),
-            (self.attachments, Ability.DOCUMENTS, "does not accept attachments"),
+            (self.attachments, Ability.DOCUMENTS, "does not accept attachments (send files with --dir)"),
         )
         why = [text for chosen, ability, text in needs if chosen and ability not in abilities]
         for what, chosen, offered in (("model", self.model, models), ("effort", self.effort, efforts)):

@@ -350,7 +350,7 @@ class ReceivedOffers:
             if older and want.has_files:
                 return too_old_for_files(self._names(older))
             if hosted and want.hosted is False:
-                why = "takes an input of up to 1 MB and --dir, but no lease or earlier tasks, and returns no files"
+                why = "takes 1 MB of input and --dir, but no --attach, lease or earlier tasks, and returns no files"
                 return f"the {want.type} agent of {self._names(peer for peer, _ in hosted)} is hosted: it {why}"
         if want.works_on is False and not self.matching(want._replace(budget_milli=None)):
             others = self.matching(want._replace(works_on=True, choices=None, image="", budget_milli=None))
