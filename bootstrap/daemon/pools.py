@@ -397,7 +397,7 @@ class Pools:
         return self._health.problem(self.agents.pools)
 
     def progress(self) -> str:
-        """Return how far a deployment has come with the unfinished tasks, or ""."""
+        """Return the progress of a deployment's check of the unfinished tasks, or ""."""
         return self._release_check.progress if self._release_check else ""
 
     def _row(self, pool: Pool) -> PoolStatus:

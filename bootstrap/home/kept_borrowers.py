@@ -58,7 +58,7 @@ def kept_notes(pool: Pool) -> Iterator[str]:
 
 
 def narrow_kept(home: Path, pools: Mapping[str, Pool | None]) -> None:
-    """Forget the access that changed pools no longer use, so that it never returns. None is a removed pool."""
+    """Permanently drop the kept access that the changed `pools` no longer use. A removed pool maps to None."""
     before = _read_kept(home)
     after = dict(before)
     for type_ in before.keys() & pools.keys():

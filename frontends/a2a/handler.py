@@ -147,7 +147,7 @@ class AgentHandler(RequestHandler):
         return await self._show(await TaskView(self._node, task.info).snapshot(task.info, status))
 
     async def _show(self, event: E) -> E:
-        """Return an event that is about to be sent. If it has a question, the token's next answer applies to that."""
+        """Return `event`, after recording its question, if any, as the one that the client's next answer is for."""
         if not isinstance(event, types.TaskArtifactUpdateEvent) and needs_input(event.status):
             await self._tasks.shown(event.status.message.task_id, event.status.message.message_id)
         return event

@@ -121,7 +121,7 @@ class HttpsPool:
                 sock.close()
 
     def _keep(self, sock: ssl.SSLSocket) -> None:
-        """Responses arrive in bursts, so a busy client briefly has many idle connections, which it needs again."""
+        """Return a connection to the pool. Surplus ones are closed only later, because responses arrive in bursts."""
         self._idle.append((sock, Deadline(_REUSE_S)))
         if len(self._idle) > _MAX_IDLE and not self._next_trim.left_s:
             self._next_trim, timer = Deadline(_TRIM_S), threading.Timer(_TRIM_S, self._trim)

@@ -171,7 +171,7 @@ class Session:
         return result_of(*self._send("POST", "/v1/status", b"{}"))
 
     def _send(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
-        """A custom transport may block, so `AsyncClient` calls it in a thread."""
+        """Send a request through the transport. A custom one may block, so `AsyncClient` calls it in a thread."""
         send = partial(self.transport.request, method, target, body)
         if getattr(self.transport, "_suspends", False):
             return send()

@@ -186,7 +186,7 @@ class _Run:
         return record
 
     def _has_steps(self, steps: list[str]) -> bool:
-        """A node that was not resumed reuses the responses of an enclosing one, and must do so in a replay too."""
+        """Return True if the node has steps. Reused responses count only if they come from an enclosing node."""
         return bool({*steps} - {REUSED} if self._settings[CONFIG_KEY_SCRATCHPAD].resume else steps)
 
     async def _repeat_for_0_11(self) -> Any:

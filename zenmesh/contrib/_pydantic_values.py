@@ -75,7 +75,7 @@ def _read(payload: Any, path: _Path) -> Any:
 
 
 def _replace(whole: Any, path: _Path, part: object) -> Any:
-    """Return a copy with another part."""
+    """Return a copy of `whole` with `part` at `path`."""
     if not path:
         return part
     if isinstance(key := path[0], int):

@@ -35,7 +35,7 @@ async def is_replaying_0_11(task: Task, runner: Runner = ASYNC_RUNNER) -> bool:
 
 
 def stop_replay_of_0_11(call: str) -> None:
-    """One acceptance covers the whole task, because the first sentence identifies a warning."""
+    """Stop before repeating a call that 0.11 did not store. Accepting the warning once covers all such calls."""
     warn(
         Code.NOT_DURABLE,
         f"version 0.11 has started this task, and did not store all its calls. A replay repeats {call}",

@@ -48,7 +48,7 @@ class Replaced(NamedTuple):
 
 
 class _Findings(NamedTuple):
-    """The reasons, by task ID."""
+    """Why tasks do not fit the new schema, would break, or could not be checked, by task ID."""
 
     misfits: dict[str, str]
     broken: dict[str, str]
@@ -280,7 +280,7 @@ def _describe_refusal(pool: Pool, revision: int, found: _Findings) -> str:
 
 
 def _describe_tasks(reasons: Mapping[str, str]) -> str:
-    """Count some tasks, and name the first few with their reasons."""
+    """Format the number of tasks, and the first few IDs with their reasons."""
 
     def first_few(texts: Sequence[str]) -> Iterator[str]:
         yield from texts[:MAX_NAMED]

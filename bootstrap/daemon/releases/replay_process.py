@@ -64,7 +64,7 @@ class ReplayProcess:
             await process.close()
 
     async def start(self) -> Process:
-        """Raises UsageError if the worker cannot be imported."""
+        """Start the process, and wait until it is ready. Raises UsageError if the worker cannot be imported."""
         context, pool = self._context, self._context.pool
         program = context.setup.program(context.workspace, {"ZENMESH_AGENT": context.name, DRY_RUN: "1"})
         self._output = self._errors = b""

@@ -37,7 +37,7 @@ class TaskReplays:
         self._known = known
 
     async def judge(self, stored: Mapping[str, Any], source: TaskSource) -> Verdict:
-        """Raises UsageError if the new release cannot be imported."""
+        """Return what the new release would do with a task. Raises UsageError if it cannot be imported."""
         key = hashlib.sha256(json.dumps(stored).encode()).digest()
         self._known[key] = self._known.get(key) or await self._compare(stored, source)
         return self._known[key]
@@ -60,7 +60,7 @@ class TaskReplays:
 
 @asynccontextmanager
 async def task_replays(new: Pool, old: Pool | None, sandbox: Sandbox, known: Verdicts) -> AsyncIterator[TaskReplays]:
-    """Raises OSError."""
+    """Yield a `TaskReplays` with a replay process for each release. Raises OSError."""
     old = old if old and old.release else None
     async with (
         replay_process(new, sandbox) as first,

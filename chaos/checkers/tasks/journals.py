@@ -32,7 +32,7 @@ class Journal:
         self.tasks, self.term = dict(self._acknowledged), term
 
     def _settle(self) -> None:
-        """An acknowledgement also covers the earlier records, including those from before a restart."""
+        """Mark the released records as acknowledged, with all earlier ones, even from before a restart."""
         released = (count for count, (copier, at, _) in enumerate(self._pending, 1) if 0 < at <= copier._released)
         for _ in range(max(released, default=0)):
             task = self._pending.popleft()[2]

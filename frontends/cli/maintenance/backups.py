@@ -107,7 +107,7 @@ def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: Cre
 
 
 def _is_starting(status: Result, peer: str, home: str | None) -> bool:
-    """Whether the backup is still expected to become eligible by itself, under the current rules if possible."""
+    """Return True if the backup is not eligible yet, but should become so without an operator."""
     from consensus.governance.state import ELIGIBLE_BACKUPS
 
     copy = status.get("backups", {}).get(peer)

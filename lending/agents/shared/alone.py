@@ -1,6 +1,6 @@
-"""Runs the tasks that must not have neighbours, one at a time, in an ordinary process beside the shared one.
+"""Runs the tasks that cannot share a process, one at a time, in an ordinary process beside the shared one.
 
-Such a task has a repository, or has ended a shared process before. If it waited for that process to become empty,
+Such a task has a repository, or has crashed a shared process before. If it waited for that process to become empty,
 it would hold up all other tasks, and would never start if its own parent were among them.
 """
 

@@ -260,7 +260,7 @@ class Copier(Service):
         return Progress.COMPLETE if backup.confirmed >= self._released else Progress.FOLLOWING
 
     def _is_stalling(self, backup: _Backup, behind_since: Instant, now: Instant) -> bool:
-        """An absent backup for which nothing waits is not stalling: it has all that was acknowledged."""
+        """Return True if held output has waited too long for this backup. Merely being offline does not count."""
         held = self._held, self._replies, self._archiving
         waits = [one.waiting_since for one in held if one.waiting_since is not None]
         if not waits:
@@ -319,7 +319,7 @@ class Copier(Service):
 
 
 def _lacks_batches(answer: WorkCopied, log: LogHeads) -> bool:
-    """A 0.11 backup does not report its log, but has received the batches before the parcel, on the same channel."""
+    """Return True if the backup is behind `log`. A 0.11 backup never is: it receives batches before the parcel."""
     held = dict(log if answer.log is None else answer.log)
     return any(held.get(term, 0) < seq for term, seq in log)
 

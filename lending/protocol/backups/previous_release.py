@@ -151,7 +151,7 @@ class InheritedGaps(Service):
         return bool(self._gaps) and isinstance(body, EffectAnswer | HostedRequest)
 
     def _pass_on_uncertainty(self, task: Task) -> None:
-        """0.11 has stored tasks whose actions may be unrecorded. The same applies to their subtasks and reruns."""
+        """Mark a subtask or a rerun as uncertain if its origin, stored by 0.11, may have unrecorded actions."""
         with suppress(StoreError):
             earlier = self._store.with_key(task.key) if task.reuses_key else None
             for one in filter(None, (self._store.active(task.parent or task.started_by), earlier)):

@@ -59,7 +59,7 @@ class _Incoming:
 
 
 class _Standing(NamedTuple):
-    """This backup's place in one epoch, under the rules that admit any backup."""
+    """Whether the queen waits for this backup in one epoch, before rules 9, when any backup may take over."""
 
     epoch: int
     awaited_until_ms: int  # 0 if its queen does not wait for it
@@ -127,9 +127,9 @@ class Receiver(Service):
             self._start_over(out)
 
     def _follow_standing(self, now: Instant, out: Outbox) -> None:
-        """Wait for a new copy if a takeover has become possible under the rules that admit any backup.
+        """Before rules 9, wait for a new copy if a takeover has just become possible.
 
-        The queen did not wait for this backup until then. Nor may it have in an epoch that this node has skipped.
+        Until then, or in an epoch that this node has skipped, the queen may not have waited for this backup.
         """
         context, before, self._standing = self._context, self._standing, None
         backup, member = context.backup(), context.chain.member(context.me.swarm)

@@ -82,7 +82,7 @@ def _failures_to_keep(entries: Sequence[Entry], end: Entry, once_only: set[str])
 
 
 def _handled_by_fallbacks(entries: Sequence[Entry], once_only: set[str]) -> list[str]:
-    """A fallback is an action that started in the `except` block of a failed once-only step, and did not fail."""
+    """Return the failed steps that were handled by a successful action in a once-only step's `except` block."""
     errors = {entry.key for entry in entries if entry.kind == ERROR}
     actions = (entry for entry in entries if entry.is_action and entry.key not in errors)
     return [name for one in actions if (once_only & set(one.causes)) - {one.name} for name in one.causes]

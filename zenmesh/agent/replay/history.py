@@ -279,7 +279,7 @@ class History:
         return judge_earlier(entries, failures, end, self.once_only, self.calls, partial(self._find_follower, end))
 
     def _find_follower(self, end: Entry, failure: Entry) -> str | None:
-        """Code outside the step that has ended cannot have seen a failure inside it."""
+        """Return the action that followed `failure`, unless it is outside the step that `end` closes."""
         place = place_of(failure.key)
         return (
             self.followers[place] if place in self.followers and self._shared_depths[place] >= len(end.key) else None

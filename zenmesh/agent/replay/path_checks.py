@@ -87,7 +87,7 @@ class PathChecks:
     # what the function does
 
     def note_saved(self, digest: str) -> None:
-        """The function has read or saved a value."""
+        """Record that the function has read or saved the value with this hash."""
         if digest != self._saved and self._has_state:
             self._expect_after_save(digest)
         self._saved = digest
@@ -261,7 +261,7 @@ class PathChecks:
     # the rest
 
     def report_order(self, problem: str, has_happened: bool = False) -> None:
-        """If the function has already continued in another order, and that is stored, a retry cannot undo it."""
+        """Warn that the order of outcomes has changed. If the new order is already stored, every retry warns too."""
         text = (
             f"the function may have taken a different path: {problem}. Only steps, their timeouts and named sleeps"
             " may decide a race, so put slow work in a step"

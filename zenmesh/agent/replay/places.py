@@ -63,13 +63,13 @@ class Places:
         return self._has_state and bool(self._saved) and self._saved == self._resumed_from
 
     def note_saved(self, digest: str) -> None:
-        """The function has saved a value, or has read it."""
+        """Record that the function has read or saved the value with this hash."""
         if digest != self._saved:
             self._saved, self._after = digest, _hash(None)
             self._resumed_from = self._resumed_from or digest
 
     def note_outcome(self, key: Key, recorded: str, *, is_failure: bool, is_new: bool) -> None:
-        """The function has received an outcome. `recorded` is the place with which its step is stored."""
+        """Record an outcome that the function has received. `recorded` is the stored place of its step."""
         if not (recorded and self.is_resuming and Place.parse(recorded).saved != self._saved):
             self._has_moved_on |= self.is_resuming and (is_new or bool(recorded))
             self._after, self._is_after_new = _hash((key[-1][0], is_failure)), is_new

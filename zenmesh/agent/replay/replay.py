@@ -268,7 +268,7 @@ class Replay:
                 self.on_outcome(turn.key)
 
     def _find_overlap(self, turn: Turn) -> str:
-        """Return `Entry.began_before`."""
+        """Return the first other step that failed while this one was running, for `Entry.began_before`."""
         return next((key[-1][0] for key in self._failures[turn.failures :] if key[: len(turn.key)] != turn.key), "")
 
     def _is_in_thread(self, turn: Turn) -> bool:

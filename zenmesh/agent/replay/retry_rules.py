@@ -35,7 +35,7 @@ class Verdict:
 
 
 def judge(entries: Sequence[Entry], failures: set[Entry], end: Entry) -> Verdict:
-    """Sort the `failures` among the entries of a try. `end` is how the try has ended."""
+    """Decide whether the next try replays, reruns or stops at each failure. `end` is how this try ended."""
     if end.kind == RESUMED:  # the saved state may reflect any of them
         return Verdict({one for one in failures if one.is_failure})
     verdict, steps = Verdict(), list(_list_steps(entries))

@@ -89,7 +89,7 @@ class TaskContext:
         return self.input_hints
 
     def use_hints(self, stored: Answer) -> str:
-        """Likewise, return the hints of a stored result, answer or message."""
+        """Return the hints of a stored result, answer or message. If there are any, exclude 0.11 workers."""
         if self.input_hints is None or not (hints := stored.get("hints", "")):
             return ""
         self.replay.when_loaded(self.replay.store.exclude_previous_release)

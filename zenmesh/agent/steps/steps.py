@@ -299,7 +299,7 @@ class _Use:
         return context.suspension.accept_result(result if step.keeps_result else None)
 
     def _note_state_change(self, state: object, uses: int, changes: Changes) -> None:
-        """`state` and `uses` are from before the step's function was called."""
+        """Record whether the step has changed the session's state. `state` and `uses` are from before it ran."""
         context, replay = self._context, self._context.replay
         if context.show_session_state() != state:
             # Otherwise, a concurrent branch may have made the change.

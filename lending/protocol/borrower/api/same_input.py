@@ -93,7 +93,7 @@ def identify_work(task: Task) -> bytes:
 
 
 def has_acted_for_other_work(store: TaskStore, task: Task) -> bool:
-    """Return True if an evicted task with other work has left once-only records for the key. Raises StoreError."""
+    """Return True if the key has once-only records from an evicted task with different input. Raises StoreError."""
     names = (name for name in store.effect_sizes(task.key) if not name.startswith((STEP_PREFIX, HOSTED_CHOICE)))
     known = {effect.work for name in names if (effect := store.effect(task.key, name)) and effect.work}
     return bool(known) and identify_work(task) not in known
@@ -163,7 +163,7 @@ def _parts(value: object, hint: _Hint) -> dict[Any, tuple[object, _Hint]]:
 
 
 def _is_unset(place: object, parts: dict[Any, tuple[object, _Hint]], hint: _Hint) -> bool:
-    """A field is still marked as unset after its default list or model has been changed in place."""
+    """Return True if a field is absent, or is marked as unset and its default was not modified in place."""
     if place not in parts:
         return True
     inner = _parts(*parts[place])

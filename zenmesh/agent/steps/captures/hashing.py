@@ -71,7 +71,7 @@ class Digest(NamedTuple):
 
     @property
     def short(self) -> str:
-        """`full`, as the borrower may see it."""
+        """What the borrower may store: 16 bits of `full`, or the name's hash for an object of the process."""
         return self.stored if self.stored.startswith(OF_PROCESS) else f"{self.full & 0xFFFF:04x}"
 
 
@@ -92,7 +92,7 @@ class Hasher:
         return {**self._own_texts, **dict.fromkeys(self.process.secrets, "")}
 
     def digest(self, value: object, functions: list[object] | None = None) -> Digest:
-        """Hash a task's value, and add the functions in it to `functions`. Of the process's, only the name counts."""
+        """Hash a value, and add the functions in it to `functions`. An object of the process is hashed by name."""
         if (type(value) is str or type(value) not in SCALARS) and (name := self.process.find_name(value)):
             full = zlib.crc32(_encode(value if type(value) is str else name))
             return Digest(_hash_name(name), full)
@@ -454,5 +454,5 @@ def _hash_name(name: str) -> str:
 
 
 def _show_scalar(value: object) -> str:
-    """The decimal form of a large integer exceeds a limit of Python's."""
+    """Return a scalar as text. Integers are hexadecimal, because Python limits the number of decimal digits."""
     return value.decode("latin-1") if type(value) is bytes else hex(value) if type(value) is int else repr(value)

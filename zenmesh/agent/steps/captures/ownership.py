@@ -102,7 +102,7 @@ class ProcessObjects:
             self._unread += ((name, value, 0) for name, value in list(namespace.items()) if name[:2] != "__")
 
     def find_name(self, value: object) -> str:
-        """Return the name under which the process has an object, a variable's cell or a string, or ""."""
+        """Return the global name that refers to an object, a closure cell or a string, or ""."""
         while self._unread:
             self._read(*self._unread.popleft())
         if type(value) is str:

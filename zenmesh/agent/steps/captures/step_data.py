@@ -263,7 +263,7 @@ class StepData:
         return str(self._key[-1][1])
 
     def watch(self, key: Key) -> None:
-        """Begin a use of the step. Requires the lock and the history."""
+        """Load the changes that this step made in earlier attempts. Requires the lock and the history."""
         self._key, self._has_run, self._own_change = key, False, ""
         recorded = self._read_note() if self._is_checked else {}
         self._expected = {run: dict(recorded[run]) for run in (_RESULT, _ANY, self._use) if run in recorded}
@@ -271,7 +271,7 @@ class StepData:
             self._shared.watched[self] = None
 
     def sample(self, known: dict[int, Digest]) -> None:
-        """Tick off the recorded changes that other code has made in this attempt too."""
+        """Stop expecting the recorded changes that other code has already repeated in this attempt."""
         for changes in self._expected.values():
             for name, after in list(changes.items()):
                 if after == _OF_0_11:

@@ -281,7 +281,7 @@ class StepFinder(Finder):
     is_inside_step = True
 
     def visit_step(self, function: object, args: Sequence[object], uncompared: Sequence[object]) -> None:
-        """`uncompared` are the objects that the hash of the step's arguments does not cover."""
+        """Follow a step's function and arguments. `uncompared` are objects that the arguments' hash omits."""
         others = set(map(id, uncompared))
         passed = [
             _hold(f"argument {number}", one, Role.CAPTURED if id(one) in others else Role.ARGUMENT)
@@ -352,7 +352,7 @@ def _only_hands_over(owner: object, attributes: tuple[str, ...], is_called: bool
 
 
 def _is_service(value: object) -> bool:
-    """Passing on a global client is not reading it. Its attributes count where the code names them."""
+    """Return True for an instance of the program's own class that is not a record or container, such as a client."""
     kind = type(value)
     is_record = hasattr(kind, "__dataclass_fields__") or hasattr(kind, "__pydantic_fields__")
     return is_own_module(kind.__module__) and not (is_record or issubclass(kind, list | dict | set))
