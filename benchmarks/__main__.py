@@ -26,6 +26,7 @@ LONG = (
     *("founding", "churn", "open_questions", "targets", "long_tasks", "shared_tasks", "large_steps"),
     *("a2a_echo", "large_shared_tasks", "shared_failover", "hosted", "many_streams"),
     *("sessions", "idle_sessions", "uploads", "deployments", "engine_paths", "adapters", "large_programs"),
+    "backups",
 )
 MODULES = (*QUICK, *LONG)
 
