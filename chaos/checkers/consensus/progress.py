@@ -60,8 +60,9 @@ class Progress(Checker):
     def __init__(self) -> None:
         self._patience = Patience()
         self._deadline = 0  # the latest deadline of any proposal
-        self._limit: int | None = None  # everything must be decided by this time
-        self._last_waiting = 0
+        self._limit = 0  # what is pending must be decided by this time
+        self._is_waiting = False
+        self._late = 0
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         if isinstance(operation, Propose):
@@ -89,10 +90,11 @@ class Progress(Checker):
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         if world.core and world.scenario.govern:
-            if self._limit is None:
+            was_waiting, self._is_waiting = self._is_waiting, not calm(world, world.core)
+            if self._is_waiting and not was_waiting:  # nodes also submit later, as when a backup becomes eligible
                 self._limit = max(world.now, self._deadline) + self._patience.longest(world, world.core) + _SLACK
-            if not calm(world, world.core):
-                self._last_waiting = world.now
+            if self._is_waiting:
+                self._late = max(self._late, world.now - self._limit)
         return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
@@ -100,6 +102,5 @@ class Progress(Checker):
             for host in expected(world, core):
                 for what in _awaited_by(world, host):
                     yield f"{host.name} is still waiting for {what}, although a quorum is connected"
-        elif self._limit is not None and self._last_waiting > self._limit and world.quorate(core):
-            late = (self._last_waiting - self._limit) / SECOND
-            yield f"the last decision came {late:.1f} s later than the view timeouts allow"
+        elif self._late and world.quorate(core):
+            yield f"the last decision came {self._late / SECOND:.1f} s later than the view timeouts allow"
