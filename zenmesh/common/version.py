@@ -5,7 +5,7 @@ import re
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import UsageError
 
-VERSION = "0.12.0.dev0"  # as in pyproject.toml; a constant, because reading the package metadata is slow
+VERSION = "0.12.0"  # as in pyproject.toml; a constant, because reading the package metadata is slow
 OLDEST_SUPPORTED = "0.11"  # the previous release. Older nodes, clients and relays are refused
 VERSION_PATH = "/version"  # where the control socket reports `VERSION`, without involving the node
 USER_AGENT = f"zenmesh/{VERSION}"
