@@ -188,7 +188,7 @@ def test_example_in_a_new_config_is_valid() -> None:
         ({"lend_to": ["Beta!"]}, "agents[indexer].lend_to = ['Beta!']: 'Beta!': expected \"*\" or a swarm name"),
         ({"runs_code": True, "lend_to": ["*"]}, "agents[indexer].lend_to = ['*']: agents that execute code from"),
         ({"standby": 1}, 'agents[indexer].standby = 1: requires mode = "lines"'),
-        ({"environment": ["A=B"]}, "agents[indexer].environment = ['A=B']: 'A=B': expected a"),
+        ({"environment": ["A B=C"]}, "agents[indexer].environment = ['A B=C']: 'A B=C': expected NAME"),
         ({"comand": []}, "agents[indexer].comand = []: no such field; did you mean command?"),
     ],
     ids=str,
