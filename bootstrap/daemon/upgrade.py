@@ -53,7 +53,7 @@ def keep_past_borrowers(home: Home, config: Config, recovered: Recovered) -> Non
     if is_upgraded(home.path):
         return
     if recovered.snapshots.get(TrustedLenders.name, UPGRADE_SNAPSHOT) != UPGRADE_SNAPSHOT:
-        LOGGER.warning("pools.kept is lost, so pools forget past borrowers: to add one, use `zenmesh lend --add`")
+        LOGGER.warning("pools.kept is missing, so past borrowers lost access: use `zenmesh lend TYPE --add SWARM`")
         write_kept(home.path, {})
         return
     names: dict[SwarmId, str] = {}
@@ -71,7 +71,9 @@ def keep_past_borrowers(home: Home, config: Config, recovered: Recovered) -> Non
     write_kept(home.path, kept)
     for pool in with_declared(config).agents:
         if pool.has_default_borrowers:
-            LOGGER.warning("%s is no longer lent to every member: to add one, use `zenmesh lend --add`", pool.type)
+            LOGGER.warning(
+                "%s is no longer lent to every member: to add a borrower, use `zenmesh lend --add`", pool.type
+            )
         for note in kept_notes(with_kept(home.path, pool)):
             LOGGER.warning("%s: %s", pool.type, note)
 

@@ -263,7 +263,7 @@ class _Run:
                 f"its result cannot be stored, as {describe_problem(stored)}" * ("key" in stored),
                 *(one.get("problem") for one in record["changes"]),
                 *(f"it changes {name.strip()}" for name in (*find_lost(), *data.find_changed())),
-                "it shares a variable that has changed with a parallel node" * bool(self._contested & {*changed}),
+                "a variable that it shares with a parallel node has changed" * bool(self._contested & {*changed}),
             ]
             if problem := next(filter(None, problems), ""):
                 return {"result": None, "problem": problem}
@@ -288,7 +288,7 @@ class _Run:
         try:
             record = await self._run_step(step, lambda: {"result": None, "problem": "its result is missing"})
         except Exception as error:
-            failure, record = error, vars(error).get(_RECORD, {"problem": "it has failed with too much data"})
+            failure, record = error, vars(error).get(_RECORD, {"problem": "its failure is too large to store"})
         if "problem" in record:
             warn(Code.NOT_DURABLE, self._describe_problem(record["problem"]))
             return await self.call()

@@ -146,7 +146,7 @@ def _batch_key(given: str | None, work: object, scope: list[str]) -> Iterator[tu
         raise
     except Rejected as error:
         if error.error_code == Code.KEY_REUSED and given is None:
-            warn("the interrupted batch had other files: run the same command again to start a new batch")
+            warn("the files have changed since the batch was interrupted: run the command again to start a new batch")
             record.unlink(missing_ok=True)
         raise
     with suppress(OSError):

@@ -79,7 +79,7 @@ ShareOption = Annotated[
     bool | None,
     typer.Option(
         "--shared/--no-shared",
-        help="Store the task in the fleet, or only on this machine. A fleet requires one with --key or --session.",
+        help="Store the task in the fleet, or only on this machine. In a fleet, --key and --session need this.",
         show_default=False,
     ),
 ]

@@ -77,7 +77,9 @@ class FileRepair(Service):
             yield Coded(Code.ARCHIVE_TROUBLE, why)
         if self._missing and self._error:
             why = f"this voter lacks the files of {len(self._missing)} shared tasks ({self._error})"
-            yield Coded(Code.ARCHIVE_TROUBLE, f"{why}, which delays changes of voters until those tasks are removed")
+            yield Coded(
+                Code.ARCHIVE_TROUBLE, f"{why}, so adding or replacing a voter waits until those tasks are removed"
+            )
 
     def apply(self, change: Change, now: Instant, out: Outbox) -> None:
         """Take the next committed change."""

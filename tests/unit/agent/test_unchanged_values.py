@@ -445,7 +445,7 @@ def test_a_step_does_not_lose_a_default_a_key_or_a_private_attribute() -> None:
     for value, annotation, problem in [
         ([page], list[Page], "0._cursor: a private attribute"),
         ([{"name": "Anna", "address": "Oslo"}], list[Customer], "0.address: this key would be dropped"),
-        (defaultdict(lambda: 100, ann=5), defaultdict[str, int], "another default"),
+        (defaultdict(lambda: 100, ann=5), defaultdict[str, int], "default_factory"),
     ]:
         with pytest.raises(InvalidValue, match=problem):
             through_a_step(value, annotation)

@@ -350,7 +350,9 @@ class _Comparison:
         if name := hints.name_dictionary(value):
             return "" if name == hints.name_dictionary(loaded) else name
         if isinstance(loaded, defaultdict) and getattr(value, "default_factory", None) is not loaded.default_factory:
-            problem = "a defaultdict would get another default: annotate it as `dict`, and use `get` with the default"
+            problem = (
+                "a defaultdict would lose its default_factory: annotate it as `dict`, and use `get` with a default"
+            )
             raise InvalidValue(describe_at(path, problem))
         return ""
 

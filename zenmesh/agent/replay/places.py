@@ -123,7 +123,7 @@ class Places:
         if is_numbered or (self._has_moved_on and place.code == self._store.code):
             text = (
                 f"{name!r} has received the outcome of a step with the same name from before the last `task.save`."
-                ' Give each one that must run its own name, as in `name=f"pay {number}"`'
+                ' Use a distinct name for each call, as in `name=f"pay {number}"`'
             )
             remedy = Remedy("use the earlier outcome, without running the step", "Correct the code")
             self._warnings.issue(Coded(Code.OUTCOME_CHANGED, text), remedy=remedy)

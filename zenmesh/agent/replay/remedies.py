@@ -26,7 +26,7 @@ _BY_CODE = {
     Code.FAILURE_RETRIED: Remedy("run the failed step again, without repeating any step that was undone"),
     Code.OUTCOME_CHANGED: Remedy(
         "continue with the stored outcome, which may belong to other data",
-        f"A value that has varied is lost, so a new step for it helps only new tasks. {_RESTORE}, or add"
+        f"The original value was not stored, so moving it into a step helps only new tasks. {_RESTORE}, or add"
         " strict=False to an ordinary step whose data does not matter",
     ),
     Code.MESSAGE_IGNORED: Remedy("continue without that message", _CORRECT),

@@ -218,7 +218,7 @@ class TaskStore(Service):
             yield from shared_archive_warnings(self._context, self._totals)
             return
         if crowded := self.archive_full_message(batch=True):
-            rule = "At 100%, results older than 7 days are removed, or else new tasks are refused"
+            rule = "At 100%, results older than 7 days are removed. If there are none, new tasks are refused"
             yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. {rule}")
         if evicted := self._context.counters["results_evicted"]:
             what = f"{evicted} unfetched result(s) older than 7 days"

@@ -143,7 +143,7 @@ class Obstacles:
 
     def why_no_retry(self, task: Task) -> str:
         if task.lost_nodes >= MAX_LOST_NODES:
-            why = f"{MAX_LOST_NODES} consecutive attempts were lost together with their node"
+            why = f"the node running the task was lost in {MAX_LOST_NODES} consecutive attempts"
             return Coded(Code.ATTEMPTS_LOST, f"{why} (if the task exhausts its memory, set memory_mib); the last one")
         if task.lost >= MAX_LOST:
             return Coded(Code.ATTEMPTS_LOST, "several consecutive attempts ended without a result; the last one")
