@@ -317,9 +317,8 @@ class Steps(Service):
         if error := tally.check(result.size, is_history=is_history):
             raise StepLimit(error)
         stored = StoredStep(result, tally.repeatable, self._context.wall_ms(now))
-        task.lost = 0  # the task is making progress, so it did not cause its lost attempts
-        if not is_history:
-            task.lost_nodes = 0
+        if not is_history:  # the history also stores exceptions, which are not progress
+            task.lost = task.lost_nodes = 0  # the task is making progress, so it did not cause its lost attempts
         self._store.save_effect(effect := replace(effect, done=True, step=stored), now, out)
         tally.add(effect.size, is_history=is_history)
         return stored

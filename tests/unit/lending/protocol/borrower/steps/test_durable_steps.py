@@ -49,7 +49,7 @@ class Worker:
         self.submit(**fields)
 
     def submit(self, **fields) -> None:
-        self.task, _ = running(self.sim, self.agents, 1000, **{"key": "order", **fields})
+        self.task, _ = running(self.sim, self.agents, **{"takes_s": 1000, "key": "order", **fields})
         self.run = self.agents.runs[-1]
 
     def send(self, name: str, value: bytes | None = None, **fields) -> int:
@@ -108,6 +108,19 @@ def test_a_call_is_refused_if_no_gateway_would_limit_it() -> None:
     sim, agents = sim_of({"beta": (pool(model_api="openai"),), "gamma": (pool("other", uses_model=True),)})
     caller = Worker(sim, agents, subtask_depth=1, max_tokens=1000)
     assert "--no-model" in caller.answer(caller.call("start")).error
+
+
+@pytest.mark.parametrize(("name", "has_failed"), [(agent_contract.page_name, True), (str, False)])
+def test_a_stored_result_excuses_a_crash_but_a_stored_exception_does_not(name, has_failed: bool) -> None:
+    sim, agents = sim_of({"beta": (pool(mode=Mode.LINES),)})
+    agents.fails, agents.dies = lambda run: "killed by signal 9", True
+    worker = Worker(sim, agents, takes_s=2)
+    for number in range(5):
+        sim.world.run_until(lambda number=number: len(agents.runs) > number, 200 * SECOND)
+        worker.run = agents.runs[number]
+        worker.put(name(number), b"1")
+    sim.world.run(3 * SECOND)
+    assert (show(sim, worker.task)["error_code"] == "attempts_lost") == has_failed
 
 
 def test_the_first_result_is_final_and_survives_a_restart_of_the_borrower(worker: Worker) -> None:
