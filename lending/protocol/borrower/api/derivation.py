@@ -80,7 +80,12 @@ def derive_rerun(task: Task, failed: Task) -> None:
     task.stored_revision = failed.code_revision
     if (terms := failed.terms).hops or terms.is_hosted:
         task.terms = structs.replace(
-            task.terms, caller=terms.caller, request=terms.request, hops=terms.hops, is_hosted=terms.is_hosted
+            task.terms,
+            caller=terms.caller,
+            request=terms.request,
+            hops=terms.hops,
+            is_hosted=terms.is_hosted,
+            has_owners_limit=terms.has_owners_limit,
         )
     if failed.terms.session or failed.terms.outer_session:  # a cleanup replays from the same state
         task.terms = structs.replace(

@@ -485,6 +485,12 @@ class Submission(Service):
         if options.lease is not None:
             raise Refused(FailureKind.REJECTED, "subtask rejected: it cannot specify a lease")
         derive(Derived.SUBTASK, draft, parent)
+        if (terms := parent.terms).caller and (
+            terms.has_owners_limit
+            or (options.max_tokens, options.max_usd) != (None, None)
+            or self._context.is_in_fleet(SwarmId(terms.caller))
+        ):
+            draft.terms = replace(draft.terms, has_owners_limit=True)
         self._check_chosen(draft, parent)
         draft.despite_block = parent.despite_block
         draft.trace_context = draft.trace_context or parent.trace_context  # the parent's agent may not be traced
@@ -599,8 +605,6 @@ class Submission(Service):
             self._check_room(tasks, caller)
             return
         want = requirements_of(first)
-        if options.max_tokens is not None or options.max_usd is not None:  # also a hosted agent's own limit on a call
-            want = want._replace(is_limited=True)
         self._check_offers(first, want, now)
         for type_ in options.other_types:
             _refuse(self._offers.refusal(want._replace(type=type_), now))

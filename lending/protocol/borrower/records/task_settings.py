@@ -61,6 +61,7 @@ class Terms(Struct, frozen=True, array_like=True, kw_only=True):
     cancellation: tuple[str, str] | None = None
     while_trusted: tuple[bytes, ...] = ()  # those of its `swarms` that may run it only as long as they are trusted
     is_set_aside: bool = False  # not a setting: `task/dismiss` has marked its failure as needing no attention
+    has_owners_limit: bool = False  # with `caller`: a limit here or above was set by the owner's code or fleet
 
 
 NO_TERMS = Terms()

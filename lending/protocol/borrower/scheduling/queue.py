@@ -88,10 +88,12 @@ def _rank(group: Group) -> tuple[int, bool, int]:
 def needs_enforced_limit(task: Task) -> bool:
     """Return True if a task may run only where its spending limit is enforced.
 
-    A hosted agent's work spends the money of its owner, not of the caller that set the limit. A task with the warning
-    `limit_unenforced` was accepted by 0.11.
+    A hosted agent's work spends the money of its owner, so a limit that only another team has set is exempt. A task
+    with the warning `limit_unenforced` was accepted by 0.11.
     """
-    if task.terms.caller or (task.budget.tokens_left is None and task.budget.micro_usd_left is None):
+    if task.terms.caller and not task.terms.has_owners_limit:
+        return False
+    if task.budget.tokens_left is None and task.budget.micro_usd_left is None:
         return False
     return all(warning.code != Code.LIMIT_UNENFORCED for warning in task.own_warnings)
 

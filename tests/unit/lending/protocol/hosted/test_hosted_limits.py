@@ -1,5 +1,7 @@
 """The limits that protect the owner of a hosted agent, and its callers from each other."""
 
+import pytest
+
 from consensus.governance.actions import Priority
 from lending.protocol.costs.usage import GetUsage
 from lending.protocol.effects.agent_io import PoolsChanged
@@ -36,6 +38,32 @@ def test_the_owner_enforces_the_callers_spending_limit():
     world.agents.ends = lambda run: {"out_of_tokens": True}
     failed = wait(world.sim, task)
     assert (failed["error_code"], failed["cost"]["usd"], failed["warnings"]) == ("out_of_dollars", 0.05, [])
+
+
+@pytest.mark.parametrize(
+    ("limit", "is_in_fleet", "host"),
+    [(b',"max_tokens":100', False, "gamma"), (b"", True, "gamma"), (b"", False, "beta")],
+    ids=["the agent's limit", "its fleet's limit", "another team's limit"],
+)
+def test_the_owners_limit_keeps_calls_from_a_pool_without_a_gateway(limit, is_in_fleet, host):
+    metered, unmetered = pool("fraud", model_api="openai"), pool("fraud", uses_model=True)
+    world = World(beta=(hosted(), unmetered), gamma=(metered,))
+    if is_in_fleet:
+        world.sim.node("beta").context.fleet_machines.add(world.sim.node("alpha").context.me.swarm)
+    _, run = world.start(max_tokens=900)
+    world.call(run, b'{"type":"fraud","swarms":["beta","gamma"]%b}' % limit)
+    world.run(5)
+    assert [call.host for call in world.agents.runs[1:]] == [host]
+
+
+def test_the_hosted_agents_limit_also_covers_the_calls_of_its_subtask():
+    world = World(beta=(hosted(), pool("fraud", model_api="openai"), pool("search", uses_model=True)))
+    _, run = world.start()
+    world.call(run, b'{"type":"fraud","max_tokens":100}')
+    world.call(world.agents.runs[1], b'{"type":"search"}')
+    world.run(5)
+    [search] = (task for task in world.tasks() if task["type"] == "search")
+    assert "the spending limit cannot be enforced" in world.show(search, "beta")["error"]
 
 
 def test_a_block_cancels_the_callers_requests():
