@@ -121,12 +121,12 @@ class _StatePickler(pickle.Pickler):
         pickler.fast = True  # ignore which parts are shared
         try:
             pickler.dump(state)
-        except (ValueError, RecursionError):  # it contains itself
+        except (ValueError, RecursionError):  # it contains itself, or an object
             return repr(state)
         return file.getvalue()
 
     def reducer_override(self, value: object) -> Any:
-        return NotImplemented if value is repr else (repr, (repr(value),))
+        raise ValueError("not plain data")  # another thread could resize a dictionary here, which `pickle` refuses
 
 
 def _snapshot(data: Any) -> bytes:

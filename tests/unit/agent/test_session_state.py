@@ -63,6 +63,24 @@ def test_a_branch_can_change_the_state_during_another_branchs_step() -> None:
     assert run_worker(worker, session="user/42", session_state=[]).session_state == ["quick"]
 
 
+def test_a_step_succeeds_if_another_thread_resizes_the_state_while_it_is_compared() -> None:
+    class Interleaved:
+        def __repr__(self) -> str:  # the interpreter can switch threads in any Python code
+            state["added"] = 1
+            return "Interleaved()"
+
+    state = {"first": Interleaved(), "second": 2}
+
+    def worker(task: Task) -> int:
+        task.session.state = state
+        result = task.step("compute", int, "7")
+        del state["first"]
+        return result
+
+    run = run_worker(worker, session="user/42")
+    assert (run.result, run.session_state) == (7, {"second": 2, "added": 1})
+
+
 def set_in_step(task: Task) -> None:
     task.step("set", lambda: setattr(task.session, "state", 2))
 
