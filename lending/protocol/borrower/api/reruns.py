@@ -154,6 +154,8 @@ class Reruns(Service):
             # In a session with open tasks, the retry would get its turn only after the owner's rerun has lost it.
             may_follow = not self._tasks.sessions.count(failed.session_key)
             may_follow &= len(self._store.search(Search(key=failed.key), MAX_FOLLOWED)) < MAX_FOLLOWED
+            if failed.usage.total:  # a retry renews the spending limits, which only this node's user may do
+                may_follow &= failed.max_tokens is None and failed.max_micro_usd is None
             if may_follow and self._retry_one(failed, TaskRetry(tasks=()), now, out)["retried_as"]:
                 self._tasks.may_begin(now, out)
                 return

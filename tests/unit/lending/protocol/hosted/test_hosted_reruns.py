@@ -82,3 +82,23 @@ def test_a_subtask_cannot_follow_the_owners_rerun_and_gets_a_warning():
     world.run(1)
     _, subtask = world.tasks("alpha")
     assert (subtask["state"], subtask["warning_codes"]) == ("FAILED", ["lender_warning"])
+
+
+@pytest.mark.parametrize(
+    ("limit", "tokens", "warnings"),
+    [
+        ({"max_tokens": 100}, 60, [["lender_warning"]]),
+        ({"max_usd": 0.1}, 60, [["lender_warning"]]),
+        ({"max_tokens": 100}, 0, [[], []]),
+        ({}, 60, [[], []]),
+    ],
+)
+def test_the_owners_rerun_does_not_renew_the_callers_spending_limit(limit, tokens, warnings):
+    world = failing()
+    task, run = world.start(takes_s=2, **limit)
+    world.spend(run, tokens)
+    wait(world.sim, task)
+    world.run(1)
+    rerun_and_ask(world)
+    world.run(1)
+    assert [row["warning_codes"] for row in world.tasks("alpha")] == warnings
