@@ -263,6 +263,7 @@ _variables = _each(
     _VARIABLE.fullmatch,
     "expected a name such as OPENAI_API_KEY; ZENMESH_* variables are reserved",
 )
+_PROXY_VARIABLES = ("http_proxy", "https_proxy", "no_proxy")
 _environment = _each(
     64,
     "environment variables",
@@ -821,7 +822,7 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
         yield "environment", f"{pool.key_env} contains the API key, which only the gateway may access"
     own = {
         "PATH",
-        *(("HOME", "TMPDIR") if pool.closed else ()),
+        *(("HOME", "TMPDIR", *_PROXY_VARIABLES, *map(str.upper, _PROXY_VARIABLES)) if pool.closed else ()),
         *(APIS[pool.model_api].environment if pool.model_api else ()),
     }
     for name in sorted(own.intersection(dict(pool.variables))):

@@ -154,6 +154,8 @@ def change_pool(
         for name, added in {"allow_hosts": more.hosts, "tools": more.tools}.items() if more else ():
             if added:
                 given = {**given, name: list(dict.fromkeys([*given.get(name, before.get(name, ())), *added]))}
+        if any(given.get("environment", ())) and python is None:  # a program states its whole environment each time
+            given = {**given, "environment": _with_variables(before.get("environment", ()), given["environment"])}
         table = with_quota(_merged(before or new, given), before, given)
         new_hosts = set(table.get("allow_hosts", ())).difference(before.get("allow_hosts", ()))
         if "indexes" not in given and (own := allowed_indexes(new_hosts, table.get("indexes", ()))):
@@ -296,6 +298,13 @@ def _configured(home: Home, file: ConfigFile, type_: str) -> Pool | None:
         pools = (pool for pool in file.checked().agents if pool.type == type_)
         return next((_as_released(home, with_kept(home.path, pool)) for pool in pools), None)
     return None
+
+
+def _with_variables(old: Sequence[str], given: Sequence[str]) -> list[str]:
+    """Apply `--env` options. Bare names replace the earlier bare names, and only an empty entry removes values."""
+    has_names = any("=" not in entry for entry in given)
+    kept = [] if "" in given else [entry for entry in old if "=" in entry or not has_names]
+    return list({entry.partition("=")[0]: entry for entry in (*kept, *given) if entry}.values())
 
 
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:

@@ -142,6 +142,7 @@ def test_alternative_toml_syntax_can_be_edited(home, pools):
         (f"x --key-file lost --model-url {URL} -- cat", "lost cannot be read"),
         (f"x --key-env KEY --env KEY --model-url {URL} -- cat", "only the gateway may access"),
         (f"x --env OPENAI_BASE_URL=u --model-url {URL} -- cat", "--env: zenmesh sets OPENAI_BASE_URL"),
+        (f"x --env HTTPS_PROXY=u --model-url {URL} -- cat", "--env: zenmesh sets HTTPS_PROXY"),
         ("x --env ZENMESH_TYPE=y -- cat", "--env: "),
         ("x --model-url localhost:11434 -- cat", "--model-url: expected a URL"),
         ("x --index pypi=https://ada:password@packages.test/simple -- cat", "without a password"),
@@ -194,6 +195,23 @@ def test_empty_read_option_clears_paths_except_the_programs_own(home, tmp_path):
     needed = lend("x", "--", sys.executable, "agent.py")["pool"]["readable"]
     assert lend("x", "--read", "key")["pool"]["readable"] == [*needed, str(tmp_path / "key")]
     assert lend("x", "--read", "")["pool"]["readable"] == needed
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("given", "names", "values"),
+    [
+        (["B=3"], ("NAME",), {"A": "1", "B": "3"}),
+        (["OTHER", "B"], ("B", "OTHER"), {"A": "1"}),
+        (["", "B=3"], (), {"B": "3"}),
+        ([""], (), {}),
+    ],
+)
+def test_setting_a_variable_keeps_the_others(home, given, names, values):
+    lend("x", "--open", "--env", "NAME", "--env", "A=1", "--env", "B=2", "--", "cat")
+    lend("x", *(f"--env={entry}" for entry in given))
+    (pool,) = home.config().agents
+    assert (pool.environment, dict(pool.variables)) == (names, values)
 
 
 @pytest.mark.long
