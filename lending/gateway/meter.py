@@ -205,6 +205,7 @@ class Meter:
         thoughts = (usage, as_object(usage.get("completion_tokens_details") or usage.get("output_tokens_details")))
         kinds["output_reasoning_tokens"] = max(_tokens(one, "reasoning_tokens") for one in thoughts)
         kinds["output_citation_tokens"] = _tokens(usage, "citation_tokens")
+        kinds["audio_seconds"] = min(MAX_TOKENS, _tokens(usage, "prompt_audio_seconds"))  # Mistral bills by duration
         self.kinds |= {name: count for name, count in kinds.items() if count}
 
 

@@ -108,6 +108,8 @@ def _parts_of(usage: Usage, kinds: Mapping[str, int]) -> dict[str, int]:
     for name in (f"output_{kind}_tokens" for kind in (*MEDIA, "reasoning", "citation")):
         if count := min(kinds.get(name, 0), output):
             parts[name], output = count, output - count
+    if seconds := kinds.get("audio_seconds"):
+        parts |= {"audio_seconds": seconds, "input_audio_seconds": seconds}
     return parts
 
 

@@ -167,7 +167,6 @@ def test_an_image_in_an_answer_costs_more_than_text(answer):
     assert cost_of("gemini-3-pro-image-preview", answer).micro_usd == as_text.micro_usd + 10 * (120 - 12)
 
 
-@pytest.mark.long
 def modalities(**counts):
     return [{"modality": name, "tokenCount": count} for name, count in counts.items()]
 
@@ -207,6 +206,11 @@ def modalities(**counts):
 def test_each_kind_of_token_is_charged_at_its_own_price(model, usage, micro_usd):
     url = "https://api.perplexity.ai" if model.startswith("sonar") else "http://127.0.0.1"
     assert cost_of(model, {"usage": usage}, url=url).micro_usd == micro_usd
+
+
+def test_audio_is_charged_by_its_duration_where_the_table_says_so():
+    usage = {"prompt_tokens": 10, "completion_tokens": 10, "prompt_audio_seconds": 60}
+    assert cost_of("voxtral-small-latest", {"usage": usage}, url="https://api.mistral.ai").micro_usd == 1 + 4 + 4000
 
 
 def test_a_request_with_audio_reserves_the_audio_prices():
