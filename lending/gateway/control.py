@@ -278,12 +278,14 @@ class Gateway:
                 await state.closed.wait()
         finally:
             self._forget(run)
+        task = re.sub(r"\.[^@]*", "", run)  # a run is named TASK.ATTEMPT@BORROWER
+        if not has_failed:
+            self._rejections.pop(task, None)
         if state.trouble and state.trouble.of_request:
-            return msgspec.structs.replace(state.trouble, is_repeated=self._count_rejection(run) >= MAX_REJECTIONS)
+            return msgspec.structs.replace(state.trouble, is_repeated=self._count_rejection(task) >= MAX_REJECTIONS)
         return state.trouble if state.closed.is_set() else _STOPPED
 
-    def _count_rejection(self, run: str) -> int:
-        task = re.sub(r"\.[^@]*", "", run)  # a run is named TASK.ATTEMPT@BORROWER
+    def _count_rejection(self, task: str) -> int:
         count = self._rejections[task] = self._rejections.pop(task, 0) + 1
         if len(self._rejections) > MAX_REJECTED_TASKS:
             del self._rejections[next(iter(self._rejections))]

@@ -218,8 +218,10 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
 
 
 def blame_request(failure: UpstreamError) -> UpstreamError:
-    """Return the error for a request that got the server error `failure` from a healthy server."""
-    reason = f"the model server rejected a request (HTTP {failure.suspect_status}), although it answers others"
+    """Return the error for a request that ended with `failure` at a healthy server."""
+    status = failure.suspect_status
+    what = "aborted its response to a request" if status == 200 else f"rejected a request (HTTP {status})"
+    reason = f"the model server {what}, although it answers others"
     return replace(failure, reason=reason, of_request=True, remedy="correct the request, or the server's limits")
 
 
@@ -241,6 +243,8 @@ def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]
     """Return the `UpstreamError` for a failed request, with the server's message."""
     words = sanitize_message(error.get("message") or error.get("code") or f"HTTP {status}", key)
     if failure := upstream_error_of(status, error, headers):
+        if status == 403 and failure in (BAD_KEY, BAD_VENDOR_KEY):  # content filters and firewalls also use 403
+            failure = replace(failure, suspect_status=status)
         return replace(failure, words=words)
     remedy = LARGER_CONTEXT if is_too_long(error) else ""
     return UpstreamError(reason=f"the model server refused the request: {words}", of_task=True, remedy=remedy)

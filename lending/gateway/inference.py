@@ -196,7 +196,10 @@ class Inference:
                     await self._pass_error(answer, upstream, connection, note)
         except httpx.HTTPError as error:
             billed = billed and answer is not None
-            note(trouble := failure_of_transport(error, self._access.url, upstream.key))
+            trouble = failure_of_transport(error, self._access.url, upstream.key)
+            if isinstance(error, httpx.ReadError | httpx.RemoteProtocolError) and not self._access.takes_turns:
+                trouble = replace(trouble, suspect_status=200)  # a server may abort every response to this request
+            note(trouble)
             raise Refused(trouble.reason, 502) from None
         except trio.Cancelled:
             cut = True

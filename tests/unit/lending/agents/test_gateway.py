@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import socket
+import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import cache
+from pathlib import Path
 
 import httpx
 import psutil
@@ -278,6 +280,7 @@ def test_a_worker_is_never_stopped_by_its_models_errors(open_worker, model, answ
     ("status", "probes", "of_request"),
     [
         (500, [Raw(200, [b'{"data": []}'])], True),
+        (403, [Raw(200, [b'{"data": []}'])], True),
         (500, [failure(500)], False),
         (500, [failure(200, code=500)], False),
         (503, [], False),
@@ -295,6 +298,28 @@ def test_a_request_is_at_fault_only_if_its_server_is_healthy(open_worker, model,
     assert [(one.path, len(one.body["input"]) < 99) for one in model.requests[2:]] == [
         ("/v1/embeddings", True) for _ in probes
     ]
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(("probe", "of_request"), [(Say("healthy"), True), (failure(502), False)])
+def test_an_aborted_response_is_the_requests_fault_if_the_server_is_healthy(open_worker, model, probe, of_request):
+    model.queue.extend([stream_of([{"choices": [{"delta": {"content": "A refund is"}}]}]), probe])
+    run = open_worker()
+    with pytest.raises(httpx.RemoteProtocolError):
+        run.http.post(CHAT, json=STREAM)
+    trouble = run.close(has_failed=True)
+    assert (trouble.of_request, "aborted its response" in trouble.reason) == (of_request, True)
+
+
+def test_only_rejections_since_the_tasks_last_successful_attempt_count(open_worker, model):
+    repeated = []
+    for fails in (True, True, False, True, True, True):
+        model.queue.extend([failure(500), Say("healthy")] if fails else [Say("done")])
+        with tempfile.TemporaryDirectory(prefix="task.") as directory:  # it names the run
+            run = open_worker(Path(directory))
+            run.http.post(CHAT, json=ASK)
+            repeated.append((trouble := run.close(has_failed=fails)) and trouble.is_repeated)
+    assert repeated == [False, False, None, False, False, True]
 
 
 def test_an_untagged_requests_lasting_error_is_reported_without_stopping_the_worker(open_worker, model):
