@@ -14,6 +14,8 @@ from lending.gateway import egress
 from lending.gateway.connection import Connection, Refused
 from lending.gateway.error_pages import has_login, is_of_proxy, safe_error
 
+HALF_CLOSED_S = 60  # after the host's last data; sockets that an agent never closes must not use up its connections
+
 # Not TRACE, which would echo the proxy's password.
 _METHODS = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")
 _NOT_PASSED = (
@@ -79,9 +81,11 @@ class Forwarded:
 
 
 async def carry(connection: Connection, far: trio.abc.Stream) -> None:
-    """Accept the agent's CONNECT request, and relay the tunnel's data unchanged."""
-    async with connection.tunnel() as inner:
-        await join(inner.stream, far, connection.unread)
+    """Accept the agent's CONNECT request, and relay the tunnel's data unchanged. Either side may half-close."""
+    async with connection.tunnel() as inner, trio.open_nursery() as nursery:
+        nursery.start_soon(_copy, inner.stream, far, connection.unread)
+        await _copy(far, inner.stream, b"")
+        nursery.cancel_scope.deadline = trio.current_time() + HALF_CLOSED_S
 
 
 async def join(near: trio.abc.Stream, far: trio.abc.Stream, unread: bytes) -> None:

@@ -17,16 +17,21 @@ import msgspec
 import trio
 
 from lending.gateway import egress
-from lending.gateway.addresses import is_address, joined
+from lending.gateway.addresses import WEB_PORTS, is_address, joined, names_for
 from lending.gateway.client import tls_context
 from lending.gateway.connection import Connection, Refused
 from lending.gateway.error_pages import is_of_proxy
 from lending.gateway.forwarding import Forwarded
 from lending.gateway.hosts import Proxy, serve_host
+from lending.gateway.own_settings import has_proxy
 
 TRY_S = 15.0
+ONLY_DIRECTLY = " (but not through your proxy, which HTTP clients use)"
+ONLY_BY_PROXY = " (but only through your proxy, which database drivers do not use)"
 
 _UNREACHED = (502, 503, 504)
+
+_Attempt = Callable[[str, "Targets"], Awaitable[str]]
 
 
 class Targets(msgspec.Struct, frozen=True):
@@ -37,26 +42,24 @@ class Targets(msgspec.Struct, frozen=True):
 
 
 class Tried(msgspec.Struct, frozen=True):
-    """The result of testing a host or index. `problem` is empty if it is reachable."""
+    """The result of testing a host or index. `problem` is empty if it is reachable, and `note` qualifies that."""
 
     name: str
     problem: str
+    note: str = ""
 
 
 async def try_all(pools: list[Targets]) -> list[list[Tried]]:
     """Test all targets concurrently."""
     outcomes: list[list[Tried]] = [[] for _ in pools]
 
-    async def note(
-        found: list[Tried], attempt: Callable[[str, Targets], Awaitable[str]], name: str, of: Targets
-    ) -> None:
-        problem = f"timed out after {TRY_S:.0f} s"
-        with trio.move_on_after(TRY_S):
-            try:
-                problem = await attempt(name, of)
-            except (Refused, ValueError) as error:
-                problem = str(error)
-        found.append(Tried(name, problem))
+    async def note(found: list[Tried], attempt: _Attempt, name: str, of: Targets) -> None:
+        tried = Tried(name, await _problem_of(attempt, name, of))
+        # The client is unknown: one for HTTP uses the proxy, but a database driver does not.
+        has_two_routes = attempt is _try_host and urlsplit(f"//{name}").port not in (None, *WEB_PORTS) and has_proxy()
+        if has_two_routes and bool(await _problem_of(_try_directly, name, of)) != bool(tried.problem):
+            tried = Tried(name, "", ONLY_DIRECTLY if tried.problem else ONLY_BY_PROXY)
+        found.append(tried)
 
     async with trio.open_nursery() as nursery:
         for targets, found in zip(pools, outcomes, strict=True):
@@ -67,14 +70,33 @@ async def try_all(pools: list[Targets]) -> list[list[Tried]]:
     return [sorted(found, key=lambda one: one.name) for found in outcomes]
 
 
+async def _problem_of(attempt: _Attempt, name: str, targets: Targets) -> str:
+    problem = f"timed out after {TRY_S:.0f} s"
+    with trio.move_on_after(TRY_S):
+        try:
+            problem = await attempt(name, targets)
+        except (Refused, ValueError) as error:
+            problem = str(error)
+    return problem
+
+
 def _hosts_to_try(targets: Targets) -> list[str]:
     """Return the allowed hosts to test for connectivity, excluding package indexes, which are tested separately.
 
-    If the allowed hosts include any host name, IP addresses are skipped. Such an address is often not a separate
-    server: when an allowed name resolves to a private address, that address has to be listed too.
+    An IP address is skipped if a name is allowed on its port. Such an address is often not a separate server: when an
+    allowed name resolves to a private address, that address has to be listed too.
     """
-    hosts = [host for host in targets.hosts if not is_address(urlsplit(f"//{host}").hostname or "")] or targets.hosts
+    names = [host for host in targets.hosts if not is_address(urlsplit(f"//{host}").hostname or "")]
+    hosts = [
+        host for host in targets.hosts if host in names or not names_for(urlsplit(f"//{host}").port or 443, names)
+    ]
     return [host for host in hosts if host not in {urlsplit(url).netloc for url in targets.indexes}]
+
+
+async def _try_directly(entry: str, targets: Targets) -> str:
+    place = urlsplit(f"//{entry}")
+    async with await Proxy(targets.hosts, lambda host: None).connect_directly(place.hostname or "", place.port or 0):
+        return ""
 
 
 async def _try_index(url: str, targets: Targets) -> str:

@@ -42,11 +42,11 @@ def host_findings(home: Path, pools: Sequence[Pool], pid: int | None) -> Iterato
     has_failed = any(one.problem for found in of_node for one in found)
     of_shell = _tried(pools, os.environ) if has_failed else of_node
     for pool, found, here in zip(pools, of_node, of_shell, strict=True):
-        if reached := [one.name for one in found if not one.problem]:
+        if reached := [one.name + one.note for one in found if not one.problem]:
             yield Finding(f"{pool.type} can reach {', '.join(reached)}")
         for one in found:
             if one.problem:
-                advice = _RESTART if Tried(one.name, "") in here else _EGRESS_ADVICE
+                advice = _RESTART if (one.name, "") in ((its.name, its.problem) for its in here) else _EGRESS_ADVICE
                 yield Finding(f"{pool.type} cannot reach {one.name}: {one.problem}", advice)
 
 

@@ -19,6 +19,7 @@ from urllib.parse import quote
 import httpx
 import pytest
 import trio
+import trio.testing
 
 from bootstrap.system.agents import _pip_install, _run
 from lending.gateway import lookups
@@ -308,6 +309,51 @@ async def test_doctor_tries_each_host_through_the_proxy(asked):
     ((private, public),) = await try_all([Targets(("public.test", "private.test"), ())])
     assert public == Tried("public.test", "")
     assert "private address" in private.problem
+
+
+@pytest.fixture
+async def database(monkeypatch):
+    """Return a listener on loopback, and the entries that allow it."""
+    listener = trio.SocketListener(trio.socket.from_stdlib_socket(socket.create_server(("127.0.0.1", 0))))
+    monkeypatch.setitem(ADDRESSES, "db.test", ["127.0.0.1"])
+    port = listener.socket.getsockname()[1]
+    async with listener:
+        yield listener, (f"db.test:{port}", f"127.0.0.1:{port}")
+
+
+@pytest.mark.long
+async def test_doctor_reaches_a_database_without_the_proxy(asked, database):
+    asked.login, (_, allowed) = "another", database
+    ((tried,),) = await try_all([Targets(allowed, ())])
+    assert (tried.name, tried.problem, "not through your proxy" in tried.note) == (allowed[0], "", True)
+
+
+@pytest.mark.long
+async def test_doctor_says_that_a_driver_cannot_reach_what_only_the_proxy_can(asked):
+    ((tried,),) = await try_all([Targets(("unknown.test:5432",), ())])
+    assert (tried.problem, "database drivers do not" in tried.note) == ("", True)
+
+
+async def test_doctor_tries_an_address_that_belongs_to_no_allowed_name(database):
+    _, (_, address) = database
+    (found,) = await try_all([Targets(("private.test", address), ())])
+    assert [(one.name, bool(one.problem)) for one in found] == [(address, False), ("private.test", True)]
+
+
+async def test_a_host_that_has_stopped_sending_still_receives(database):
+    listener, allowed = database
+    agent, gateway = map(trio.SocketStream, trio.socket.socketpair())
+    await agent.send_all(f"CONNECT {allowed[0]} HTTP/1.1\r\nhost: x\r\nzenmesh-direct: 1\r\n\r\n".encode())
+    connection = Connection(gateway)
+    async with agent, gateway, trio.open_nursery() as nursery:
+        nursery.start_soon(Proxy(allowed, lambda host: None).serve, await connection.request(), connection)
+        async with await listener.accept() as host:
+            await host.send_eof()
+            assert b"".join([part async for part in agent]).startswith(b"HTTP/1.1 200")
+            await trio.testing.wait_all_tasks_blocked()
+            await agent.send_all(b"late")
+            await agent.send_eof()
+            assert b"".join([part async for part in host]) == b"late"
 
 
 @pytest.mark.long
