@@ -345,7 +345,7 @@ class ReceivedOffers:
             return unenforced
         free = want._replace(budget_milli=None)
         if (want.hosted is False or want.has_files) and not (self.matching(free) or self._away_with(want)):
-            hosted = self.matching(free._replace(hosted=True, works_on=None, has_files=False))
+            hosted = self.matching(free._replace(hosted=True, works_on=None, has_files=False, choices=None))
             older = [peer for peer, _ in hosted if self._context.links.runs_previous_release(peer)]
             if older and want.has_files:
                 return too_old_for_files(self._names(older))

@@ -182,6 +182,7 @@ def test_a_hosted_agent_cannot_be_leased_or_return_files():
     world.run(3)  # until then, a task is accepted because more offers may arrive
     assert "is hosted" in refused(world.sim, "alpha", RequestAgents(type="indexer")).message
     assert "is hosted" in refused(world.sim, "alpha", TaskSubmit(type="indexer", want_files=True)).message
+    assert "--dir" in refused(world.sim, "alpha", TaskSubmit(type="indexer", attachments=("ab" * 32,))).message
 
 
 def test_an_agent_that_declares_it_is_hosted_without_the_setting():
