@@ -28,7 +28,8 @@ def test_a_tree_is_exact_after_a_task_and_a_move(seeds, tmp_path):
     for here, draw in places(seeds, tmp_path):
         store, tree = MemoryChunks(), write(here / "tree", {"first": ""})
         scramble(tree, draw, 30, any_link=True)
-        baseline = files.receive(files.send_directory(tree, store, pytest.fail), store, here / "task")
+        sent = files.send_directory(tree, store, pytest.fail, include=["*"])
+        baseline = files.receive(sent, store, here / "task")
         assert exactly(here / "task") == exactly(tree)
         scramble(here / "task", draw, any_link=True)
         files.restore(files.snapshot({"task": here / "task"}, store, pytest.fail), store, here / "moved")

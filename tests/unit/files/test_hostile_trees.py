@@ -96,6 +96,15 @@ def test_any_file_mode_is_handled_as_an_ordinary_user(unprivileged):
     assert not task.exists()
 
 
+@pytest.mark.parametrize("name", ["scans", "scans/1.png"])
+def test_a_directory_with_unreadable_data_is_not_sent(unprivileged, name):
+    write(unprivileged, {"scans/1.png": "x", "lost+found/1": "x"})
+    for path in name, "lost+found":
+        (unprivileged / path).chmod(0)
+    with pytest.raises(files.DirectoryError, match=rf"receive {name} \(is not readable\)\."):
+        files.send_directory(unprivileged, None, pytest.fail)
+
+
 @pytest.mark.parametrize(
     ("script", "small"),
     [

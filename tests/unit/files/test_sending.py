@@ -103,6 +103,28 @@ def test_a_directory_is_refused_until_its_keys_and_ignored_files_are_included_or
         assert ("rows.csv" in paths, named in paths) == (True, is_sent)
 
 
+@pytest.mark.parametrize(
+    ("script", "why"),
+    [
+        ("ln -s ../uploads/1 report", "symlink"),
+        ('ln -s "$PWD/../uploads" report', "symlink"),
+        ("truncate -s 17G report", "larger than 16 GiB"),
+    ],
+)
+def test_a_directory_is_refused_if_the_agent_would_not_receive_one_of_its_files(tmp_path, script, why):
+    sh(tmp_path, f"mkdir data uploads; touch uploads/1; cd data; touch rows.csv; ln -s ../absent gone; {script}")
+    with pytest.raises(files.DirectoryError, match=rf"receive report \(.*{why}.*--exclude"):
+        files.send_directory(tmp_path / "data", None, pytest.fail)  # nothing is stored
+    root = files.send_directory(tmp_path / "data", store := MemoryChunks(), pytest.fail, ["report"])
+    assert {entry.path for entry in files.entries_of(root, store)} == {b"gone", b"rows.csv"}
+
+
+def test_an_included_symlink_is_sent_as_a_link(tmp_path):
+    sh(tmp_path, "mkdir data weights; ln -s ../weights data/model")
+    root = files.send_directory(tmp_path / "data", store := MemoryChunks(), pytest.fail, include=["model"])
+    assert [(entry.path, entry.target) for entry in files.entries_of(root, store)] == [(b"model", b"../weights")]
+
+
 def test_a_directory_that_its_repository_ignores_is_sent(tmp_path):
     sh(tmp_path, "git init -q; echo data/ > .gitignore; mkdir data; touch data/rows.csv")
     root = files.send_directory(tmp_path / "data", store := MemoryChunks(), pytest.fail)

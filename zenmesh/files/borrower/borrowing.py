@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from zenmesh.codes import Code, Coded, Serious
-from zenmesh.common.manifest import Checkout, shown
+from zenmesh.common.manifest import GIB, MAX_FILE, Checkout, shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import Comparison, begin_comparison
 from zenmesh.files.borrower.last_walk import Candidates
@@ -23,13 +23,13 @@ from zenmesh.files.git import git
 from zenmesh.files.git.encrypted import KEYS
 from zenmesh.files.git.ignoring import Ignores, read_gitignore
 from zenmesh.files.git.rules import Refusal, Rules, matcher, outermost
-from zenmesh.files.trees.disk import Found, opened, walk
+from zenmesh.files.trees.disk import UNREADABLE, Found, opened, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
 from zenmesh.files.trees.memo import is_remembering, remembering
 from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.packing import RelocatingReader
-from zenmesh.files.trees.paths import IGNORE_FILE, STAGING, in_git_among, parents
+from zenmesh.files.trees.paths import ESCAPING_SYMLINK, IGNORE_FILE, STAGING, in_git_among, inner_target, parents
 from zenmesh.files.trees.store import Chunks, deleted, size_of
 from zenmesh.files.trees.unpacking import check_out, unpack
 
@@ -57,6 +57,8 @@ _MISSPELLED = Coded(
     Code.LEFT_OUT,
     "is not sent, because its name differs in case or Unicode form between the disk and git. Rename it to send it",
 )
+
+_LINK_OUT = f"{ESCAPING_SYMLINK}: replace it with a copy, or send only the link with --include PATTERN"
 
 Filter = Callable[[Found], bool]
 
@@ -210,13 +212,14 @@ class _Repository:
 
 
 class _WholeDirectory:
-    """Selects the files of a plain directory. They are data, so possible secrets are refused, not omitted."""
+    """Selects the files of a plain directory. They are data, so a doubtful file is refused, not omitted."""
 
     def __init__(self, survey: DirectoryScan, rules: Rules, report: Report, top: int) -> None:
         self._excluded, self._included = rules.exclusion(), matcher(rules.include)
         self._held = set(rules.refused(list(map(os.fsencode, rules.held))))
         undecided = {"look like private keys or .env files": set[bytes](), "git ignores": set[bytes]()}
         secrets, ignored = undecided.values()
+        unsendable = list[str]()
         omitted = {path: _ENCRYPTED if path in survey.encrypted else _STAYS for path in self._held}
         # `--include '*'` does not send the history, and `--include .git` does not send git-crypt's keys.
         sends_git = matcher([pattern for pattern in rules.include if ".git" in pattern])
@@ -234,6 +237,8 @@ class _WholeDirectory:
                 found.enter, omitted[found.path] = False, _HISTORY
             elif found.path == KEYS and not sends_keys(path):
                 found.enter, omitted[found.path] = False, _KEYS
+            elif why := self._obstacle(survey.place, found):
+                unsendable.append(f"{shown(found.path)} ({why})")
             elif found.is_directory or self._included(path):
                 continue
             elif ignored_as:
@@ -249,12 +254,28 @@ class _WholeDirectory:
                     " To send a repository without its ignored files, use --repo DIR",
                 )
             )
+        if unsendable:
+            why = f"nothing was sent, because the agent would not receive {some(unsendable)}"
+            raise DirectoryError(Coded(Code.LEFT_OUT, f"{why}. To omit a file, use --exclude PATTERN"))
         self._held.update(omitted)
         for path, why in sorted(omitted.items()):
             report(path, why)
 
     def takes(self, found: Found) -> bool:
         return found.path not in self._held and not self._excluded(found.path + b"/" * found.is_directory)
+
+    def _obstacle(self, place: Path, found: Found) -> str:
+        """Return why the data of an entry cannot be sent, or "". A lender has its own /usr."""
+        if stat.S_ISLNK(found.status.st_mode) and not self._included(found.path):
+            link = (top := os.fsencode(place)) + b"/" + found.path
+            if not inner_target(top, found.path, os.readlink(link)) and os.path.exists(link):
+                return "" if os.path.realpath(link).startswith((b"/usr/", b"/dev/")) else _LINK_OUT
+        elif stat.S_ISREG(found.status.st_mode):
+            if found.status.st_size > MAX_FILE:
+                return f"is larger than {MAX_FILE // GIB} GiB"
+            if not os.access(found.name, os.R_OK, dir_fd=found.parent, effective_ids=True):
+                return UNREADABLE if os.path.lexists(place / os.fsdecode(found.path)) else ""
+        return "" if found.path == b"lost+found" else found.problem
 
     def _walk(self, place: Path, top: int) -> Iterator[tuple[Found, bytes | None]]:
         """Yield each entry outside the excluded directories, with the outermost path of it that git ignores.
