@@ -133,9 +133,14 @@ class ArchiveReplica(Service):
                 self._has_erased = False
                 late.notify(CompactionDue())
 
+        def note_erasure(written: ArchiveWritten, then: Instant, late: Outbox) -> None:
+            self._has_erased = True
+
         write = _WRITE.decode(change.data) if change.kind == ChangeKind.ARCHIVE else None
         if write is not None and write.erase:  # also if the archive had applied it before a restart
             self.on_erasure(now, out)
+            if change.last <= self.position:
+                self.advance(change.last, note_erasure, now, out)
         if write is not None and change.last > self.position:
             self._enqueue(change.last, write, applied, now, out)
         elif write is not None:  # a borrower waits for this only if its log was damaged, and retries
@@ -212,6 +217,7 @@ class ArchiveReplica(Service):
                 self._plan_erasure(updated.is_erasure_due, now)
             elif order.page.is_last and not self._error:
                 self._context.timers.cancel("shared archive")  # the writes that failed on the old file can resume
+                self._has_erased = True  # the copy may include removals that this voter has missed
             update.done(updated.written, now, out)
         self._start_next(now, out)
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from lending.protocol.commands.task_commands import TaskAnswer, TaskSubmit, TaskSubmitMany
+from lending.protocol.commands.task_commands import TaskAnswer, TaskRemove, TaskSubmit, TaskSubmitMany
 from lending.protocol.shared.calls.messages import STABLE_BYTES, SharedCall, SharedReply
 from lending.protocol.shared.calls.receipts import REPEAT_WITHIN
 from lending.protocol.shared.restrictions import files_of, refusal, too_old_for_files
@@ -76,6 +76,7 @@ class Forwarding(Service):
     def __init__(self, context: Context, direct: Direct, log: SharedLog, files: Files) -> None:
         self._files = files
         self._uploaded: dict[bytes, Instant] = {}  # when each directory was last submitted
+        self._accepted: set[bytes] = set()  # those that the voters have, and that no batch will submit again
         self._context = context
         self._direct = direct
         self._log = log
@@ -93,6 +94,12 @@ class Forwarding(Service):
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {LeaderChanged: lambda notice, now, out: self._send_all(now), RequestWithdrawn: self._withdraw}
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        if self._log.secret is not None:  # a deletion includes the unneeded files from before a restart
+            self._context.timers.set(
+                "erase earlier uploads", now + KEEP_UPLOADS, partial(self._files.delete, (), None)
+            )
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         if self._calls and (leader := self._log.leader()) is not None and leader.peer == link.peer:
@@ -154,6 +161,7 @@ class Forwarding(Service):
                 return
             self._offer(call, (root, call.leader))
             self._uploaded[root] = now
+            self._accepted.discard(root)
             if self._context.timers.when("erase uploads") is None:
                 self._erase_uploads(now, out)
         if self._tell(call, now, out, *encode(operation)):
@@ -174,6 +182,7 @@ class Forwarding(Service):
         """Delete this node's copies of submitted files, since it may never learn that their task was removed."""
         if old := [root for root, since in self._uploaded.items() if now >= since + KEEP_UPLOADS]:
             self._uploaded = {root: since for root, since in self._uploaded.items() if now < since + KEEP_UPLOADS}
+            self._accepted.difference_update(old)
             self._files.delete(old, None, now, out)  # a voter or a lender keeps those that it needs
         if self._uploaded:
             self._context.timers.set("erase uploads", now + KEEP_UPLOADS, self._erase_uploads)
@@ -232,6 +241,7 @@ class Forwarding(Service):
             for request_id in (call.request_id, *self._stop_fetching(call)):
                 if (waiting := self._by_request.get(request_id)) is not None:
                     self._finish(waiting, outcome, out)
+                    self._note_success(waiting.shared.operation, now, out)
         elif reply.digest is not None and reply.digest in self._joined:
             self._joined[reply.digest].append(call.request_id)
             self._tell(call, now, out)
@@ -242,6 +252,12 @@ class Forwarding(Service):
             call.received += reply.part
             self._tell(call, now, out, offset=len(call.received))
             self._plan(call, now + RESEND, self._on_silence)
+
+    def _note_success(self, operation: Operation, now: Instant, out: Outbox) -> None:
+        if isinstance(operation, TaskSubmit) and (root := files_of(operation)):
+            self._accepted.add(root)
+        elif isinstance(operation, TaskRemove) and self._accepted:
+            self._files.delete(sorted(self._accepted), None, now, out)
 
     def _stop_fetching(self, call: _Call) -> list[int]:
         """Discard a call's partial result, and return the other requests that were waiting for it."""

@@ -148,12 +148,20 @@ def test_a_session_outlives_its_tasks(configured: int, kept: int) -> None:
 
 
 @pytest.mark.long
-def test_a_removed_task_is_erased_on_every_voter() -> None:
+@pytest.mark.parametrize("is_down", [False, True])
+def test_a_removed_task_is_erased_on_every_voter(is_down: bool) -> None:
     fleet = shared_fleet()
     task = finish(fleet, "k", input=b'"a private message"')
+    world, voter = fleet.sim.world, fleet.sim[fleet.one]
+    if is_down:
+        world.crash(voter)
     removed = fleet.ask(TaskRemove(tasks=(task["id"],)))
     assert (removed["removed"], removed["lenders"]) == (1, [{"swarm": fleet.other, "copies": "deleted"}])
-    fleet.sim.world.run(3 * SECOND)
+    world.run(3 * SECOND)
+    if is_down:
+        world.run(20 * SECOND)
+        world.start(voter)
+        world.run(20 * SECOND)
     for name in NAMES:
         host = fleet.sim[name]
         stored = host.shared_archive.__reduce__()[1][0], *host.files.values(), *(body for _, body in host.records)

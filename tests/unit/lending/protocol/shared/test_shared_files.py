@@ -10,6 +10,7 @@ from tests.support.claimed_releases import claim_releases
 from tests.support.host_chunks import HostChunks, drop_chunks
 from tests.support.lenders import ask, needed
 from tests.support.shared_fleet import NAMES, shared_fleet
+from tests.support.small_swarms import Swarm
 from wire.time import SECOND
 from zenmesh.codes import code_in
 
@@ -126,6 +127,17 @@ def test_a_voter_that_was_down_erases_the_files_of_a_removed_task_and_no_others(
     sim.world.run(20 * SECOND)
     assert all(kept in spared for spared in fleet.chunks.spared[fleet.one])
     assert any(removed not in spared for spared in fleet.chunks.spared[fleet.one])
+
+
+@pytest.mark.long
+def test_a_submitter_without_a_vote_erases_its_copy_at_a_removal(fleet):
+    sim = fleet.sim
+    sim.add(Swarm("worker", b"worker"), "/ip4/10.0.2.1/tcp/4150")
+    sim.join("worker", sim.ticket(fleet.leader))
+    sim.world.run(10 * SECOND)
+    task = fleet.ask(TaskSubmit(type="indexer", files=(root := fleet.chunks.upload("worker"))), "worker")
+    fleet.ask(TaskRemove(tasks=(fleet.wait(task)["id"],)), "worker")
+    assert root in fleet.chunks.deleted["worker"]
 
 
 @pytest.mark.long
