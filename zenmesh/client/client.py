@@ -46,7 +46,7 @@ from zenmesh.client.typed_values import check_result_type
 from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.command_text import check_commands
-from zenmesh.common.waiting import Deadline, blocking, undo_if_cancelled
+from zenmesh.common.waiting import Deadline, blocking, keep_if_cancelled, undo_if_cancelled
 from zenmesh.errors import MessagesMissed, NoQuorum, Rejected, UsageError
 
 if TYPE_CHECKING:
@@ -242,10 +242,11 @@ class Client:
         repeat the call with the same `key`.
         """
         check_result_type(result_type)
-        session, deadline = self._session, Deadline(timeout, "the task did not finish")
+        session, deadline = self._session, Deadline(timeout, "the node did not confirm the submission")
         if uses_files(session, options):
             submit = partial(self.submit, type, input, text=text, data=data, key=key, shared=shared, rerun=rerun)
-            task = blocking(submit)(**options)
+            task = deadline.run(partial(blocking(submit), **options))
+            keep_if_cancelled()
         else:
             fields = type_fields(type) | key_fields(shared, rerun) | work_fields(session, input, text, data, key)
             fields |= option_fields(session, options)

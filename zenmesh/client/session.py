@@ -20,7 +20,7 @@ from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.option_names import for_python
 from zenmesh.common.shared_tasks import is_shareable
 from zenmesh.common.version import is_supported, node_too_old, unsupported_node
-from zenmesh.common.waiting import Deadline, begin_sending, call_back, current_call, run_foreign
+from zenmesh.common.waiting import Deadline, begin_sending, call_back, caller_deadline, current_call, run_foreign
 from zenmesh.errors import BY_CODE, Busy, NoQuorum, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -28,11 +28,10 @@ if TYPE_CHECKING:
 
 RECONNECT_S = 60.0
 POLL_S = 20  # maximum duration of one long poll
-SUBMIT_WAIT_S = (
-    2  # short, because a submission's warnings, and a fleet's failure to accept it, arrive only afterwards
-)
+SUBMIT_WAIT_S = 2  # short, because it delays a submission's warnings, and a fleet's failure to accept it
 _OWN_CONNECTIONS = 8  # a synchronous client starts to multiplex once it has this many long polls
 _RETRY_S = 0.2
+_NO_DEADLINE = Deadline()
 _UNKNOWN_HINTS = re.compile("no field '(hints|files_digest)'|unknown field `hints`")
 _CHECK_QUEUE_S = 1.0  # how long a call waits for another call's version check before it makes its own
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
@@ -185,7 +184,7 @@ class Session:
 
         With `waits`, a submission may also wait briefly for its task to end.
         """
-        until = deadline or Deadline()
+        until = deadline or caller_deadline.get(_NO_DEADLINE)
 
         def attempt(fields: Fields) -> dict[str, Any]:
             if not waits:
@@ -299,8 +298,10 @@ class Session:
         """Return the node's chunk store. During an outage, its requests are retried only until `deadline`."""
         from zenmesh.files import NodeChunks
 
+        until = deadline or caller_deadline.get(_NO_DEADLINE)
+
         def call_raw(operation: str, body: bytes) -> bytes:
-            return self._reconnecting(lambda: bytes_of(*self._post(operation, body)), deadline or Deadline())
+            return self._reconnecting(lambda: bytes_of(*self._post(operation, body)), until)
 
         report = self._on_transfer
         return NodeChunks(call_raw, report and partial(call_back, report))

@@ -260,6 +260,12 @@ def undo_if_cancelled(create: Callable[[], T], undo: Callable[[T], object]) -> T
     return created
 
 
+def keep_if_cancelled() -> None:
+    """Keep what this `AsyncClient` call has created so far, even if the call is cancelled later."""
+    if (call := async_call.get(None)) is not None:
+        call.undo.clear()
+
+
 def shielded(work: Callable[[], T]) -> T:
     """Run `work` to completion, even if this thread's asynchronous caller is cancelled in the meantime."""
     token = abandoned.set(_NEVER)

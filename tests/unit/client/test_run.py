@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import trio
 from pydantic import BaseModel
 
 import zenmesh
@@ -55,3 +56,31 @@ async def test_the_async_client_converts_the_result_of_a_turn():
     client = zenmesh.AsyncClient(node := Node(0.1))
     assert await client.run("indexer", 7, session="chat", result_type=Reply) == Reply(by="beta")
     assert node.operations == ["task/submit"]
+
+
+@pytest.mark.parametrize("restrictions", [None, "default"])  # with restrictions, `run` takes the path for files
+async def test_cancelling_the_call_does_not_cancel_the_task(restrictions):
+    class CancellingNode(Node):
+        def request(self, method, target, body=b""):
+            if target.endswith("task/wait"):
+                trio.from_thread.run_sync(scope.cancel, trio_token=token)
+                raise zenmesh.NotRunning("the caller has left")
+            return super().request(method, target, body)
+
+    token = trio.lowlevel.current_trio_token()
+    with trio.CancelScope() as scope:
+        await zenmesh.AsyncClient(node := CancellingNode(60), restrictions=restrictions).run("indexer", 7)
+    assert (scope.cancelled_caught, node.operations) == (True, ["task/submit"])
+
+
+@pytest.mark.parametrize("sends_files", [False, True])
+def test_the_timeout_also_covers_the_submission(sends_files, tmp_path):
+    def request(method, target, body=b""):
+        raise zenmesh.NotRunning("it is restarting")
+
+    (tmp_path / "claim.txt").write_text("7")
+    client = zenmesh.connect(node := Node(0.1))
+    client.run("indexer", 7)
+    node.request = request
+    with pytest.raises(zenmesh.WaitTimeout, match="the node did not confirm the submission within 0 s"):
+        client.run("indexer", 7, timeout=0, dir=tmp_path if sends_files else None)
