@@ -18,7 +18,7 @@ import zenmesh
 from benchmarks.report import Figure, lacks, left_out
 from tests.support.processes import ZENMESH
 
-SMALL, LARGE = 10, 2000  # modules of 500 lines in a package, which the agent does not import
+SMALL, LARGE = 10, 2000  # modules of 500 lines, which the agent does not import
 LIMIT = 3.0  # for the large program's time over the small one's
 
 
@@ -26,22 +26,24 @@ def run() -> Iterator[Figure]:
     if why := lacks("bwrap", "bubblewrap"):
         yield left_out("large programs", why)
         return
-    small, large = _time_commands(SMALL), _time_commands(LARGE)
-    for command in small:
-        yield Figure(
-            name=f"zenmesh {command}, {LARGE:,} files beside {SMALL}",
-            value=f"{large[command]:.2f} s / {small[command]:.2f} s",
-            ratio=large[command] / small[command],
-            limit=LIMIT,
-        )
+    small = _time_commands(SMALL, "shop")
+    for kind, package in {"files": "shop", "top-level modules": ""}.items():
+        for command, cost in _time_commands(LARGE, package).items():
+            yield Figure(
+                name=f"zenmesh {command}, {LARGE:,} {kind} beside {SMALL}",
+                value=f"{cost:.2f} s / {small[command]:.2f} s",
+                ratio=cost / small[command],
+                limit=LIMIT,
+            )
 
 
-def _time_commands(files: int) -> dict[str, float]:
+def _time_commands(files: int, package: str) -> dict[str, float]:
     with tempfile.TemporaryDirectory() as name, zenmesh.LocalFederation("a", directory=Path(name, "nodes")):
-        (package := (program := Path(name, "program")) / "shop").mkdir(parents=True)
-        (package / "__init__.py").touch()
+        (directory := (program := Path(name, "program")) / package).mkdir(parents=True)
+        if package:
+            (directory / "__init__.py").touch()
         for number in range(files):
-            (package / f"module_{number}.py").write_text(f"value = {number}\n" * 500)
+            (directory / f"module_{number}.py").write_text(f"value = {number}\n" * 500)
         costs = {}
         for command, arguments in {"lend": ("work", "--", "agent:work"), "reload": ()}.items():
             (program / "agent.py").write_text(f"def work(task):\n    return {command!r}\n")

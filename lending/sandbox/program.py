@@ -20,6 +20,7 @@ import os
 import resource
 import shutil
 import sys
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -75,6 +76,12 @@ class View:
 
 
 _FIXED = ("/agent", "/task", "/out", "/home/agent")  # in the order of `View`
+MAX_ENTRY_MOUNTS = 32  # for one directory of a release; bubblewrap's startup time is quadratic in its mounts
+
+
+def crowded_directories(entries: Iterable[str | Path]) -> list[str]:
+    """Return the directories that contain too many of a release's top-level `entries` to mount each one."""
+    return [path for path, count in Counter(map(os.path.dirname, entries)).items() if count > MAX_ENTRY_MOUNTS]
 
 
 def keeps_process(pool: Pool) -> bool:
@@ -197,7 +204,7 @@ class Setup:
         if pool.release:  # a file may have become a secret, such as a pool's key file, after it was copied
             copies = (self._copy_of(os.path.realpath(path)) for path in sandbox.hidden)
             sandbox = replace(sandbox, hidden=(*sandbox.hidden, *filter(os.path.isfile, copies)))
-            mounts += self._release_mounts()
+            mounts += self._release_mounts(mounts)
         if self.image is None:
             around = sandbox.around(pool, [*read_only(self._readable), *mounts], seen, variables=chosen)
         else:
@@ -307,15 +314,28 @@ class Setup:
         _update(file := self.shared / "pools" / f"hosts-{sha256(content).hexdigest()[:32]}", content)
         return Mount(file, Path("/etc/hosts"))
 
-    def _release_mounts(self) -> list[Mount]:
+    def _release_mounts(self, others: list[Mount]) -> list[Mount]:
         """Return the mounts for the pool's release, and for its modules and packages at their original paths.
 
         A path that the sandbox already exposes is not mounted over, because the user might delete the mount point.
         The worker still imports its code from the release.
         """
-        exposed, released = (*SYSTEM, *self._readable), self.pool.released
-        paths = [path for path in released if not (is_below(Path(path), exposed) or _is_shown(path, [*released]))]
-        return [*read_only([self.pool.release]), *(Mount(self._copy_of(path), Path(path)) for path in paths)]
+        exposed, mounts = (*SYSTEM, *self._readable), read_only([self.pool.release])
+        paths = {path for path in map(Path, self.pool.released) if not is_below(path, exposed)}
+        around = [*read_only(exposed), *others, *mounts]
+        for directory in crowded_directories(paths) if self.image is None else ():
+            if all(self._has_mount_point(one) for one in around if is_below(one.target, [directory])):
+                paths.add(Path(directory))
+        outermost = sorted(path for path in paths if paths.isdisjoint(path.parents))
+        return [*mounts, *(Mount(self._copy_of(str(path)), path) for path in outermost)]
+
+    def _has_mount_point(self, mount: Mount) -> bool:
+        """Return True if `mount` works inside the release's copy of a directory, which is read-only."""
+        point = self._copy_of(str(mount.target))
+        if mount.link or mount.writable or os.path.islink(point):
+            return False
+        exists = os.path.isdir if os.path.isdir(mount.source) else os.path.isfile
+        return exists(point) or not os.path.exists(mount.source)
 
     def _copy_of(self, path: str) -> Path:
         return Path(self.pool.release, FILES, path.lstrip("/"))

@@ -102,7 +102,7 @@ class Contents:
     """
 
     def __init__(self, imports: Imports, live: Sequence[str], hidden: Sequence[Path]) -> None:
-        self.entries: list[Path] = []  # the top-level modules, packages and metadata
+        self.entries: set[Path] = set()  # the top-level modules, packages and metadata
         self.files: set[Path] = set()
         self.folders: set[Path] = set()
         self.links: dict[Path, str] = {}  # symlinks that are not followed, with their targets
@@ -125,8 +125,9 @@ class Contents:
                 if Path(package.origin) in self.files and str(location.parent) not in self.directories:
                     self.origins[package.name] = package.origin
         for directory, found in self.directories.items():
+            modules = set(found.modules)
             for path in _children(Path(directory)):
-                if _module_name(path) in found.modules or path.suffix in _SUPPORT:
+                if _module_name(path) in modules or path.suffix in _SUPPORT:
                     self._add_entry(path)
         self._add_named_namespaces()
         if self._unused_namespaces() and any(_COMPUTED_IMPORT.search(path.read_bytes()) for path in self._sources()):
@@ -166,8 +167,8 @@ class Contents:
 
     def _add_entry(self, path: Path, *, with_data: bool = True) -> None:
         self._add(path, (), with_data)
-        if path not in self.entries and (path in self.files or path in self.folders):
-            self.entries.append(path)
+        if path in self.files or path in self.folders:
+            self.entries.add(path)
 
     def _add(self, path: Path, parents: tuple[Path, ...], with_data: bool) -> None:
         """Add a file or a directory tree. `parents` are the real paths of the directories that led here."""

@@ -30,7 +30,7 @@ from bootstrap.daemon.worker_code import fingerprint, function_of
 from bootstrap.home.config import concurrency_conflict
 from bootstrap.home.home import Home
 from lending.protocol.effects.agent_io import Engine, Pool
-from lending.sandbox.program import INHERITED, PYTHON
+from lending.sandbox.program import INHERITED, PYTHON, crowded_directories
 from lending.sandbox.sandbox import is_below
 from mesh.storage.files import POSIX, disk_errors, replace_file
 from wire.errors import UsageError, ZenmeshError
@@ -269,7 +269,7 @@ def _manifest(pool: Pool, contents: Contents, installed: list[str]) -> Manifest:
             for child in sorted(path.iterdir()):
                 yield from () if child.is_symlink() else without_omitted(child)
 
-    on_ray = [*contents.entries, *contents.archives] if pool.engine is Engine.RAY and pool.confined else []
+    on_ray = [*sorted(contents.entries), *contents.archives] if pool.engine is Engine.RAY and pool.confined else []
     return Manifest(
         settings=_settings(pool),
         directories=list(contents.directories),
@@ -300,8 +300,9 @@ def _copy(contents: Contents, top: Path, live: Sequence[str]) -> Iterator[tuple[
         with open(copy, "rb") as file:
             yield path, max(0, status.st_mtime_ns), hashlib.file_digest(file, "sha256").digest()
     # The copy is mounted read-only, so it must contain the mount points of the live paths inside it.
+    mounted: list[str | Path] = [*contents.entries, *crowded_directories(contents.entries)]
     for path in map(Path, live):
-        if is_below(path.parent, contents.entries) and os.path.exists(path) and not os.path.exists(prepare(path)):
+        if is_below(path.parent, mounted) and os.path.exists(path) and not os.path.exists(prepare(path)):
             (prepare(path).mkdir if path.is_dir() else prepare(path).touch)()
     for path, target in sorted(contents.links.items()):
         if not os.path.lexists(prepare(path)):

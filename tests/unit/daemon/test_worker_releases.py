@@ -303,6 +303,27 @@ def work(task): pass
 
 
 @pytest.mark.long
+@pytest.mark.sandbox
+@pytest.mark.parametrize("contains_home", [False, True])  # the node's own mounts then need a writable parent
+def test_a_closed_worker_sees_many_modules_through_one_mount(project: Path, contains_home: bool) -> None:
+    check = f"""
+import os, pathlib
+top = pathlib.Path(__file__).parents[1]
+assert [(top / name).read_text() for name in ("m39.py", "data/orders.csv", "rates.txt")] == ["39", "a", "b"]
+assert not any(os.path.lexists(top / name) for name in (".env", "taxes.txt", "data/private.csv"))
+assert ("m39.py" in open("/proc/self/mountinfo").read()) == {contains_home}
+def work(task): pass
+"""
+    write(project, {f"m{number}.py": str(number) for number in range(40)} | {"app/__init__.py": check})
+    write(project, {"data/orders.csv": "a", "rates.txt": "b", ".env": "", "taxes.txt": "", "data/private.csv": ""})
+    (home := (project if contains_home else project.parent) / ".zenmesh").joinpath("agents").mkdir(parents=True)
+    readable = str(project / "data/orders.csv"), str(project / "rates.txt"), str(project / "missing")
+    store = ReleaseStore(Home(home))
+    Deployment(store, found_sandbox()).deploy_one(pool_of(project, closed=True, readable=readable))
+    assert list(store.current()) == ["work"]
+
+
+@pytest.mark.long
 def test_a_closed_ray_worker_reads_the_original_files_except_secrets(project: Path, store: ReleaseStore) -> None:
     write(project, {"app/.env": "", "app/prompts/system.txt": ""})
     (pool,) = Deployment(store, Sandbox()).resume([pool_of(project, closed=True, engine=Engine.RAY)])
