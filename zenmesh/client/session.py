@@ -17,11 +17,22 @@ from zenmesh.client.slots import Slots
 from zenmesh.client.tracing import SUBMISSIONS, submit_traced
 from zenmesh.client.transport import LONG_POLLS, SocketTransport, TaskSocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.option_names import for_python
 from zenmesh.common.shared_tasks import is_shareable
 from zenmesh.common.version import is_supported, node_too_old, unsupported_node
 from zenmesh.common.waiting import Deadline, begin_sending, call_back, caller_deadline, current_call, run_foreign
-from zenmesh.errors import BY_CODE, Busy, NoQuorum, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
+from zenmesh.errors import (
+    BY_CODE,
+    Busy,
+    NoQuorum,
+    NotMember,
+    NotRunning,
+    OperationFailed,
+    Rejected,
+    UsageError,
+    ZenmeshError,
+)
 
 if TYPE_CHECKING:
     from zenmesh.files import NodeChunks
@@ -209,7 +220,9 @@ class Session:
                 return send({"submission_id": os.urandom(16).hex(), **fields})
             return send({name: value for name, value in fields.items() if name != "submission_id"})
 
-        return submit_traced(submit, fields or {}) if operation in SUBMISSIONS else send(fields or {})
+        if operation not in SUBMISSIONS:
+            return send(fields or {})
+        return _refuse_reused_keys(submit_traced(submit, fields or {}))
 
     def poll_duration(self, deadline: Deadline, most_s: float = POLL_S) -> float:
         """Return how many seconds the next long poll may wait.
@@ -368,6 +381,18 @@ class _HasSession(Protocol):
 def session_of(owner: _HasSession) -> Session:
     """Return the session of a client, task or plan. Frontends need it, but it is not part of the public API."""
     return owner._session
+
+
+def _refuse_reused_keys(accepted: dict[str, Any]) -> dict[str, Any]:
+    """Raise Rejected if a 0.11 node has answered a submission with the task of another request, and only warned.
+
+    Its warning about files is kept, because it cannot tell other files from those that were merely touched.
+    """
+    for row in accepted.get("tasks", [accepted]):
+        for warning in warnings_in(row):
+            if warning.code == Code.KEY_REUSED and "modification times" not in warning:
+                raise Rejected(Coded(warning.code, warning.removeprefix("returning ").replace(", which", "", 1)))
+    return accepted
 
 
 def without_hints(fields: Fields) -> Fields:

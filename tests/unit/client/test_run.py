@@ -84,3 +84,21 @@ def test_the_timeout_also_covers_the_submission(sends_files, tmp_path):
     node.request = request
     with pytest.raises(zenmesh.WaitTimeout, match="the node did not confirm the submission within 0 s"):
         client.run("indexer", 7, timeout=0, dir=tmp_path if sends_files else None)
+
+
+@pytest.mark.parametrize("differs", ["a different type or input", "different files, paths or modification times"])
+def test_a_node_of_0_11_cannot_answer_other_input_with_the_keys_result(differs):
+    why = f"task 0123abcd, which has the same key but {differs}. Use a different --key to submit a new task"
+
+    class OldNode(Node):
+        def request(self, method, target, body=b""):
+            answer = json.loads(super().request(method, target, body)[1])
+            answer["result"] |= {"warnings": [f"returning the existing {why}"], "warning_codes": ["key_reused"]}
+            return 200, json.dumps(answer).encode()
+
+    client = zenmesh.connect(OldNode(0.1))
+    if "files" in differs:  # they may be the same
+        assert client.run("indexer", 7, key="k") == {"by": "beta"}
+    else:
+        with pytest.raises(zenmesh.Rejected, match="task 0123abcd has the same key but a different type or input"):
+            client.run("indexer", 7, key="k")
