@@ -729,5 +729,5 @@ def _show_next_steps(done: Task, applied: object, branch: object, pull: Any) -> 
         )
     elif task.get("plan"):
         warn(f"no plan has been approved yet: {how_to_answer(task)}")
-    elif has_details and not task.get("shared"):
+    elif has_details and not (task.get("shared") or task.get("hosted")):
         warn(f"to continue, run: zenmesh task submit --continue {short} --text …{' --pr' * bool(pull)}")

@@ -188,3 +188,10 @@ def test_invalid_arguments_are_rejected(machines: tuple[Machine, Machine, Simula
     assert tasks.PRIORITIES == PRIORITIES
     assert "low, normal, high, critical" in alpha("task", "submit", "--type", "indexer", "--priority", "urgent").err
     assert "--for 5" in alpha("request", "indexer", "--for", "5").err
+
+
+@pytest.mark.parametrize("is_hosted", [False, True])
+def test_only_a_task_that_can_be_continued_suggests_it(is_hosted: bool, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(tasks, "_facts", lambda task: ["tokens: 5 in, 1 out"])
+    tasks._show_next_steps(Mock(id="0" * 32, info={"hosted": is_hosted}), None, None, None)
+    assert ("--continue" in capsys.readouterr().err) != is_hosted
