@@ -125,12 +125,15 @@ class PathChecks:
             return
         self.skipped += (skipped := sorted(self._unasked))
         self._unasked.clear()
+        self.report_skipped(skipped)
+
+    def report_skipped(self, skipped: list[str]) -> None:
         text = f"the task has taken a different path: it skipped {_list(skipped)}, which an earlier attempt started"
         self._warn(Code.ACTION_SKIPPED, f"{text}. {_DECIDE_IN_STEPS}")
 
     def check_new_action(self, name: str) -> None:
         """Before a once-only step starts in a retry, report those that it may replace."""
-        if name not in self._history.once_only and any(map(self._is_due, self._unasked_earlier)):
+        if name not in self._history.once_only and any(map(self.is_due, self._unasked_earlier)):
             self._report_earlier_actions()
 
     def _report_earlier_actions(self) -> None:
@@ -141,7 +144,7 @@ class PathChecks:
             remedy = Remedy("continue, which may repeat that step under another name, or leave a rollback in effect")
             self._warnings.issue(Coded(Code.ACTION_SKIPPED, f"{text}. {advice}"), remedy=remedy)
 
-    def _is_due(self, name: str) -> bool:
+    def is_due(self, name: str) -> bool:
         """Return False for a step that a retry may ask for later, after the work that has failed before it."""
         return name not in self._history.deferred or self._history.after.get(name) == self.last
 
@@ -151,7 +154,7 @@ class PathChecks:
         """Return a recorded call that the function should have asked for before this new one."""
         if key[-1][0] in self._history.calls:
             return None
-        due = filter(self._is_due, self._calls.get(scope_of(key), {}).get(group, ()))
+        due = filter(self.is_due, self._calls.get(scope_of(key), {}).get(group, ()))
         if (first := next(due, None)) is None or not self._warnings.is_accepted(_describe_call(group, first)):
             return first
         # A person has accepted one repetition. The call that it made is recorded too, and may be replaced in turn.

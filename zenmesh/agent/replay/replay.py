@@ -25,7 +25,8 @@ from zenmesh.agent.errors import Failed, Interrupted, is_group, is_storable, unw
 from zenmesh.agent.replay import events
 from zenmesh.agent.replay.causes import FailureCauses
 from zenmesh.agent.replay.delivery import Turn, Turns
-from zenmesh.agent.replay.events import Entry, Key
+from zenmesh.agent.replay.edits import Edits
+from zenmesh.agent.replay.events import CALL_GROUP, Entry, Key
 from zenmesh.agent.replay.history import History
 from zenmesh.agent.replay.history_store import HistoryStore
 from zenmesh.agent.replay.idle import current_trio_task
@@ -67,6 +68,13 @@ class Work:
     describe_traces: Callable[[], dict[str, Any]] = dict
     restore_traces: Callable[[dict[str, Any]], None] = lambda traces: None
     on_start: Callable[[Key], None] = lambda key: None  # called with the lock, once the history is loaded
+
+
+def _name_kind(work: Work) -> str:
+    """Return the `kind` for `Edits`, or "" for a wait."""
+    if work.group.startswith(CALL_GROUP):
+        return "call"
+    return "once-only step" if work.is_once else "step" if work.is_ordinary else ""
 
 
 class _Scope(NamedTuple):
@@ -113,6 +121,7 @@ class Replay:
         self.warnings = Warnings(attempt, requests, self.store, self.when_loaded)
         self.checks = PathChecks(self.store, self.warnings)
         self.places = Places(self.store, self.warnings, self.checks.asked, has_state=has_state)
+        self.edits = Edits(self.store, self.warnings, self.checks, has_state=has_state)
         self.turns = Turns(attempt, requests, self.store, patience_s, self.checks.report_order)
         self._attempt = attempt
         self._requests = requests
@@ -186,7 +195,15 @@ class Replay:
         is_new = key not in self.history.actions and not self.is_cleanup
         self.checks.asked.add(key)
         stored = await self._find_displaced(place, runner) if place and is_new else None
+        is_checked = is_outermost and is_new and not IN_HANDLER.get()
+        repeats_step = is_checked and await self._compare_edit(key, "once", runner)
         with self._attempt.changes:
+            if is_new:  # a `finally` block during a suspension must not record an action that never starts
+                self._attempt.check()
+            self.edits.note_asked(key, is_once=True)
+            if is_checked:
+                self.edits.check(key, "once", repeats_step)
+                self._check_stopped()
             if self.store.is_loaded:
                 record(place)
             if stored is not None:
@@ -283,6 +300,7 @@ class Replay:
 
     def _attach(self, turn: Turn, work: Work) -> None:
         self.checks.note_asked(turn.key, work.group)
+        self.edits.note_asked(turn.name, is_once=work.is_once)
         work.on_start(turn.key)
         turn.may_be_inserted = work.is_ordinary and (self.store.is_edited or not work.is_strict)
         self.turns.attach(turn)
@@ -386,6 +404,8 @@ class Replay:
             )
         is_known = turn.recorded or self.history.has_started(turn.key)
         stored = await self._find_displaced(turn.place, turn.runner) if turn.place and not is_known else None
+        kind = _name_kind(work) if len(turn.key) == 1 and not self._is_in_thread(turn) else ""
+        repeats_step = bool(kind) and await self._compare_edit(turn.name, kind, turn.runner)
         with self._attempt.changes:
             turn.is_new = self._has_new_work = True
             if turn.place:
@@ -397,6 +417,8 @@ class Replay:
                 checks.check_new_action(turn.name)
             if (work.group or start is not None) and not self._is_in_thread(turn):  # threads start in any order
                 checks.check_other_action(turn.key, work.group)
+            if kind:
+                self.edits.check(turn.name, kind, repeats_step)
             if stored is not None and not (work.group and checks.find_replaced(turn.key, work.group)):
                 self.places.check_new_step(turn.name, stored, advises_leniency=work.is_ordinary)
             if work.group and not turn.may_be_nested:
@@ -410,6 +432,12 @@ class Replay:
             required = self.store.required
         if start is not None or work.group or work.answer:
             await self.turns.await_store(turn, lambda: self.store.stored >= required)
+
+    async def _compare_edit(self, name: str, kind: str, runner: Runner) -> bool:
+        """Prepare `Edits.check`, and return its `repeats_step`."""
+        if self.store.is_edited:
+            await self._await_other_branches(runner, lambda: self.edits.list_skipped(name, kind))
+        return kind.startswith("once") and await self.edits.finds_step(name, self._requests, runner)
 
     async def _find_displaced(self, place: str, runner: Runner) -> list[str]:
         """Return the stored steps at the place of a new one, once the function has had the time to ask for them."""
@@ -502,6 +530,7 @@ class Replay:
         # A cleanup runs no step's function.
         self.turns.begin([one for one in self.history.ordered.values() if not (self.is_cleanup and one.key[1:])])
         self.checks.begin(has_state=self._has_state, is_cleanup=self.is_cleanup)
+        self.edits.begin()
         if self.checks.expects_actions:  # giving up on a slow branch would fail the task
             self.turns.patience_s *= _ACTION_PATIENCE
 

@@ -23,6 +23,7 @@ from tests.support.generated_workers import (
 from tests.unit.agent.replay.test_generated_replays import seeds
 from zenmesh.agent import UnknownOutcome, agent
 from zenmesh.agent.dry_run import run
+from zenmesh.agent.replay.places import Place
 from zenmesh.agent.steps.captures.actions import ActionRecords
 from zenmesh.testing import attempts
 from zenmesh.testing.reused_loop import reused_loop
@@ -184,11 +185,12 @@ def test_a_renamed_step_is_told_from_an_added_one(names: list[str], on_warning: 
 
 
 @pytest.mark.parametrize("once", [False, True])
-def test_a_step_that_changes_its_kind_is_a_repetition(once: bool) -> None:
+@pytest.mark.parametrize(("on_warning", "outcome"), [("warn", "repeats"), ("fail", "fails")])
+def test_a_step_that_changes_its_kind_is_reported(once: bool, on_warning: str, outcome: str) -> None:
     def build(once: bool):
-        return agent()(lambda task: [task.step("pay", lambda: 1, once=once), task.ask("Ship?")])
+        return agent(on_warning=on_warning)(lambda task: [task.step("pay", lambda: 1, once=once), task.ask("Ship?")])
 
-    assert predict(suspend(build(once)), build(not once)).outcome == "repeats"
+    assert predict(suspend(build(once)), build(not once)).outcome == outcome
 
 
 @pytest.mark.parametrize(
@@ -235,7 +237,8 @@ def build_payer(key: str, *, before: bool = False, after=lambda task: None):
     ids=["first", "step", "call", "last"],
 )
 def test_a_renamed_action_is_found_without_an_open_question(before: bool, after, outcome: str, unreached) -> None:
-    with pytest.MonkeyPatch.context() as patch:  # the history of a task that 0.11 started has no such actions
+    with pytest.MonkeyPatch.context() as patch:  # a task that 0.11 started has no such actions, and no places
+        patch.setattr(Place, "__str__", lambda _: "")
         patch.setattr(ActionRecords, "begin", lambda *_: None)
         execution = suspend(build_payer("pay", before=before, after=after), agents={"other": lambda given: 1})
     del execution.steps[False, "ship"]

@@ -49,6 +49,7 @@ class ActionRecords:
             )
             replay.stop(Coded(Code.ACTION_SKIPPED, text))
             del self._unasked[replaced.name]
+            replay.edits.note_asked(replaced.name, is_once=True)
         entry.arguments, entry.place = data.captures, place
         if replay.history.has_unsaved_failure:  # a retry may not see that failure, and then takes another path
             entry.group = str(replay.history.failed_tries)
