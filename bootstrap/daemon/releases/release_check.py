@@ -1,11 +1,12 @@
 """Refuses a release that would break one of the node's or the fleet's unfinished tasks.
 
-Each input must fit the new schema, and each task that has stored a step is replayed. Other tasks are not: their
+Each input must fit the new schema, and each task that has a step or a call is replayed. Other tasks are not: their
 function would run from the top, with all its effects, and has nothing to contradict.
 """
 
 from __future__ import annotations
 
+import base64
 import json
 import math
 from collections import ChainMap
@@ -216,7 +217,7 @@ class ReleaseCheck:
                             continue
                         if row is not None and checks_inputs and not stored["unavailable"]:
                             inputs.append(_input_of(stored, row))
-                        if tasks and (stored["waits"] or any(one["kind"] != "history" for one in stored["steps"])):
+                        if tasks and (stored["waits"] or any(map(_is_work, stored["steps"]))):
                             broken, unchecked = await tasks.judge(stored, source)
                             if broken or unchecked:
                                 (found.broken if broken else found.unchecked)[id_] = broken or unchecked
@@ -251,6 +252,11 @@ class ReleaseCheck:
 def _is_for(stored: Mapping[str, Any], revision: int) -> bool:
     """Return True if a pool with this revision may still run the task."""
     return stored["state"] not in ("DONE", "FAILED", "CANCELLED") and (stored.get("revision") or 1) <= revision
+
+
+def _is_work(step: Mapping[str, Any]) -> bool:
+    """Return True for a step or an action, and for a page of the history with a call, which may be running."""
+    return step["kind"] != "history" or b'"called"' in base64.b64decode(step["value"] or "")
 
 
 def _input_of(stored: Mapping[str, Any], row: Mapping[str, Any]) -> UnfinishedTask:

@@ -45,7 +45,8 @@ class TaskReplays:
     async def _compare(self, stored: Mapping[str, Any], source: TaskSource) -> Verdict:
         found = await self._new.replay(stored, source)
         if (outcome := found["outcome"]) not in _HARM:
-            return Verdict(unchecked=found["reason"])
+            hidden = [f"it would first {one}, which hides its later steps" for one in found.get("next", ())]
+            return Verdict(unchecked=hidden[0] if hidden and found["unreached"] else found["reason"])
         if await self._harm_of_old(stored, source) >= _HARM[outcome]:
             return Verdict(unchecked=f"the old code {_VERBS[outcome]} too: {found['reason']}")
         return Verdict(broken=f"{_VERBS[outcome]}: {found['reason']}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,8 @@ pytestmark = pytest.mark.processes
 
 PATIENCE_S = 120
 CODE = """
+import socket
+
 from zenmesh.agent import agent
 
 def pay(ledger, report):
@@ -24,6 +27,11 @@ def pay(ledger, report):
 def claim(task):
     if task.input["kind"] == "first":
         return "hail"
+    if task.input["kind"] == "call":
+        return task.call_sync("claim", {{**task.input, "kind": "plain"}}, name="{version}")
+    if task.input["kind"] == "outside":
+        task.step("assess", str)
+        return socket.create_connection(("127.0.0.1", int(task.input["ledger"]))).recv(1).decode()
     if task.input["kind"] == "files":
         assert (task.dir / "report.txt").read_text() == "hail"
     if task.input["kind"] == "after":
@@ -55,7 +63,7 @@ class Shop:
     def edit(self, version: int, name: str = '"pay"', revision: int = 1) -> None:
         (self.directory / "project/claims.py").write_text(CODE.format(version=version, name=name, revision=revision))
 
-    def deploy(self, version: int, name: str = '"pay"', revision: int = 1, **options: bool) -> str:
+    def deploy(self, version: int, name: str = '"pay"', revision: int = 1, **options: object) -> str:
         self.edit(version, name, revision)
         return " ".join(self.node.lend("claim", "claims:claim", closed=False, **options)["warnings"])
 
@@ -106,6 +114,28 @@ def test_a_renamed_payment_needs_a_revision(shop: Shop, tmp_path: Path) -> None:
 
     replayed = command("task", "replay", "claim", after.id, "--open", "--home", str(shop.home))
     assert (replayed.code, "could not be checked" in replayed.out) == (1, True)  # its dependencies' results are gone
+
+
+def test_a_task_that_only_waits_for_a_call_is_checked(shop: Shop) -> None:
+    shop.deploy(1, count=2)
+    task = shop.submit("call", subtask_depth=1)
+    task.wait_for_question(timeout=PATIENCE_S)
+    with pytest.raises(zenmesh.UsageError, match=f"would break 1 unfinished task .{task.id[:8]}"):
+        shop.deploy(2)
+
+
+def test_the_check_does_not_repeat_the_request_of_a_running_task(shop: Shop) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as bank:
+        bank.settimeout(PATIENCE_S)
+        shop.deploy(1)
+        task = shop.node.submit("claim", {"kind": "outside", "ledger": bank.getsockname()[1]})
+        with bank.accept()[0] as request:
+            shop.deploy(2)
+            request.sendall(b"!")
+        assert task.result(PATIENCE_S) == "!"
+        bank.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            bank.accept()
 
 
 def test_code_that_is_lent_to_a_stopped_node_is_checked_when_it_starts(shop: Shop) -> None:

@@ -104,3 +104,9 @@ def test_a_task_is_replayed_once_and_blocks_only_code_that_is_worse_for_it(old, 
     for _ in range(2):
         verdict = trio.run(TaskReplays(*processes, known).judge, {"id": "ab"}, mock.Mock())
         assert bool(verdict.broken) == is_broken
+
+
+def test_a_task_is_unchecked_if_a_new_step_hides_its_payment():
+    found = {"outcome": "continues", "reason": "", "next": ["run step 'check'"], "unreached": ["pay"]}
+    replays = TaskReplays(mock.Mock(replay=mock.AsyncMock(return_value=found)), None, {})
+    assert "'check'" in trio.run(replays.judge, {"id": "ab"}, mock.Mock()).unchecked

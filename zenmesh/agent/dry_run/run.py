@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import json
 import os
+import sys
 import tempfile
 import threading
 import time
@@ -33,7 +34,9 @@ from zenmesh.codes import Code, Coded
 _POLL_S = 0.002
 _OVERRUN_S = 3.0  # how long code outside steps is watched, once everything stored has been replayed
 _MAX_REASON = 2000  # characters
+_OUTSIDE = frozenset({"socket.connect", "socket.sendto", "http.client.send", "subprocess.Popen", "os.system"})
 _REPEATING = (Code.ACTION_SKIPPED, Code.CALL_REPLACED, Code.FAILURE_RETRIED)
+_RUNNING: list[DryNode] = []  # for the audit hook, which is global
 
 
 @dataclass(kw_only=True)
@@ -122,6 +125,7 @@ def _replay(
         ignored.discard(threading.get_ident())
         watcher = threading.Thread(target=_watch, args=(node, ignored, ended, on_overrun), daemon=True)
         watcher.start()
+        _RUNNING.append(node)
         try:
             value = copy_context().run(_call, task, agent.work, loop if agent._loop == "asyncio" else None)
             found.result = json.loads(encode_message("result", {"value": value}))["value"]
@@ -134,6 +138,7 @@ def _replay(
                 found.outcome, found.error = "fails", exit_as_failure(unwrap_group(error)[0])
                 found.reason = _describe_error(found.error, task)
         finally:
+            _RUNNING.remove(node)
             task._attempt.end()
             ended.set()
             watcher.join()
@@ -193,6 +198,16 @@ def _is_caught_up(node: DryNode) -> bool:
     return not (is_behind or is_ending or replay.checks.unasked_actions)
 
 
+def _is_past_records(node: DryNode) -> bool:
+    """Return True if the function has reached code that no attempt may have run yet, or that one is running now."""
+    replay = node.task._context.replay
+    if not _is_caught_up(node):
+        return False
+    if node.stored.data.get("progress") and replay.checks.saved and not replay.places.is_resuming:
+        return True  # it has saved another value
+    return bool(replay.checks.asked) and _has_asked_for_last(node) and not _list_skipped_actions(node)
+
+
 def _list_unreached(node: DryNode) -> list[str]:
     """Return the steps and actions that the real attempt must still ask for, unless a stored step contains them."""
     replay = node.task._context.replay
@@ -225,13 +240,19 @@ def _list_skipped_actions(node: DryNode) -> list[str]:
 def _has_diverged(node: DryNode) -> bool:
     """Return False if a skipped action may only be inside a step that the replay had no need to run."""
     replay, waits = node.task._context.replay, node.stored.waits
-    calls = {name for name, call in replay.history.calls.items() if len(call.key) == 1}
     steps = {name for name in replay.checks.asked if name not in node.actions or name in replay.history.once_only}
+    has_missed_wait = bool(waits) and node.awaited.isdisjoint(waits)
+    return has_missed_wait or not steps or not _has_asked_for_last(node)
+
+
+def _has_asked_for_last(node: DryNode) -> bool:
+    """Return True if the function has asked for the recorded calls, and for the last stored step."""
+    replay = node.task._context.replay
+    calls = {name for name, call in replay.history.calls.items() if len(call.key) == 1}
     # A step is stored after those inside it, so no step that was found contains the last one.
     stored = (name for once, name in node.stored.steps if not (once or is_reserved(name)))
     last = sorted(stored, key=lambda name: node.stored.steps[False, name]["index"])[-1:]
-    has_missed_wait = bool(waits) and node.awaited.isdisjoint(waits)
-    return has_missed_wait or not steps or not replay.checks.asked.issuperset([*calls, *last])
+    return replay.checks.asked.issuperset([*calls, *last])
 
 
 def _describe_error(error: BaseException, task: Task) -> str:
@@ -260,6 +281,14 @@ def serve(agent: Agent) -> None:
         answer(TaskReplay(outcome="continues", next=["run code outside its steps"]), is_last=True)
         os._exit(0)  # nothing else stops that code
 
+    def audit(event: str, args: object) -> None:
+        """An open pool has a network, so new code outside steps would act now, and again in the real attempt."""
+        for node in _RUNNING[:] if event in _OUTSIDE else ():
+            with node.changes:
+                if _is_past_records(node):
+                    abandon()
+
+    sys.addaudithook(audit)
     for data in map(json.loads, lines):
         answer(dry_run(agent, data, loop, as_retry=True, is_hosted=data["is_hosted"], on_overrun=abandon))
         for leftover in (leftovers := asyncio.all_tasks(loop)):
