@@ -22,4 +22,5 @@ def test_a_missing_scope_fails_the_command() -> None:
 
 
 def test_a_request_to_a_hosted_agent_is_only_unchecked() -> None:
-    assert read_refused_task(Coded(Code.STEPS_AT_OWNER, "hosted")) == {"id": "ab", "unavailable": "hosted"}
+    expected = {"id": "ab", "unavailable": "hosted", "revision": None}
+    assert read_refused_task(Coded(Code.STEPS_AT_OWNER, "hosted")) == expected
