@@ -24,6 +24,7 @@ import resource
 import selectors
 import signal
 import socket
+import struct
 import sys
 import time
 from collections.abc import Callable, Generator
@@ -185,8 +186,10 @@ def _connect(loop: _Loop, agent: socket.socket, path: str, host: str) -> _Job:
             if not host or gateway.connect_ex(f"{path}.tcp"):  # only a long-running agent has that socket
                 gateway.connect(path)  # this blocks only if the gateway's backlog is full
             gateway.setblocking(False)
-            if not host or (yield from _tunnel(gateway, host)):
+            if not host:
                 _join(loop, agent, gateway, begun)
+            elif (answer := (yield from _tunnel(gateway, host))).startswith(b"HTTP/1.1 200 "):
+                _join(loop, agent, gateway, begun, framed=answer.startswith(b"HTTP/1.1 200 Framed"))
 
 
 def _authenticate(loop: _Loop, client: socket.socket, path: str, token: bytes, refusal: bytes) -> _Job:
@@ -260,19 +263,25 @@ def _for_server(request: bytes) -> bytes:
     return b"\r\n".join([line, b"Connection: close", *kept]) + end + body
 
 
-def _join(loop: _Loop, agent: socket.socket, far: socket.socket, begun: bytes) -> None:
+def _join(loop: _Loop, agent: socket.socket, far: socket.socket, begun: bytes, *, framed: bool = False) -> None:
     """Take over both sockets, and start relaying data between them. The direction that ends last closes them."""
     ends = [socket.socket(fileno=sock.detach()) for sock in (agent, far)]
     directions = [ends, ends[::-1]]
 
     def relay(direction: list[socket.socket], first: bytes) -> _Job:
         source, sink = direction
+        receive, ending = _receive_frame if framed and direction is not ends else _receive, socket.SHUT_WR
         with suppress(OSError):
             yield from _send(sink, first)
-            while part := (yield from _receive(source)):
-                yield from _send(sink, part)
+            try:
+                while part := (yield from receive(source)):
+                    yield from _send(sink, part)
+            except EOFError:  # end the other direction, so that the socket is closed with a reset
+                ending = socket.SHUT_RD
+                sink.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                source.shutdown(socket.SHUT_RDWR)
         with suppress(OSError):
-            sink.shutdown(socket.SHUT_WR)
+            sink.shutdown(ending)
         directions.remove(direction)
         if not directions:
             source.close()
@@ -284,8 +293,8 @@ def _join(loop: _Loop, agent: socket.socket, far: socket.socket, begun: bytes) -
         loop.advance(relay(direction, first))
 
 
-def _tunnel(gateway: socket.socket, host: str) -> Generator[_Wait, None, bool]:
-    """Request a tunnel to `host` from the gateway, and return True if it was opened.
+def _tunnel(gateway: socket.socket, host: str) -> Generator[_Wait, None, bytes]:
+    """Request a tunnel to `host` from the gateway, and return the head of the response.
 
     The response is read byte by byte, because data from the server may follow it immediately.
     """
@@ -293,7 +302,23 @@ def _tunnel(gateway: socket.socket, host: str) -> Generator[_Wait, None, bool]:
     answer = b""
     while not answer.endswith(b"\r\n\r\n") and (byte := (yield from _receive(gateway, 1))):
         answer += byte
-    return answer.startswith(b"HTTP/1.1 200 ")
+    return answer
+
+
+def _receive_frame(gateway: socket.socket) -> Generator[_Wait, None, bytes]:
+    """Return the next part of a host's data: see `forwarding.carry`. Raises EOFError if the stream was cut short."""
+    size = int.from_bytes((yield from _receive_exactly(gateway, 4)))
+    return (yield from _receive_exactly(gateway, size))
+
+
+def _receive_exactly(source: socket.socket, size: int) -> Generator[_Wait, None, bytes]:
+    data = b""
+    with suppress(OSError):
+        while len(data) < size and (part := (yield from _receive(source, size - len(data)))):
+            data += part
+    if len(data) < size:
+        raise EOFError
+    return data
 
 
 def _receive(source: socket.socket, most: int = _CHUNK) -> Generator[_Wait, None, bytes]:

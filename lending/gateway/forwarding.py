@@ -80,11 +80,38 @@ class Forwarded:
         await _copy(far, near, bytes(received))
 
 
-async def carry(connection: Connection, far: trio.abc.Stream) -> None:
-    """Accept the agent's CONNECT request, and relay the tunnel's data unchanged. Either side may half-close."""
-    async with connection.tunnel() as inner, trio.open_nursery() as nursery:
-        nursery.start_soon(_copy, inner.stream, far, connection.unread)
-        await _copy(far, inner.stream, b"")
+async def carry(connection: Connection, far: trio.abc.HalfCloseableStream) -> None:
+    """Accept the bridge's CONNECT request, and relay the tunnel's data. Either side may half-close.
+
+    A Unix socket cannot carry a reset, so each part of the host's data is preceded by its length in four bytes. A
+    length of zero marks a clean end. If that is missing, the bridge resets the agent's connection.
+    """
+    near, was_reset = connection.stream, False
+
+    async def upwards() -> None:
+        nonlocal was_reset
+        try:
+            if connection.unread:
+                await far.send_all(connection.unread)
+            async for part in near:
+                await far.send_all(part)
+        except trio.BrokenResourceError as error:  # the kernel reports a reset once, and a read then returns EOF
+            was_reset = not isinstance(error.__cause__, BrokenPipeError)
+        with suppress(trio.BrokenResourceError):
+            await far.send_eof()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(upwards)
+        with suppress(trio.BrokenResourceError):
+            await near.send_all(b"HTTP/1.1 200 Framed\r\n\r\n")
+            async for part in far:
+                await near.send_all(len(part).to_bytes(4) + part)
+            await trio.lowlevel.checkpoint()  # a write that has already failed raises now
+            if not was_reset:
+                await near.send_all(bytes(4))
+        if isinstance(near, trio.abc.HalfCloseableStream):
+            with suppress(trio.BrokenResourceError):
+                await near.send_eof()
         nursery.cancel_scope.deadline = trio.current_time() + HALF_CLOSED_S
 
 

@@ -8,6 +8,7 @@ import os
 import re
 import socket
 import ssl
+import struct
 import sys
 import threading
 from contextlib import contextmanager, suppress
@@ -22,7 +23,7 @@ import trio
 import trio.testing
 
 from bootstrap.system.agents import _pip_install, _run
-from lending.gateway import lookups
+from lending.gateway import bridge, lookups
 from lending.gateway.authorities import bundle
 from lending.gateway.connection import Connection, Refused
 from lending.gateway.egress import proxy_to
@@ -354,6 +355,56 @@ async def test_a_host_that_has_stopped_sending_still_receives(database):
             await agent.send_all(b"late")
             await agent.send_eof()
             assert b"".join([part async for part in host]) == b"late"
+
+
+@pytest.fixture
+async def bridged(database, nursery, tmp_path, monkeypatch):
+    """Return the agent's and the host's ends of a plain TCP connection through the bridge and the gateway."""
+    listener, allowed = database
+    monkeypatch.chdir(tmp_path)  # socket paths are limited to 107 bytes
+
+    async def serve(stream):
+        async with stream:
+            connection = Connection(stream)
+            await Proxy(allowed, lambda host: None).serve(await connection.request(), connection)
+
+    with socket.create_server(("127.0.0.1", 0)) as port, socket.create_server("s", family=socket.AF_UNIX) as gateway:
+        agent, loop = await trio.open_tcp_stream(*port.getsockname()), bridge._Loop()
+        loop.advance(bridge._connect(loop, port.accept()[0], "s", allowed[0]))
+        nursery.start_soon(serve, trio.SocketStream(trio.socket.from_stdlib_socket(gateway.accept()[0])))
+    threading.Thread(target=loop.run, daemon=True).start()
+    async with agent, await listener.accept() as host:
+        yield agent, host
+
+
+@pytest.mark.parametrize("agent_is", ["idle", "done", "sending"])
+async def test_a_hosts_reset_reaches_the_agent_as_an_error(bridged, agent_is):
+    agent, host = bridged
+    await host.send_all(b"x")
+    assert await agent.receive_some() == b"x"
+    if agent_is == "done":
+        await agent.send_eof()
+        assert await host.receive_some() == b""
+    if agent_is == "sending":
+        await agent.socket.send(bytes(1 << 22))
+    host.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    await host.aclose()
+    with pytest.raises(trio.BrokenResourceError):
+        await agent.receive_some()
+
+
+async def test_a_complete_stream_reaches_the_agent_unchanged(bridged, nursery):
+    agent, host = bridged
+    data = bytes(range(251)) * 20_000
+
+    async def send():
+        await host.send_all(data)
+        await host.send_eof()
+
+    nursery.start_soon(send)
+    assert b"".join([part async for part in agent]) == data
+    await agent.send_all(b"x")
+    assert await host.receive_some() == b"x"
 
 
 @pytest.mark.long
