@@ -13,7 +13,10 @@ from msgspec.structs import replace
 from lending.gateway.meter import MEDIA, TOKENS_PER_SECOND, Meter
 from lending.gateway.prices import Prices, priced
 from lending.gateway.requests import Upstream
+from lending.gateway.reservations import UNSEEN_AUDIO_S
 from lending.protocol.costs.spending import MAX_TOKENS, NO_USAGE, Usage
+
+_AUDIO_COUNTS = ("input_audio_tokens", "input_video_tokens", "audio_seconds")
 
 
 @dataclass(slots=True)
@@ -40,8 +43,11 @@ class Billing:
         for_an_hour, for_12_hours = (prompt * (ttl in upstream.body) for ttl in (b'"1h"', b'"12h"'))
         written = priced(replace(fresh, cache_write_tokens=prompt), price, for_an_hour, None, for_12_hours)
         inputs = ("text", *MEDIA) if upstream.size.images or upstream.size.unseen else ("text",)
+        timed = {"audio_seconds": max(upstream.size.audio_s, UNSEEN_AUDIO_S)} if upstream.size.audio_s else {}
         costs = (
-            priced(fresh, price, kinds={f"input_{read}_tokens": prompt, f"output_{output}_tokens": MAX_TOKENS})
+            priced(
+                fresh, price, kinds=timed | {f"input_{read}_tokens": prompt, f"output_{output}_tokens": MAX_TOKENS}
+            )
             for read in inputs
             for output in ("text", *MEDIA, "reasoning")
             if output == "text" or getattr(price, f"output_{output}_mtok", None)
@@ -76,8 +82,12 @@ class Billing:
         if not usage.total:
             return []
         own = _possible(usage - sum((part for _, part in advice), NO_USAGE))
-        own = priced(own, price, meter.cached_for_an_hour, meter.kinds, meter.cached_for_12_hours)
-        return [(upstream.model, own), *advice]
+        guesses = [meter.kinds]
+        if upstream.size.audio_s and meter.kinds.keys().isdisjoint(_AUDIO_COUNTS):
+            as_audio = {"input_audio_tokens": own.input_tokens, "audio_seconds": upstream.size.audio_s}
+            guesses.append(meter.kinds | as_audio)
+        costs = (priced(own, price, meter.cached_for_an_hour, kinds, meter.cached_for_12_hours) for kinds in guesses)
+        return [(upstream.model, max(costs, key=lambda cost: cost.micro_usd)), *advice]
 
 
 def _possible(usage: Usage) -> Usage:

@@ -169,7 +169,8 @@ class Inference:
 
     async def _forward(self, upstream: Upstream, reserved: Usage, connection: Connection) -> None:
         began, cut, size = trio.current_time(), False, upstream.size
-        meter = Meter(size.text_bytes + size.images * USUAL_IMAGE * BYTES_PER_TOKEN, hide_usage=upstream.hide_usage)
+        as_text = size.text_bytes - size.audio_bytes * 9 // 10  # 1,000 bytes of audio are at most 32 tokens
+        meter = Meter(as_text + size.images * USUAL_IMAGE * BYTES_PER_TOKEN, hide_usage=upstream.hide_usage)
         billed = bool(upstream.most_tokens)  # an interrupted request costs tokens, too
         asked = self._begin(upstream)
         failure: UpstreamError | None = None

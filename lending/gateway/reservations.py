@@ -10,6 +10,7 @@ Text in the prompt and in the response has an exact upper bound. Other content h
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -17,6 +18,8 @@ LONGEST_ANSWER = 128_000  # tokens, for a request that specifies no limit
 PROMPT_OVERHEAD = 2_000  # tokens that a server may add to a prompt
 IMAGE_TOKENS = 10_000
 UNSEEN_TOKENS = 200_000  # the estimate for a request's documents and for the results of vendor-side tools
+UNSEEN_AUDIO_S = 3600  # the estimate for linked audio, and the least that is reserved for any audio
+AUDIO_BYTES_PER_S = 1000  # in base64, at 6 kbit/s, the lowest bit rate of Opus
 
 _LIMITS = ("maxtokens", "maxcompletiontokens", "maxoutputtokens", "npredict")
 _MEDIA = ("mediatype", "mimetype", "filedata", "inputaudio", "fileurl", "videourl", "audiourl", "fileuri")
@@ -30,6 +33,8 @@ class Size(NamedTuple):
     images: int = 0
     unseen: bool = False  # the prompt contains documents, or vendor-side tools may add to it
     answer: int = LONGEST_ANSWER  # the maximum number of output tokens
+    audio_s: int = 0  # a high estimate of the duration of the prompt's audio
+    audio_bytes: int = 0  # the part of `text_bytes` that is encoded audio
 
     @property
     def prompt(self) -> int:
@@ -39,7 +44,7 @@ class Size(NamedTuple):
 
 def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, vendor_tools: bool) -> Size:
     """Measure a request body of `length` bytes. `objects` are its JSON objects, with normalized field names."""
-    images, unseen = 0, vendor_tools
+    images, unseen, audio_s, audio_bytes = 0, vendor_tools, 0, 0
     for fields in objects:
         links = [fields[name] for name in _LINKS if isinstance(fields.get(name), str)]
         kind, data = str(fields.get("mediatype") or fields.get("mimetype")), fields.get("data")
@@ -49,7 +54,23 @@ def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, v
             images, length = images + 1, length - len(data)
         elif links or any(map(fields.get, _MEDIA)):
             unseen = True
-    return Size(length, images, unseen, answer)
+            if "://" in (audio := _audio_in(fields, kind)):
+                audio_s += UNSEEN_AUDIO_S
+            else:
+                audio_bytes += len(audio)
+    return Size(length, images, unseen, answer, audio_s + math.ceil(audio_bytes / AUDIO_BYTES_PER_S), audio_bytes)
+
+
+def _audio_in(fields: Mapping[str, Any], kind: str) -> str:
+    """Return the data or the URL of an object's audio, or "". A video counts, because it may have a soundtrack."""
+    audio = fields.get("inputaudio") or fields.get("audiourl") or fields.get("videourl")
+    if isinstance(audio, dict):
+        audio = audio.get("data") or audio.get("url")
+    elif kind.startswith(("audio/", "video/")):
+        audio = fields.get("data") or fields.get("fileuri")
+    elif str(file := fields.get("filedata")).startswith(("data:audio/", "data:video/")):
+        audio = file
+    return audio if isinstance(audio, str) else ""
 
 
 def longest_answer(path: str, body: Mapping[str, Any], options: Mapping[str, Any], *, at_vendor: bool = False) -> int:

@@ -20,7 +20,7 @@ from lending.gateway.meter import Meter
 from lending.gateway.named_prices import named_price
 from lending.gateway.prices import Prices, priced
 from lending.gateway.requests import Upstream
-from lending.gateway.reservations import Size
+from lending.gateway.reservations import Size, size_of
 from lending.protocol.costs.spending import NO_USAGE, Limits, Quota, Usage
 from tests.support.gateways import gateway
 from tests.support.outcomes import mentions
@@ -217,6 +217,58 @@ def test_a_request_with_audio_reserves_the_audio_prices():
     request = {"url": "", "headers": {}, "body": b"", "most_tokens": 1, "hide_usage": False, "model": "gpt-audio"}
     upstream = Upstream(**request, size=Size(unseen=True, answer=10))
     assert Billing(Prices(""), OutputRate()).most(upstream).micro_usd == 202_000 * 32 + 10 * 64
+
+
+AUDIO = "A" * 60_000  # a minute at 6 kbit/s, the lowest bit rate of Opus
+MISTRAL = "https://api.mistral.ai"
+
+
+def size_with(part):
+    return size_of([part], len(json.dumps(part)), 10, vendor_tools=False)
+
+
+@pytest.mark.parametrize(
+    ("part", "answer", "micro_usd"),
+    [
+        ({"inputaudio": {"data": AUDIO}}, {"usage": {"prompt_tokens": 100}}, 100 * 32),
+        ({"mimetype": "audio/ogg", "data": AUDIO}, {"usage": {"prompt_tokens": 100}}, 100 * 32),
+        ({"filedata": f"data:audio/ogg;base64,{AUDIO}"}, {"usage": {"prompt_tokens": 100}}, 100 * 32),
+        ({"audiourl": {"url": "https://a.test/a"}}, {"usage": {"prompt_tokens": 100}}, 100 * 32),
+        ({"inputaudio": {"data": AUDIO}}, {}, 1000 * 32),  # interrupted before the counts
+        ({"mimetype": "application/pdf", "data": AUDIO}, {"usage": {"prompt_tokens": 100}}, 100 * 2.5),
+        (
+            {"inputaudio": {"data": AUDIO}},
+            {"usage": {"prompt_tokens": 100, "prompt_tokens_details": {"audio_tokens": 10}}},
+            90 * 2.5 + 10 * 32,
+        ),
+    ],
+)
+def test_a_prompt_with_audio_is_charged_as_audio_unless_the_server_divides_it(part, answer, micro_usd):
+    assert cost_of("gpt-audio", answer, size=size_with(part)).micro_usd == micro_usd
+
+
+@pytest.mark.long
+def test_uncounted_audio_is_not_estimated_at_the_density_of_text(model, open_run):
+    model.queue.append(Raw(200, [b"{}"]))
+    run, part = open_run(), {"type": "input_audio", "input_audio": {"data": AUDIO}}
+    run.http.post(MESSAGES, json=ASK | {"messages": [{"role": "user", "content": [part]}]})
+    run.close()
+    assert 60 * 32 <= run.usage[0] < 60 * 40  # Gemini counts 32 tokens a second
+
+
+@pytest.mark.parametrize(("reported", "micro_usd"), [({}, 1 + 4000), ({"prompt_audio_seconds": 15}, 1 + 1000)])
+def test_an_unreported_duration_is_estimated(reported, micro_usd):
+    answer, size = {"usage": {"prompt_tokens": 10, **reported}}, size_with({"inputaudio": AUDIO})
+    assert cost_of("voxtral-small-latest", answer, url=MISTRAL, size=size).micro_usd == micro_usd
+
+
+@pytest.mark.parametrize(
+    ("audio", "minutes"), [(AUDIO, 30), (AUDIO * 100, 100), ("https://a.test/a", 30)], ids=["short", "long", "link"]
+)
+def test_a_reservation_covers_a_price_by_duration(audio, minutes):
+    request = {"url": MISTRAL, "headers": {}, "body": b"", "most_tokens": 1, "hide_usage": False}
+    upstream = Upstream(**request, model="voxtral-mini-2602", size=size_with({"inputaudio": audio}))
+    assert Billing(Prices(MISTRAL), OutputRate()).most(upstream).micro_usd >= minutes * 3000
 
 
 def test_inconsistent_token_counts_are_still_priced():
