@@ -325,7 +325,11 @@ def test_only_rejections_since_the_tasks_last_successful_attempt_count(open_work
 def test_an_untagged_requests_lasting_error_is_reported_without_stopping_the_worker(open_worker, model):
     model.queue.append(failure(402))
     run = open_worker(tag="a")
-    assert run.http.post(CHAT, json=ASK).status_code == 402
+    body = json.dumps(ASK)
+    with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as response:
+        agent.connect(run.socket)
+        agent.sendall(f"POST {CHAT} HTTP/1.1\r\nhost: x\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
+        assert response.read().startswith(b"HTTP/1.1 402")  # the gateway records the error before it disconnects
     assert ("credit" in run.close(has_failed=True).reason, run.ended_by) == (True, [])
 
 
