@@ -45,7 +45,7 @@ _OF_A_PROXY = re.compile(
 )
 _VENDOR_TOOLS = ("mcpservers", "websearchoptions", "searchparameters", "plugins")
 _CHOICES = ("n", "ncmpl", "bestof", "candidatecount")
-_LINKS = ("url", "imageurl", "fileurl", "videourl", "audiourl", "fileuri")
+_LINKS = ("url", "imageurl", "fileurl", "videourl", "audiourl", "documenturl", "fileuri")
 # Schemas, arguments and results of the agent's own tools. The server does not act on their fields.
 _OPAQUE = frozenset(
     {"inputschema", "inputexamples", "parameters", "parametersjsonschema", "schema", "outputschema", "jsonschema"}
@@ -246,7 +246,7 @@ def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
                 if "model" in tool:
                     _check_model(tool["model"], access)
             continue
-        if any(isinstance(link := fields.get(name), str) and not link.startswith("data:") for name in _LINKS):
+        if _has_link(fields):
             raise Refused("the model server is not allowed to fetch URLs; send the content inline")
         if fields.get("type") == "tool_definition" and not _runs_at_the_agent(fields.get("definition")):
             raise Refused(_NO_VENDOR_TOOLS)
@@ -259,6 +259,14 @@ def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
             if not isinstance(tools, list) or not any(map(_runs_at_the_agent, tools)):
                 raise Refused(_NO_VENDOR_TOOLS)
             tools[:] = filter(_runs_at_the_agent, tools)
+
+
+def _has_link(fields: Json) -> bool:
+    """Return True if an object refers to content by URL. Audio is either a URL or base64, which has no colon."""
+    links = [fields.get(name) for name in _LINKS]
+    audio = fields.get("inputaudio")
+    links += [one for one in (audio, _fields(audio).get("data")) if isinstance(one, str) and ":" in one]
+    return any(isinstance(link, str) and not link.startswith("data:") for link in links)
 
 
 def _check_model(model: object, access: Access) -> None:

@@ -96,6 +96,9 @@ def test_only_the_lenders_configured_models_are_allowed():
         {"model": "small:online"},
         {"messages": [{"content": [{"type": "image", "source": {"type": "url", "url": LINK}}]}]},
         {"input": [{"content": [{"type": "input_file", "file_url": LINK}]}]},
+        {"messages": [{"content": [{"type": "document_url", "document_url": LINK}]}]},
+        {"messages": [{"content": [{"type": "input_audio", "input_audio": LINK}]}]},
+        {"messages": [{"content": [{"type": "input_audio", "input_audio": {"data": LINK}}]}]},
         {"contents": [{"parts": [{"file_data": {"file_uri": LINK}}]}]},
     ],
 )
