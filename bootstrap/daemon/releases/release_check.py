@@ -54,6 +54,7 @@ class _Findings(NamedTuple):
     misfits: dict[str, str]
     broken: dict[str, str]
     unchecked: dict[str, str]
+    revisions: dict[str, int]  # 0 for a task that has not started
 
 
 class ReleaseCheck:
@@ -197,7 +198,8 @@ class ReleaseCheck:
         *,
         replays: bool,
     ) -> _Findings:
-        found, inputs = _Findings({}, {}, {}), [one for one in unfinished.tasks if one.revision <= started.revision]
+        inputs = [one for one in unfinished.tasks if one.revision <= started.revision]
+        found = _Findings({}, {}, {}, {one.id: one.revision for one in inputs})
         checks_inputs = not unfinished.is_compatible_with(started.schema)
         wanted: list[tuple[str, Mapping[str, Any] | None]] = [(one.id, None) for one in inputs if replays]
         wanted += [(row["id"], row) for row in shared if (replays or checks_inputs) and not row.get("hosted")]
@@ -215,6 +217,7 @@ class ReleaseCheck:
                         stored = await trio.to_thread.run_sync(read_stored_task, source, id_)
                         if not _is_for(stored, started.revision):
                             continue
+                        found.revisions[id_] = stored.get("revision") or 0
                         if row is not None and checks_inputs and not stored["unavailable"]:
                             inputs.append(_input_of(stored, row))
                         if tasks and (stored["waits"] or any(map(_is_work, stored["steps"]))):
@@ -277,9 +280,10 @@ def _describe_refusal(pool: Pool, revision: int, found: _Findings) -> str:
         problems.append(f"its new code would break {_describe_tasks(broken)}")
     keep = "Make the change compatible"
     if pool.release:
+        newest = max(found.revisions.get(id_) or revision for id_ in found.misfits | found.broken)
         keep = (
-            f"Keep the old behavior for those tasks: declare `@agent(revision={revision + 1})`, and branch on"
-            f" `task.revision`{'. The input type must accept their inputs' * bool(found.misfits)}"
+            f"Keep the old behavior for those tasks: declare `@agent(revision={max(revision, newest + 1)})`, and"
+            f" branch on `task.revision`{'. The input type must accept their inputs' * bool(found.misfits)}"
         )
     why = f"{', and '.join(problems)}. {keep}. Otherwise, finish or cancel them, or {_how_to_force(pool)}"
     return Coded(Code.SCHEMA_MISMATCH if found.misfits else Code.BREAKS_TASKS, refusal_of(pool, why))

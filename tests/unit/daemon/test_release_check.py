@@ -27,7 +27,9 @@ SAME_CONTENT, OTHER = "c" * 8 + "2" * 8, "d" * 16
 MISFIT = "does not fit 1 unfinished task (01234567: expected an object)"
 
 
-def deploy(schema=NEW, *, pool=POOL, revision=1, releases=(OTHER,), fleet=(), log=None, force=False) -> list[str]:
+def deploy(
+    schema=NEW, *, pool=POOL, revision=1, releases=(OTHER,), fleet=(), log=None, force=False, declares=1
+) -> list[str]:
     """Check a release against a task of this `revision`, which has no steps. Return the warnings."""
 
     async def execute(request):
@@ -40,7 +42,7 @@ def deploy(schema=NEW, *, pool=POOL, revision=1, releases=(OTHER,), fleet=(), lo
         return Failure(kind=FailureKind.REJECTED, message=Coded(Code.STEPS_AT_OWNER, "hosted"))
 
     check = ReleaseCheck(lambda: execute, mock.Mock(), force=force)
-    arguments = pool, Outcome("", 1, schema), Replaced(None, releases), Sandbox()
+    arguments = pool, Outcome("", 1, schema, revision=declares), Replaced(None, releases), Sandbox()
     trio.run(trio.to_thread.run_sync, check.check, *arguments)
     return check.warnings
 
@@ -63,6 +65,12 @@ def test_an_input_that_no_longer_fits_blocks_a_release():
 )
 def test_a_forced_release_a_rollback_and_the_fleets_code_need_no_leader_and_only_warn(options):
     assert MISFIT in deploy(log={"leader": "a", "serving": False}, **options)[0]
+
+
+@pytest.mark.parametrize(("revision", "suggested"), [(1, 2), (2, 3)])
+def test_a_refusal_suggests_a_higher_revision_only_if_the_tasks_have_the_declared_one(revision, suggested):
+    with pytest.raises(UsageError, match=f"revision={suggested}"):
+        deploy(revision=revision, declares=2)
 
 
 def test_a_task_of_a_higher_revision_blocks_nothing():
