@@ -356,7 +356,7 @@ class TaskList(ServiceOperation):
     caller: Type | None = None
     """Only list this swarm's requests to hosted agents. `key` and `key_prefix` then refer to `caller_key`."""
     waiting_for: WaitingFor | None = None
-    """Only list open tasks whose `waiting_for` has this value."""
+    """Only list open tasks with this `waiting_for`. `answer` and `caller` match any open question."""
     min_wait_s: Annotated[int, Meta(ge=0, le=10**9)] | None = None
     """Only list open tasks whose current wait has lasted at least this many seconds."""
     user: UserName | None = None

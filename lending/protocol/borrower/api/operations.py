@@ -186,9 +186,9 @@ class TaskOperations(Service):
         """Like `_search`, for all the open tasks whose wait matches `operation`."""
         wall_ms, found = self._context.wall_ms(now), []
         for task in self._store.search_active(search):
-            kind, since_ms, _ = self._answers.waits.of(task)
-            is_old = max(0, wall_ms - since_ms) >= 1000 * (operation.min_wait_s or 0)
-            if is_old and operation.waiting_for in (None, kind) and all(test(task) for test in tests):
+            wait = self._answers.waits.find(task, operation.waiting_for)
+            is_old = wait is not None and max(0, wall_ms - wait.since_ms) >= 1000 * (operation.min_wait_s or 0)
+            if is_old and all(test(task) for test in tests):
                 found.append(task)
         return found
 

@@ -87,6 +87,17 @@ class Waits:
             return min(map(_wait_for_question, questions), key=lambda wait: _OF_QUESTIONS.index(wait.kind))
         return self._other_wait(task)
 
+    def find(self, task: Task, kind: WaitKind | None) -> Wait | None:
+        """Return an open task's wait of this kind. A question counts even if another wait takes precedence."""
+        if kind not in ("answer", "caller"):
+            wait = self.of(task)
+            return wait if kind in (None, wait.kind) else None
+        if kind == "answer" and self._store.question(task) is not None:
+            return Wait("answer", task.asked_ms)
+        return next(
+            (wait for wait in map(_wait_for_question, self._questions.of(task.id)) if wait.kind == kind), None
+        )
+
     def _other_wait(self, task: Task) -> Wait:
         ready_ms = task.submitted_ms + task.waited_ms  # after its delay
         if task.is_delayed:

@@ -171,6 +171,17 @@ def test_a_resumed_task_waits_for_an_agent_although_it_has_another_open_question
     assert value(worker.sim, "backlog") == len(queued)
 
 
+def test_the_answer_filter_finds_a_question_beside_a_slow_step() -> None:
+    worker = start()
+    report(worker, RunningStep("crm", 60_000))
+    assert listed(worker, waiting_for="answer") == []
+    worker.get("ok", question=StepQuestion("Refund?"))
+    worker.sim.world.run(10 * SECOND)
+    assert show(worker.sim, worker.task)["waiting_for"] == "step"
+    assert listed(worker, waiting_for="answer", min_wait_s=5) == [worker.task["id"]]
+    assert listed(worker, waiting_for="answer", min_wait_s=30) == listed(worker, waiting_for="caller") == []
+
+
 def test_only_unfetched_results_fill_a_nodes_own_archive() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.work = lambda run: json.dumps(random.Random(7).randbytes(50_000).hex()).encode()
