@@ -2,12 +2,13 @@
 
 import { call } from "./api.js";
 import { h } from "./dom.js";
-import { ago, number, shorten, sum, title } from "./format.js";
+import { ago, number, plural, shorten, sum, title } from "./format.js";
 import { countShared, listTasks, sharedProblem } from "./listing.js";
 import { map } from "./map.js";
 import { badge, card, empty, heading, meter, muted, notice, table } from "./widgets.js";
 
 const RECENT_MOVE_MS = 10_000;
+const MAX_WARNINGS = 2; // the rest are collapsed, so that the tasks stay in view
 
 export async function overview({ status, memo }) {
     const [federation, pools, { tasks }, shared, { leases, lent }, { migrations }] = await Promise.all([
@@ -44,8 +45,17 @@ export const alarms = ({ swarm, quorum, warnings, without_vote = [] }) => [
             without_vote.some((one) => one.swarm === swarm) ? "Members cannot join or leave." : "No quorum.",
             [quorum.reason, quorum.remedy].filter(Boolean).join("; "),
         ),
-    warnings.map((warning) => notice("warn", "Warning.", warning)),
+    warnings.slice(0, MAX_WARNINGS).map(warningNotice),
+    warnings.length > MAX_WARNINGS &&
+        h(
+            "details",
+            {},
+            h("summary", {}, plural(warnings.length - MAX_WARNINGS, "more warning")),
+            h("div.stack", {}, warnings.slice(MAX_WARNINGS).map(warningNotice)),
+        ),
 ];
+
+const warningNotice = (warning) => notice("warn", "Warning.", warning);
 
 /** Returns the data of one swarm. This node's own knowledge overrides the swarm's report, which may be 30 s old. */
 function describe(member, report, status, pools) {

@@ -59,7 +59,7 @@ export function describeFilters({ state, type, swarm, caller, key, key_prefix, s
     const time = (ms) => ms !== undefined && new Date(ms).toLocaleString();
     const isNarrowed = type || swarm || caller || key || key_prefix || time(since_ms) || time(until_ms);
     return facts({
-        State: state === "CANCELLED" ? "cancelled" : "failed",
+        State: state === "CANCELLED" ? "cancelled, and not rerun" : "failed, and not rerun or dismissed",
         "Other filters": !isNarrowed && "none",
         Type: type,
         Swarm: swarm,
@@ -78,7 +78,7 @@ export function filterBar(query, types, swarms, hasCallers) {
         choice(name, `Filter by ${name}`, [["", `Any ${name}`], ...distinct([...known, query[name]].filter(Boolean))]);
     const input = (name, label, attributes) =>
         h("input", { key: name, name, "aria-label": label, value: query[name], oninput: onchange, ...attributes });
-    const key = { type: "search", placeholder: "Search by key or ID", maxlength: MAX_KEY, autocomplete: "off" };
+    const key = { type: "search", placeholder: "Key or ID", maxlength: MAX_KEY, autocomplete: "off" };
     const moment = (name, label) =>
         h(
             "div.row",
