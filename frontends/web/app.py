@@ -210,7 +210,10 @@ def _restricted(node: Client, body: bytes) -> bytes:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return body  # the node reports the invalid request
     bound = restricted_request(session_of(node), fields)
-    return body if bound == fields else msgspec.json.encode(bound)
+    if bound == fields:
+        return body
+    raw = msgspec.json.decode(body, type=dict[str, msgspec.Raw])  # re-encoding the input could round its numbers
+    return msgspec.json.encode(bound | ({"input": raw["input"]} if "input" in raw else {}))
 
 
 def _answer_as(send: Callable[[bytes], tuple[int, bytes]], body: bytes, grant: str | None) -> tuple[int, bytes]:

@@ -109,8 +109,10 @@ class _Field:
 
     def read(self, entry: list[str]) -> object:
         """Return the entry's value, or `_ABSENT` to omit the field. Raises InvalidAnswer."""
+        if any(entry) and entry == self._initial:
+            return self._default
         if any(text.strip() for text in entry):
-            return self._default if entry == self._initial else self._convert(entry)
+            return self._convert(entry)
         if self._empty is _ABSENT and not self._may_omit:
             raise InvalidAnswer("this field is required")
         return self._empty
@@ -122,8 +124,9 @@ class _Field:
         hints = [member(self._part, "description", str)]
         if is_json:
             hints.append("Enter JSON.")
-        elif not self._shown.options:
-            hints += [self._expectation(one) for one in self._members[:3] if kind_of(one) not in ("null", "text")]
+        elif not self._shown.options and any(kind_of(one) not in ("null", "text") for one in self._members):
+            expected = (self._expectation(one) for one in self._members[:3] if kind_of(one) != "null")
+            hints.append(f"Enter {', or '.join(dict.fromkeys(expected))}.")
         if self._empty is not _ABSENT:
             hints.append(f"If empty: {_json(self._empty)}" if self._empty != "" else "Optional.")
         elif self._may_omit:
@@ -139,12 +142,15 @@ class _Field:
         }
 
     def _expectation(self, part: Schema) -> str:
+        if values := listed_values(part):  # too many to offer as options
+            return f"one of {', '.join(map(_json, values))}"
         if kind_of(part) == "array":
-            is_text = kind_of(resolved(part.get("items"), self._root)) not in ("integer", "number")
-            return "Enter a list, such as " + ('["a", "b"].' if is_text else "[1, 2].")
+            if values := listed_values(items := resolved(part.get("items"), self._root)):
+                return f"a list, such as {_json(values[:2])}, in which each item is {self._expectation(items)}"
+            return "a list, such as " + ("[1, 2]" if kind_of(items) in ("integer", "number") else '["a", "b"]')
         with suppress(TooComplex):
-            return f"Enter {Validator(self._root).expectation(part).removeprefix('expected ')}."
-        return ""
+            return Validator(self._root).expectation(part).removeprefix("expected ")
+        return "a value"
 
 
 def fill(body: bytes) -> FilledForm:

@@ -12,6 +12,8 @@ import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
 import zenmesh
+from mesh.api.routes import answer
+from mesh.api.server import _timed_out
 from tests.support.processes import zenmesh as cli
 from tests.support.web import chromium, faults_of, site
 
@@ -72,6 +74,7 @@ class Order(pydantic.BaseModel):
     extras: list[typing.Literal["voucher", "apology"]] = ["voucher"]
     tags: list[str] = ["urgent"]
     note: str = "none"
+    separator: str = " "
     account: int = 1234567890123456789
 
     @pydantic.field_validator("cents")
@@ -80,6 +83,8 @@ class Order(pydantic.BaseModel):
         return cents
 
 def order(task):
+    if task.input is not None:
+        return repr(task.input)
     return task.ask("Check the order", answer_type=Order).model_dump(mode="json")
 """
 
@@ -217,6 +222,9 @@ def test_an_approval_whose_reply_is_lost_is_unconfirmed_and_then_confirmed(scene
     scene.button("Answer").click()
     outcome = scene.page.locator("main [role=alert]")
     expect(outcome).to_contain_text("The outcome is unconfirmed.")
+    status, body = answer(_timed_out(10))  # the UI recognizes this failure by its message
+    scene.page.route("**/v1/task/answer", lambda route: route.fulfill(status=status, json=body))
+    expect(outcome).to_contain_text("Asking the node again… (the node did not respond")
     scene.page.unroute_all(behavior="wait")
     expect(outcome).to_contain_text("Confirmed.")
     assert (task.result(60), scene.entries("lost-1")) == ("paid", ["pay"])
@@ -269,24 +277,38 @@ def test_a_large_nested_form_stores_what_it_shows(scene: Scene) -> None:
         ["Cents – expected an integer", "Address / Street – this field is required"]
     )
     field("Cents").get_by_role("textbox").fill("1255")
-    field("Address / Street").get_by_role("textbox").fill("Main St")
+    field("Address / Street").get_by_role("textbox").fill("Main St\nFlat 2")
     scene.button("Answer").click()
     expect(scene.card("Question")).to_contain_text("use a multiple of 10")  # the worker has asked again
-    expect(field("Address / Street").get_by_role("textbox")).to_have_value("Main St")
+    expect(field("Address / Street").get_by_role("textbox")).to_have_value("Main St\nFlat 2")
     field("Cents").get_by_role("textbox").fill("1250")
-    scene.button("Answer").click()
+    field("Cents").get_by_role("textbox").press("Enter")
     expect(scene.card("Result")).to_be_visible()
     assert task.result(60) == {
         "cents": 1250,
         "due": "2027-02-01",
-        "address": {"street": "Main St", "city": "Oslo"},
+        "address": {"street": "Main St\nFlat 2", "city": "Oslo"},
         "lines": [{"sku": "A", "count": 2}],
         "notify": True,
         "extras": [],
         "tags": [],
         "note": "",
+        "separator": " ",
         "account": 1234567890123456789,
     }
+
+
+def test_a_new_task_receives_its_json_as_typed(scene: Scene) -> None:
+    scene.open("tasks")
+    scene.page.get_by_role("button", name="New task").click()
+    scene.dialog.locator("[name=type]").select_option("order")
+    scene.dialog.locator("[name=format]").select_option("JSON")
+    scene.dialog.locator("[name=input]").fill("[1e400]")
+    scene.dialog.get_by_role("button", name="Submit").click()
+    expect(scene.dialog).to_contain_text("out of range")
+    scene.dialog.locator("[name=input]").fill('{"id": 3544790567247868102, "2": 1.0}')
+    scene.confirm()
+    expect(scene.card("Result")).to_contain_text("{'id': 3544790567247868102, '2': 1.0}")
 
 
 def test_a_memory_link_shows_its_own_key_beyond_the_first_page(scene: Scene) -> None:

@@ -7,6 +7,7 @@ from typing import Literal
 import pytest
 from pydantic import BaseModel, Field, TypeAdapter, create_model
 
+from frontends.web import app
 from frontends.web.forms import fill
 from zenmesh import UsageError
 
@@ -31,6 +32,7 @@ class Tree(BaseModel):
         (int, 5, ["5"], "this field is required"),
         (date, date(2027, 2, 1), ["2027-02-01"], "this field is required"),
         (str, "a\nb", ["a\nb"], ""),
+        (str, " ", [" "], ""),
         (str | None, "a", ["a"], None),
         (int | str, "7", ["7"], ""),
         (list[str], ["a"], ['["a"]'], []),
@@ -45,6 +47,14 @@ def test_a_default_is_shown_and_is_not_applied_to_an_emptied_field(kind, default
     assert model.model_validate_json(form(model, [shown])["value"]).field == default
     filled = form(model, [[]])
     assert (filled["fields"][0]["problem"] or json.loads(filled["value"])["field"]) == emptied
+
+
+def test_a_hint_names_every_alternative():
+    choice = Literal[tuple(f"c{n}" for n in range(30))]
+    for kind in (choice, list[choice]):
+        assert all(f'"c{n}"' in form(kind)["fields"][0]["hint"] for n in range(30))
+    assert form(choice, [["other"]])["fields"][0]["problem"].endswith('"c19", or 10 more')
+    assert form(int | str)["fields"][0]["hint"] == "Enter an integer, or text."
 
 
 def test_generated_defaults_and_the_defaults_of_a_nested_object():
@@ -87,3 +97,11 @@ def test_an_endless_schema_gives_a_bounded_form():
     node = {"properties": {str(n): {"$ref": "#/$defs/N"} for n in range(50)}}
     (field,) = fill(json.dumps({"schema": {**node, "$defs": {"N": node}}}).encode())["fields"]
     assert len(field["template"]) < 100_000
+
+
+def test_restricting_a_new_task_leaves_its_input_as_typed(monkeypatch):
+    monkeypatch.setattr(app, "session_of", lambda _: None)
+    monkeypatch.setattr(app, "restricted_request", lambda _, fields: {**fields, "max_usd": 1})
+    assert (
+        app._restricted(None, b'{"input":0.12345678901234567890}') == b'{"input":0.12345678901234567890,"max_usd":1}'
+    )

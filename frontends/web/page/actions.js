@@ -1,6 +1,6 @@
 // Actions that change state. Each `…Button` function returns false if the login lacks the required scope.
 
-import { call, carryOut, may, parse } from "./api.js";
+import { call, carryOut, may, withJson } from "./api.js";
 import { h, render } from "./dom.js";
 import { distinct, number, plural, shortId } from "./format.js";
 import { SETTINGS } from "./settings.js"; // the server makes it from the table of settings
@@ -176,13 +176,13 @@ async function newTask() {
     ];
     const key = crypto.randomUUID(); // so that a retry does not create a second task
     ask("New task", form, "Submit", async ({ input, format, type, ...given }) => {
-        const content = format === "JSON" ? { input: parse(input) } : { data: base64(input) };
         const settings = SETTINGS.filter(({ name }) => given[name]).map(({ name, bounds }) => [
             name,
             bounds ? Number(given[name]) : given[name],
         ]);
-        const fields = { ...content, ...Object.fromEntries(settings), type, key, rerun: false, shared: false };
-        const task = await call("task/submit", fields);
+        const fields = { ...Object.fromEntries(settings), type, key, rerun: false, shared: false };
+        const body = format === "JSON" ? withJson(fields, "input", input) : { ...fields, data: base64(input) };
+        const task = await call("task/submit", body);
         if (task.warnings.length) toast(task.warnings.join("; "));
         location.hash = `#/tasks/${task.id}`;
     });

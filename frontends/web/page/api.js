@@ -81,6 +81,12 @@ export function parse(text) {
     return JSON.parse(text, (_, value, { source }) => (inexact(value, source) ? JSON.rawJSON(source) : value));
 }
 
+/** Returns a request body with the JSON `text` as its field `name`. Re-encoding the text could change its numbers. */
+export function withJson(fields, name, text) {
+    JSON.parse(text); // throws unless it is one value
+    return `{"${name}":${text},${JSON.stringify(fields).slice(1)}`;
+}
+
 async function renew() {
     const { status, body } = await post("token", localStorage.getItem("key") ?? "");
     if (status !== 200) throw new ApiError("logged_out", body.error.message);
@@ -92,7 +98,7 @@ async function post(operation, bearer, fields, signal) {
         const response = await fetch(`/v1/${operation}`, {
             method: "POST",
             headers: { Authorization: `Bearer ${bearer}`, "Content-Type": "application/json" },
-            body: JSON.stringify(fields),
+            body: typeof fields === "string" ? fields : JSON.stringify(fields),
             signal: AbortSignal.any([AbortSignal.timeout(TIMEOUT_MS), signal].filter(Boolean)),
         });
         const text = await response.text();

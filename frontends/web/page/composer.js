@@ -5,6 +5,7 @@
 import { may } from "./api.js";
 import { h } from "./dom.js";
 import { isConsent } from "./questions.js";
+import { submitOnEnter } from "./widgets.js";
 
 const PURPOSES = {
     question: ["Answer in your own words", "Send answer"],
@@ -33,15 +34,9 @@ export function composer(conversation, task, act) {
         if (!(await act(operation, { task: task.id, text: text.trim(), ...fields }))) return;
         if (field.value.startsWith(text)) keep((field.value = field.value.slice(text.length))); // more may be typed
     };
-    const onkeydown = (event) => {
-        const sends = event.ctrlKey || event.metaKey || !(event.shiftKey || matchMedia("(pointer: coarse)").matches);
-        if (event.key !== "Enter" || event.isComposing || !sends) return;
-        event.preventDefault();
-        event.target.form.requestSubmit();
-    };
     const oninput = ({ target }) => keep(target.value);
     const stop = () => act("task/cancel", { task: task.id });
-    const field = { name: "message", rows: 2, placeholder, "aria-label": "Message", oninput, onkeydown };
+    const field = { name: "message", rows: 2, placeholder, "aria-label": "Message", oninput, onkeydown: submitOnEnter };
     return h(
         "form.composer",
         { onsubmit },

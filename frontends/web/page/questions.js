@@ -1,9 +1,9 @@
 // An agent's question or plan. The argument `task` is false once the question is closed.
 
-import { call, may, parse } from "./api.js";
+import { call, may, withJson } from "./api.js";
 import { h } from "./dom.js";
 import { visible } from "./format.js";
-import { badge, button } from "./widgets.js";
+import { badge, button, submitOnEnter } from "./widgets.js";
 
 const UNATTENDED = "nobody is attached"; // the adapter closes a question with this text
 const ASKED_AGAIN = "\n\nThe previous answer was invalid: "; // a worker appends this to its question
@@ -31,7 +31,7 @@ export function questionCard({ id, text, fields, answer }, task, act) {
     }
     const onsubmit = (event) => {
         event.preventDefault();
-        const entries = entriesOf(fields, event.target);
+        const entries = entriesOf(fields, event.target).map((entry) => entry.filter((text) => text.trim()));
         const missing = entries.findIndex((entry) => !entry.length);
         if (missing >= 0) return markMissing([...event.target.querySelectorAll("fieldset")[missing].elements].at(-1));
         const answer = ({ name, multiple }, index) => [name, multiple ? entries[index] : entries[index][0]];
@@ -62,7 +62,7 @@ export async function typedQuestionCard(question, memo, perform) {
         const isSent = await perform(async () => {
             const { value } = Object.assign(form, await call("question/form", { schema, entries }));
             if (value === null) throw new Error("Nothing was sent. Correct the marked fields.");
-            await call("task/answer", { task, id, value: parse(value) });
+            await call("task/answer", withJson({ task, id }, "value", value));
         });
         const invalid = isSent ? -1 : form.fields.findIndex((field) => field.problem);
         target.querySelectorAll("fieldset")[invalid]?.elements[0].focus();
@@ -127,11 +127,12 @@ function fieldset({ label, hint, options, multiple, initial = [], template, prob
     const prompt = options.length ? "Something else" : "Your answer";
     const text = { name: `other ${index}`, "aria-label": prompt, autocomplete: "off", "aria-invalid": problem && "true" };
     // `h` would spell out control characters, which would change the answer.
-    const area = () => h("textarea.mono", { ...text, rows: 6 }, new Text(initial[0] ?? ""));
-    const other =
-        template || initial[0]?.includes("\n")
-            ? area()
-            : h("input", { ...text, value: initial[0], placeholder: (isFree || !label) && prompt });
+    const area = (selector, more) => h(selector, { ...text, ...more }, new Text(initial[0] ?? ""));
+    const other = isFree
+        ? h("input", { ...text, placeholder: prompt })
+        : template || initial[0]?.includes("\n")
+          ? area("textarea.mono", { rows: 6 })
+          : area("textarea.growing", { rows: 1, placeholder: !label && prompt, onkeydown: submitOnEnter });
     const insert = ({ target }) => (target.form.elements[text.name].value = template);
     // One answer is one option or one text: the last that was touched.
     const oninput = ({ target, currentTarget }) => {
@@ -156,6 +157,6 @@ function entriesOf(fields, form) {
     const data = new FormData(form);
     return fields.map(({ options }, index) => {
         const labels = data.getAll(`choice ${index}`).map((value) => options[value].label);
-        return [...labels, data.get(`other ${index}`)].filter((text) => text?.trim());
+        return [...labels, data.get(`other ${index}`)].filter(Boolean);
     });
 }

@@ -79,6 +79,14 @@ export function select(attributes, options, chosen) {
     return h("select", attributes, pairs.map(option));
 }
 
+/** Handles a key in a textarea. Enter submits its form, but starts a new line with Shift or on a touchscreen. */
+export function submitOnEnter(event) {
+    const sends = event.ctrlKey || event.metaKey || !(event.shiftKey || matchMedia("(pointer: coarse)").matches);
+    if (event.key !== "Enter" || event.isComposing || !sends) return;
+    event.preventDefault();
+    event.target.form.requestSubmit();
+}
+
 /** Returns this view's URL with some parameters changed. Filters are in the URL, so links and reloads keep them. */
 export function withQuery(changes) {
     const [path, query] = (location.hash || "#/").split("?");

@@ -162,7 +162,8 @@ class Validator:
         required = member(schema, "required", list)
         self._spend((len(names) + len(allowed) + len(required)) // 8)
         if allowed and not any(one == value and (type(one) is bool) == (type(value) is bool) for one in allowed):
-            yield f"expected one of {', '.join(msgspec.json.encode(one).decode() for one in allowed[:20])}"
+            rest = f", or {len(allowed) - 20} more" if len(allowed) > 20 else ""
+            yield f"expected one of {', '.join(msgspec.json.encode(one).decode() for one in allowed[:20])}{rest}"
         if format_ in _FORMATS and not self._has_format(value, format_, may_be_other=names != ["string"]):
             yield f"expected {_FORMATS[format_][1]}"
         types = [_TYPES[name] for name in names if isinstance(name, str) and name in _TYPES]
