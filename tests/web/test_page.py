@@ -88,6 +88,7 @@ def browser() -> Iterator[Browser]:
 @pytest.fixture(scope="module")
 def shared(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     pool = {"type": "editor", "mode": "lines", "command": [sys.executable, "-c", EDITOR], "tags": ["gpu"]}
+    pool["uses_model"] = False  # so that it accepts a spending limit
     with Federation(tmp_path_factory.mktemp("page")) as federation:
         homes = federation.form("alice", "bob", "carol", agents={"alice": pool, "bob": {**pool, "cost": 5}})
         for home in homes:
