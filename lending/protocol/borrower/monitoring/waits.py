@@ -87,7 +87,7 @@ class Waits:
             return min(map(_wait_for_question, questions), key=lambda wait: _OF_QUESTIONS.index(wait.kind))
         return self._other_wait(task)
 
-    def find(self, task: Task, kind: WaitKind | None) -> Wait | None:
+    def find(self, task: Task, kind: str | None) -> Wait | None:
         """Return an open task's wait of this kind. A question counts even if another wait takes precedence."""
         if kind not in ("answer", "caller"):
             wait = self.of(task)
