@@ -198,7 +198,7 @@ def checked_replays(it: Thawed) -> None:
     assert it.approve("values") == [True] * 4
     assert it.task("values").refresh()["warnings"] == []
     it.did("values", "bill", "pack", "pay")
-    assert it.task("warned").refresh()["warning_codes"] == ["change_lost"]
+    assert set(it.task("warned").refresh()["warning_codes"]) == {"change_lost"}
     assert it.approve("warned") == "ship"
     retried = it.task("stopped").retry(accept_warnings=True)
     it.bob.wait_until(lambda _: retried.questions() or retried.refresh()["ended_ms"], "the next question", TURN_S)
@@ -207,6 +207,12 @@ def checked_replays(it: Thawed) -> None:
     assert retried.result(TURN_S) == "ship"
     for label in "warned", "stopped":
         it.did(label, "fill", "pay", "ship")
+
+
+def revisions_and_files(it: Thawed) -> None:
+    for label in "upload", "hosted-upload", "shared-upload":
+        assert it.approve(label) == [2, ["label"], "fragile"]
+        it.did(label, "pay")
 
 
 def backups(it: Thawed) -> None:
@@ -235,7 +241,7 @@ def start(federation: Federation, reported: dict[str, Any]) -> list[Home]:
         assert status["federation_id"] == reported["federation_id"]
         assert {row["swarm"]: row["swarm_id"] for row in status["members"]} == reported["members"]
         home.wait_ready(TURN_S)
-        home.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 8, "rules 8", TURN_S)
+        home.wait_until(lambda seen: seen["consensus"]["protocol_version"] >= 8, "rules 8", TURN_S)
     if "backups" in reported["parts"]:
         federation.home("spare").run(*bootstrap).wait_ready(TURN_S)
     return voters

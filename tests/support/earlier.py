@@ -20,7 +20,7 @@ from typing import Any
 
 from tests.support import forking
 from tests.support.archives import extract
-from tests.support.releases import COMMITS
+from tests.support.releases import COMMITS, PREVIOUS
 
 ROOT = Path(__file__).resolve().parents[2]
 _PIP = [
@@ -38,7 +38,7 @@ _PIP = [
 
 def missing() -> str | None:
     """Name a commit that the tests build and git lacks, as in a shallow clone. Return None if it has them all."""
-    for commit in COMMITS.values():
+    for commit in list(COMMITS.values())[: list(COMMITS).index(PREVIOUS) + 1]:
         if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT, capture_output=True).returncode:
             return f"git knows no {commit}"
     return None

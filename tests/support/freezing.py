@@ -21,8 +21,10 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import pydantic
 import tomlkit
 
+import zenmesh
 from bootstrap.home.secret_file import new_secret, write_secret
 from tests.support import earlier, small_acp_agent
 from tests.support.coding import TURN_S, repository, submit, typed
@@ -35,6 +37,13 @@ _NOT_KEPT = re.compile(
     r"(lock|\.sock|\.state|control\.settings|__pycache__|scratch-\w+|\.private/(python|presets|trash|hosts)|\.sample)$"
     r"|^[^/]+\.log$|/agents/[^/]+\.log$"
 )
+
+
+class Change(pydantic.BaseModel):
+    """The input of `programs/revised.py`."""
+
+    label: str
+    address: str = ""
 
 
 @dataclass
@@ -239,6 +248,24 @@ def checked_replays(scene: Scene) -> None:
     scene.wait("stopped", state="FAILED")
 
 
+@since("0.12")
+def revisions_and_files(scene: Scene) -> None:
+    scene.lend_open("revised", "--to", "@fleet", "--", "revised:work")
+    scene.lend_open("revised-hosted", "--hosted", "--", "revised:work")
+    (upload := scene.place / "upload").mkdir()
+    (upload / "note").write_text("fragile")
+    with zenmesh.connect(scene.bob.directory) as node:
+        for label, type_ in {
+            "upload": "revised",
+            "hosted-upload": "revised-hosted",
+            "shared-upload": "revised",
+        }.items():
+            task = node.submit(type_, Change(label=label), key=label, dir=upload, shared=label.startswith("shared"))
+            scene.tasks[label] = task.id
+            scene.wait_asked(label, "Approve?")
+    shutil.rmtree(upload)
+
+
 @since("0.3")
 def saved_progress(scene: Scene) -> None:
     scene.lend_open("saving", "--mode", "lines", "--", sys.executable, scene.place / "programs/saving.py")
@@ -297,6 +324,8 @@ def _form(scene: Scene) -> None:
         config["voting"]["rules"] = {"set_priority": "approve"}
         if scene.has("0.9"):
             config["secret_file"] = str(scene.place / "secret")  # shared tasks require a fleet
+        if scene.has("0.12"):
+            config["shared"] = False
         if home is scene.alice and scene.has("0.2"):
             pool = {"type": "plain", "count": 2 + scene.has("0.4"), "tags": ["quick"], "environment": ["LEDGER"]}
             pool["lend_to"] = ["bob", "@fleet"] if scene.has("0.9") else ["bob"]

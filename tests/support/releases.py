@@ -1,5 +1,7 @@
 """The commit of each release, oldest first."""
 
+from zenmesh.common.version import OLDEST_SUPPORTED
+
 COMMITS = {
     "0.1": "8eff742",
     "0.2": "5b0be0d",
@@ -12,5 +14,6 @@ COMMITS = {
     "0.9": "14a087f",
     "0.10": "c848ad0",
     "0.11": "91bf864",
+    "0.12": "c7694bc",
 }
-PREVIOUS = list(COMMITS)[-1]  # the only older release that a node works with
+PREVIOUS = OLDEST_SUPPORTED  # the only older release that a node works with

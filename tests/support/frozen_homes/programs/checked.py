@@ -34,6 +34,7 @@ INVOICE = Invoice(id=UUID(int=7), total=Decimal("9.90"), due=datetime(2030, 1, 2
 PARCEL = Parcel((2, 3), {"fragile"}, b"paid")
 
 
+@agent(on_warning="warn")
 def work(task):
     function, label = task.input
     return globals()[function](task, label)
