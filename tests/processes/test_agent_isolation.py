@@ -31,7 +31,8 @@ def test_a_sandbox_that_fails_only_for_the_node_is_reported_until_it_is_fixed(tm
             done = home.cli("task", "submit", "--type", "shell", "--text", f"cat {key}; true", "--wait")
             return "made-up" in done.out
 
-        for command in ("status", "agents", "doctor"):
+        assert "agents are not sandboxed" in home.cli_text("status")  # whose advice differs in a container
+        for command in ("agents", "doctor"):
             assert sandbox_remedy("cannot mount proc") in " ".join(home.cli_text(command).split()), command
         assert sees_key(), "open pools go on working"
 

@@ -54,5 +54,6 @@ def test_a_task_resumes_elsewhere_with_its_subtask_payment_and_progress(tmp_path
         with federation.kill(leader):
             again = other.submit("refund", str(tmp_path), key="ticket-1", shared=True, subtask_depth=1)
             assert (again.id, again.result(timeout=120)) == (task.id, [40, "receipt", "paid", "@fleet"])
-            assert [value for value in again.stream() if isinstance(value, str)] == [key, key]
+            # The first attempt's last values may be lost with its leader.
+            assert [value for value in again.stream() if isinstance(value, str)] in ([key, key], [key])
     assert (tmp_path / "payments").read_text() == f"{key}\n"

@@ -161,7 +161,8 @@ def test_data_that_exceeds_the_limit_can_be_read_in_place(project: Path, monkeyp
 
 
 @pytest.mark.long
-def test_the_command_keeps_the_order_of_the_search_path() -> None:
+def test_the_command_keeps_the_order_of_the_search_path(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)  # paths within the working directory would keep the symlinks of $PWD
     script = "import sys; print(*sys.path, sep='\\n')"
     default = subprocess.check_output([sys.executable, "-E", "-P", "-c", script], text=True).splitlines()
     for search, saved in [
