@@ -420,7 +420,7 @@ def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
         ),
         (coder(preset="gemini"), {"effort": "low"}, "does not support choosing an effort level"),
         (pool(), {"plan": True}, "does not support plan mode"),
-        (pool(), {"attachments": (PICTURE,)}, "does not accept attachments"),
+        (pool(), {"attachments": (PICTURE,)}, "does not accept attachments (send files with --dir)"),
     ],
 )
 def test_a_choice_that_nobody_offers_is_rejected_immediately(lent: Pool, choice: Row, why: str) -> None:
