@@ -1,8 +1,7 @@
 """The time from Enter in a new chat until the model has the prompt: Claude Code, 5,000 files, 10 s of typing.
 
-Each side uses new nodes and an idle lender. The baseline release is the last one that starts the agent after Enter.
-In the local case, the agent has opened its session before Enter. This has the same requirements as `talking`, plus
-the git history.
+Each side uses new nodes and an idle lender. The baseline is the previous release. In the local case, the agent has
+opened its session before Enter. This has the same requirements as `talking`, plus the git history.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ from benchmarks.talking import ANSWER, FILES, Turn, local_editor
 from tests.support import earlier, npm
 from tests.support.coding import KEY, await_rest, lend
 from tests.support.processes import Federation, Launch
-from tests.support.releases import COMMITS
+from tests.support.releases import COMMITS, PREVIOUS
 from tests.support.scripted_model import Say, ScriptedModel
 from tests.support.terminal import Terminal
 
-RELEASE = COMMITS["0.6"]
+RELEASE = COMMITS[PREVIOUS]
 TYPING_S = 10.0
-AIM, LIMIT = 0.5, 0.9  # ratios to the release's time
+LIMIT = 1.4  # as a ratio to the release's time
 ROUNDS = 3  # the two versions alternate, because a shared machine's speed can halve between two turns
 
 
@@ -61,7 +60,6 @@ def run() -> Iterator[Figure]:
             name=f"lent, {FILES:,} files: {what}",
             value=f"{took:.2f} s",
             ratio=took / base,
-            aim=f"{AIM} of {RELEASE}",
             broken=over(took / base, LIMIT, f"of {RELEASE}"),
         )
 
