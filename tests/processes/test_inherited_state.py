@@ -24,6 +24,7 @@ def signals_of(node):
 
 with zenmesh.LocalFederation("shop") as mesh:
     local = signals_of(mesh["shop"])
+    assert b"frontends.cli.helper" in pathlib.Path(f"/proc/{mesh['shop'].status()['pid']}/cmdline").read_bytes()
 try:
     with zenmesh.start_node("node", swarm="shop", project="shop", mdns=False, listen="/ip4/127.0.0.1/tcp/0") as node:
         print(json.dumps([local, signals_of(node)]))

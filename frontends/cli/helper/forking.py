@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import ctypes
 import gc
 import json
@@ -42,9 +43,12 @@ def launch_node(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
     if sys.platform != "linux":  # the system libraries of macOS are not safe to use after a fork
         return subprocess.Popen(command, **options)
     helper, prctl = os.getpid(), ctypes.CDLL(None).prctl
-    arguments = command[len(launch.command("frontends.cli", "run")) :]
-    given = dict(zip(arguments[::2], arguments[1::2], strict=False))
-    can_fork = list(arguments[::2]) in (["--home"], ["--home", "--trace"]) and threading.active_count() == 1
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--home")
+    parser.add_argument("--trace")
+    parser.add_argument("--shared", action=argparse.BooleanOptionalAction)
+    given, others = parser.parse_known_args(command[len(launch.command("frontends.cli", "run")) :])
+    can_fork = given.home and not others and threading.active_count() == 1
 
     def in_child() -> None:
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
@@ -52,14 +56,14 @@ def launch_node(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
             os._exit(1)
         if can_fork:
             try:
-                os._exit(_run_node(given["--home"], given.get("--trace"), options.get("env")))
+                os._exit(_run_node(given, options.get("env")))
             finally:
                 os._exit(1)
 
     return subprocess.Popen(command, preexec_fn=in_child, **options)
 
 
-def _run_node(home: str, trace: str | None, environment: Mapping[str, str] | None) -> int:
+def _run_node(given: argparse.Namespace, environment: Mapping[str, str] | None) -> int:
     """Run the node directly in the process that `Popen` has forked, without executing a new program.
 
     `Popen` has prepared the process for an exec, so this first does what the exec and Python's startup would do.
@@ -75,4 +79,5 @@ def _run_node(home: str, trace: str | None, environment: Mapping[str, str] | Non
     gc.freeze()  # objects that own the helper's file descriptors must never be finalized
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # as after an exec, this makes `Popen` return
     gc.enable()
-    return main(json.dumps({"home": home, "options": {"trace": trace}, "log_format": "text", "as_json": False}))
+    options = {"trace": given.trace, "shared": given.shared}
+    return main(json.dumps({"home": given.home, "options": options, "log_format": "text", "as_json": False}))
