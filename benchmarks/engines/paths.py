@@ -17,7 +17,7 @@ import psutil
 from benchmarks.engines import WARM_UP_TASKS
 from benchmarks.engines.path_steps import create_messages
 
-REPEATS = 10  # tasks in one measurement of a large value
+REPEATS = 30  # tasks in one measurement of a large value
 REQUESTS = 1000  # tasks in one measurement of the HTTPS client
 THREADS = 8
 SUSPENSION_S = 2.5  # after this long, both engines have suspended a task that is waiting
