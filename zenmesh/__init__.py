@@ -83,7 +83,7 @@ __all__ = [
     "stop_node",
 ]
 
-_SUBMODULES = ("agent", "codes", "files", "results")
+_SUBMODULES = ("agent", "codes", "contrib", "files", "results")
 _DEFINED_IN = {
     "AsyncClient": "client.async_client",
     "AsyncMemory": "client.async_client",

@@ -6,6 +6,8 @@ import ast
 import dataclasses
 import inspect
 import re
+import subprocess
+import sys
 from contextlib import suppress
 from functools import cache, reduce
 from pathlib import Path
@@ -79,3 +81,7 @@ def test_positional_parameters_keep_their_order() -> None:
         parameters = inspect.signature(resolve_name(name)).parameters.values()
         positional = [one.name for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD and one.name != "self"]
         assert positional[: len(expected)] == expected, name
+
+
+def test_the_decorator_that_errors_recommend_needs_no_other_import() -> None:
+    subprocess.run([sys.executable, "-c", "import zenmesh; zenmesh.contrib.not_stored"], check=True)

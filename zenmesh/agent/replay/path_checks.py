@@ -253,8 +253,9 @@ class PathChecks:
             if variable := self.variables.find_changed(variables, steps if self._store.is_edited else None):
                 text = (
                     f"{what} refers to another value of {variable!r}, because this attempt has"
-                    f" {'skipped' if skipped else 'added'} step {min(steps)!r}. Keep the steps before a question the"
-                    " same, or pass strict=False to that step if the answer does not depend on it"
+                    f" {'skipped' if skipped else 'added'} step {min(steps)!r}. If {variable!r} varies, compute it"
+                    " in a step. Keep the steps before a question the same, or pass strict=False to an ordinary step"
+                    " that the answer does not depend on"
                 )
                 self._warn(Code.STALE_ANSWER, text)
 

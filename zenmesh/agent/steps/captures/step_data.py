@@ -366,7 +366,10 @@ class StepData:
         elif name.startswith("its environment variable"):
             advice = "Return its value instead, and set it after the step"
         elif "." in name:
-            advice += ". If it belongs to a client or a cache, mark that class with `@zenmesh.contrib.not_stored`"
+            advice += (
+                ". If it belongs to a client or a cache, and no later result depends on it, mark that class with"
+                " `@zenmesh.contrib.not_stored`"
+            )
         return advice if self._is_once else f"{advice}. If nothing depends on it, pass strict=False"
 
 
