@@ -19,7 +19,7 @@ from typing import Any
 
 from chaos.live import rules
 from chaos.live.conditions import LinkConditions, Links
-from chaos.live.netns import FIRST_SUBNET, Lan, command
+from chaos.live.netns import FIRST_SUBNET, Lan, add_namespace, command
 
 # Duplicate address detection would keep the router from asking for IPv6 neighbours for a second.
 _SETTINGS = {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1, "ipv6/conf/default/accept_dad": 0}
@@ -52,7 +52,7 @@ class Lans:
         self._stack.close()
 
     def _build_router(self) -> None:
-        command("ip", "netns", "add", self._router)
+        add_namespace(self._router)
         self._stack.callback(command, "ip", "netns", "del", self._router)
         settings = " && ".join(f"echo {value} > /proc/sys/net/{key}" for key, value in _SETTINGS.items())
         command("ip", "netns", "exec", self._router, "sh", "-c", settings)

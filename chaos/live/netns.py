@@ -49,12 +49,19 @@ def command(*argv: str, stdin: str = "") -> str:
     return done.stdout
 
 
+def add_namespace(name: str) -> None:
+    """Create a network namespace. Raises RuntimeError if that fails."""
+    command("ip", "netns", "add", name)
+    # bubblewrap remounts every mount that lacks `nosuid`, and fails to start if one is deleted meanwhile.
+    command("mount", "-o", "remount,bind,nosuid", str(_NAMESPACES / name))
+
+
 @functools.cache
 def missing() -> str | None:
     """Return why no `Lan` can be created on this machine, or None if one can."""
     if os.geteuid() != 0:
         return "network namespaces require root"
-    for tool in ("ip", "nft"):
+    for tool in ("ip", "nft", "mount"):
         if shutil.which(tool) is None:
             return f"the command {tool!r} is not installed"
     try:
@@ -121,14 +128,14 @@ class Lan:
         self.close()
 
     def _build_switch(self) -> None:
-        command("ip", "netns", "add", self.switch)
+        add_namespace(self.switch)
         bridge = ("type", "bridge", "mcast_snooping", "0", "stp_state", "0", "forward_delay", "0")
         command("ip", "-n", self.switch, "link", "add", "br0", *bridge)
         command("ip", "-n", self.switch, "link", "set", "br0", "up")
 
     def _build_node(self, index: int) -> None:
         name, port = self.names[index], f"p{index}"
-        command("ip", "netns", "add", name)
+        add_namespace(name)
         peer = ("type", "veth", "peer", "name", "eth0", "netns", name)
         command("ip", "-n", self.switch, "link", "add", port, *peer)
         command("ip", "-n", self.switch, "link", "set", port, "master", "br0", "up")

@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from chaos.live.netns import command
+from chaos.live.netns import add_namespace, command
 from tests.support.npm import CACHE
 from tests.support.processes import patiently
 
@@ -62,7 +62,7 @@ def api_server(place: Path) -> Iterator[ApiServer]:
         ],
     }
     with ExitStack() as cleanup:
-        command("ip", "netns", "add", namespace)
+        add_namespace(namespace)
         cleanup.callback(command, "ip", "netns", "delete", namespace)
         command("ip", "-n", namespace, "link", "set", "lo", "up")
         log = cleanup.enter_context((place / "servers.log").open("w"))
