@@ -1,13 +1,8 @@
-"""The CPU time that a worker spends on hashing what its steps capture. No node is involved.
-
-The baseline is `json.dumps` of the same rows, as dictionaries.
-"""
+"""The CPU time that a worker spends on hashing what its steps capture. No node is involved."""
 
 from __future__ import annotations
 
-import json
 import time
-import timeit
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
@@ -16,8 +11,7 @@ from zenmesh.agent import Task
 from zenmesh.testing import run_worker
 
 ROWS, STEPS, ROUNDS = 5_000, 20, 10
-AIM_S = 0.005  # for each step
-LIMIT = 1.0
+MAX_EXTRA_S = 0.005  # for each step
 
 
 @dataclass
@@ -32,32 +26,26 @@ class Customer:
 
 
 def run() -> Iterator[Figure]:
-    empty, rows = _time_step(0, dict), _create_rows(ROWS, dict)
-    yield Figure(name="a step that captures no rows", value=milliseconds(empty))
+    baseline = _time_step(0, dict)
+    yield Figure(name="a step that captures no rows", value=milliseconds(baseline))
     for name, create in ("dictionaries", dict), ("dataclasses", Customer):
-        extra = _time_step(ROWS, create) - empty
-        baseline = min(timeit.repeat(lambda: json.dumps(rows), timer=time.process_time, repeat=ROUNDS, number=STEPS))
+        extra = _time_step(ROWS, create) - baseline
         yield Figure(
             name=f"more for a step that captures {ROWS:,} {name}",
             value=milliseconds(extra),
-            ratio=extra / (baseline / STEPS),
-            aim=milliseconds(AIM_S),
-            limit=LIMIT,
+            aim=milliseconds(MAX_EXTRA_S),
+            broken="over its aim" if extra > MAX_EXTRA_S else "",
         )
-
-
-def _create_rows(count: int, create: Callable[..., object]) -> list[object]:
-    return [
-        create(id=number, name=f"Customer {number}", email=f"{number}@shop.test", balance=1.5, is_active=True)
-        for number in range(count)
-    ]
 
 
 def _time_step(count: int, create: Callable[..., object]) -> float:
     """Return the least CPU time for one step in any round."""
 
     def worker(task: Task) -> float:
-        rows = _create_rows(count, create)
+        rows = [
+            create(id=number, name=f"Customer {number}", email=f"{number}@shop.test", balance=1.5, is_active=True)
+            for number in range(count)
+        ]
         began = time.process_time()
         for number in range(STEPS):
             task.step(f"count {number}", lambda: len(rows))

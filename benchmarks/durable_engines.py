@@ -33,8 +33,8 @@ PATIENCE_S = 600
 
 # Limits for the ratio to Restate, by number of nodes.
 LIMITS: dict[str, dict[int, float]] = {
-    "empty": {1: 1.3, 3: 1.8},
-    "steps": {1: 1.5, 3: 1.9},
+    "empty": {1: 1.2, 3: 1.6},
+    "steps": {1: 1.2, 3: 1.7},
     "rate": {1: 1.15, 3: 1.0},
     "sessions": {1: 1.6, 3: 1.4},
     "memory": {1: 0.6, 3: 0.6},
